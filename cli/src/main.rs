@@ -7,7 +7,7 @@
 use std::process::ExitCode;
 
 use orch_daemon::{
-    agent, docker_process, host_check, ingress_process, relay_process, repository_process, tunnel_process,
+    agent, dns_holder, docker_process, host_check, ingress_process, relay_process, repository_process, tunnel_process,
 };
 use orch_launch::Daemon;
 
@@ -21,6 +21,7 @@ fn main() -> ExitCode {
         Some(first) if first == relay_process::PORTS_COMMAND => {
             relay_process::hold_ports(&arguments.collect::<Vec<_>>())
         }
+        Some(first) if first == dns_holder::COMMAND => dns_holder::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == repository_process::COMMAND => repository_process::main(),
         Some(first) if first == tunnel_process::COMMAND => tunnel_process::main(&arguments.collect::<Vec<_>>()),
         _ => orch_commands::main(Daemon { run_agent: agent::run, check_host: host_check::findings }),

@@ -8,6 +8,17 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "The agent at {{ $labels.instance }} does not answer"}
 
+      - alert: OrchProblem
+        expr: orch_problem == 1
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.kind }} of {{ $labels.stack }} {{ $labels.object }}; `orch status` says more"}
+
+      - alert: OrchNotificationFailing
+        expr: orch_notification_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "A receiver accepts no messages; `orch notify ls` says why"}
+
       - alert: OrchNoLeader
         expr: orch_raft_has_leader == 0
         for: 1m

@@ -17,6 +17,7 @@ mod cache;
 mod datagram;
 mod exchange;
 mod forwarder;
+pub mod handover;
 mod host;
 pub(crate) mod listener;
 pub(crate) mod nat;
@@ -66,11 +67,14 @@ pub struct DnsConfig {
     pub resolv_conf: PathBuf,
     /// Threads for UDP. Two serve over 100 000 queries a second, far more than containers send.
     pub threads: usize,
+    /// How long queries wait in their sockets for [`Dns::release_queries`]. A new agent has no names before its first assignment, and a
+    /// wrong answer is worse than a late one.
+    pub names_timeout: Duration,
 }
 
 impl Default for DnsConfig {
     fn default() -> Self {
-        DnsConfig { resolv_conf: "/etc/resolv.conf".into(), threads: 2 }
+        DnsConfig { resolv_conf: "/etc/resolv.conf".into(), threads: 2, names_timeout: Duration::ZERO }
     }
 }
 
@@ -117,6 +121,8 @@ struct Attached {
 pub struct Dns {
     shared: Arc<Shared>,
     attached: Mutex<HashMap<SandboxId, Attached>>,
+    /// Sockets of the former agent that no sandbox has taken yet.
+    inherited: Mutex<handover::Inherited>,
     /// `None` only during the drop.
     datagrams: Option<Datagrams>,
     runtime: Handle,
@@ -137,6 +143,7 @@ impl Dns {
             host: HostServers::new(config.resolv_conf),
             forwarder: sender,
             counters: Counters::default(),
+            waits_until: Mutex::new(Some(std::time::Instant::now() + config.names_timeout)),
         });
         let runtime = Builder::new_current_thread().enable_all().build().map_err(StartError::Threads)?;
         let handle = runtime.handle().clone();
@@ -159,11 +166,22 @@ impl Dns {
         Ok(Dns {
             shared,
             attached: Mutex::default(),
+            inherited: Mutex::default(),
             datagrams: Some(datagrams),
             runtime: handle,
             stop: Some(stop),
             thread: Some(thread),
         })
+    }
+
+    /// Sets the sockets that [`attach`](Self::attach) uses instead of new ones, and closes those that were left.
+    pub fn inherit(&self, sockets: handover::Inherited) {
+        *self.inherited.lock() = sockets;
+    }
+
+    /// Begins to answer: the table has its names.
+    pub fn release_queries(&self) {
+        *self.shared.waits_until.lock() = None;
     }
 
     /// Changes the table. A query sees all of the change or nothing. Several changes in one call are published together.
@@ -232,7 +250,7 @@ impl Dns {
             self.release(old);
         }
         // Without the lock, so that many sandboxes can start concurrently.
-        let Sockets { client, udp, tcp } = listener::open(&sandbox, namespace, guard, rules)?;
+        let Sockets { client, udp, tcp } = listener::open(&sandbox, namespace, guard, rules, &self.inherited)?;
         let serving = self
             .datagrams()
             .add(udp, client.clone())
@@ -240,7 +258,11 @@ impl Dns {
         let (alive, tcp_gone) = std_mpsc::channel();
         // In this order also when the task is aborted before it runs: the socket is closed before `release` returns.
         let mut task = (Box::pin(stream::serve(tcp, client.clone(), self.shared.clone())), alive);
+        let shared = self.shared.clone();
         let tcp = self.runtime.spawn(async move {
+            while shared.waits_for_names() {
+                tokio::time::sleep(serve::NAMES_POLL_INTERVAL).await;
+            }
             task.0.as_mut().await;
             drop(task);
         });
@@ -293,6 +315,7 @@ impl Dns {
 
 impl Drop for Dns {
     fn drop(&mut self) {
+        self.release_queries();
         self.datagrams = None;
         self.stop = None;
         if let Some(thread) = self.thread.take() {

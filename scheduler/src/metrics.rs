@@ -1,6 +1,6 @@
 //! Metrics of the control plane: raft, nodes, services and certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
@@ -91,7 +91,11 @@ pub fn write(leader: &Leader, out: &mut Exposition) {
     out.histogram("orch_scheduling_latency_seconds", help, &counters.task_starts);
     requests(out);
     if leads {
-        leader.control.read(|state| cluster(state, out));
+        let now = leader.control.now();
+        leader.control.read(|state| {
+            cluster(state, out);
+            problems(state, now, out);
+        });
     }
     let mut certificates = own_certificate(&leader.peers);
     if leads {
@@ -112,6 +116,22 @@ fn requests(out: &mut Exposition) {
     let mut requests = out.metric("orch_api_requests_total", Kind::Counter, "Answered requests of clients and nodes.");
     for (code, count) in arrival::answered() {
         requests.sample(&Labels::new(&[("code", code.as_str())]), count as f64);
+    }
+}
+
+/// The list of `status`, and the notifications that cannot deliver it.
+fn problems(state: &State, now: orch_core::Now, out: &mut Exposition) {
+    let all = crate::problems::all(state, now);
+    out.value("orch_problems", Kind::Gauge, "Problems that `orch status` lists.", all.len() as f64);
+    let mut each = out.metric("orch_problem", Kind::Gauge, "A problem that `orch status` lists; always 1.");
+    let labels = BTreeSet::from_iter(all.iter().map(|it| (it.kind.as_str(), &it.stack, &it.object)));
+    for (kind, stack, object) in labels {
+        each.sample(&Labels::new(&[("kind", kind), ("stack", stack), ("object", object)]), 1.0);
+    }
+    let mut failing =
+        out.metric("orch_notification_failing", Kind::Gauge, "Whether the last call of a notification has failed.");
+    for (name, notification) in &state.notifications {
+        failing.sample(&Labels::new(&[("notification", name)]), flag(notification.failure.is_some()));
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod authority;
 mod backup;
 mod before_up;
+mod binds;
 mod change;
 pub mod cluster;
 mod encryption;
@@ -16,10 +17,10 @@ mod rules;
 mod service;
 pub mod snapshot;
 mod stack_data;
+mod status;
 mod stream;
 pub mod tail;
 mod trust;
-mod unpublished;
 pub(crate) mod view;
 mod volume;
 
@@ -93,6 +94,7 @@ fn not_found(kind: &str, name: &str) -> Refused {
         "volume" => "`orch volume ls` lists the volumes that exist",
         "task" => "`orch task ls` lists the tasks that exist",
         "node" => "`orch node ls` lists the nodes",
+        "notification" => "`orch notify ls` lists the notifications",
         _ => return detail.into(),
     };
     detail.with_hint(lister).into()
@@ -109,6 +111,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .serve(&routes::STACK_REACHABILITY, reachable)
         .serve(&routes::PLAN_STACK, plan_up)
         .serve(&routes::PLAN_TAKEOVER, plan_takeover)
+        .serve(&routes::PLAN_BINDS, binds::plan)
         .serve(&routes::APPLY_STACK, apply)
         .serve(&routes::CHANGE_STACK, change::change)
         .serve(&routes::PLAN_CHANGE, change::plan)
@@ -154,6 +157,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .serve(&routes::ADD_TRUST_RULE, trust::add)
         .serve(&routes::REMOVE_TRUST_RULES, trust::remove)
         .merge(ingress::routes())
+        .merge(status::routes())
         .merge(object::routes())
         .merge(placement::routes())
         .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))

@@ -368,3 +368,11 @@ class SingleHosts(OrchHosts):
         self.inside("ip", "link", "set", "outside", "master", "switch", "up")
         ip("address", "add", f"{ADDRESS}/24", "dev", "eth0")
         ip("link", "set", "eth0", "up")
+
+
+class ReachedCluster(SingleHosts):
+    """A cluster with this process on its switch."""
+
+    def form_cluster(self) -> None:
+        super().form_cluster()
+        OrchHosts.form_cluster(self)

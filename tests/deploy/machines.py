@@ -10,7 +10,7 @@ REPO = HERE.parents[1]
 # The machines have this host's architecture.
 PROCESSOR = os.uname().machine
 ARCHITECTURE, BOARD, CPU, CONSOLE = {"x86_64": ("amd64", "q35", "max", "ttyS0"), "aarch64": ("arm64", "virt", "cortex-a72", "ttyAMA0")}[PROCESSOR]
-PACKAGES = f"systemd-sysv,dbus,dbus-user-session,uidmap,udev,iproute2,iputils-ping,procps,openssh-server,python3,cloud-init,curl,linux-image-cloud-{ARCHITECTURE}"
+PACKAGES = f"systemd-sysv,dbus,dbus-user-session,uidmap,udev,iproute2,iputils-ping,procps,openssh-server,sudo,python3,cloud-init,curl,linux-image-cloud-{ARCHITECTURE}"
 # Seconds to boot: slow under emulation on a busy host.
 BOOT = int(os.environ.get("VM_TIMEOUT", "300"))
 ACCEL = os.environ.get("VM_ACCEL", "tcg,thread=multi")
@@ -129,7 +129,7 @@ class Machine:
             "-netdev", f"user,id=outer,restrict=on,hostfwd=tcp:127.0.0.1:{self.port}-:22{fleet.forward}", "-device", "virtio-net-pci,netdev=outer",
             "-netdev", f"socket,id=link,mcast=239.192.0.1:{fleet.link},localaddr=127.0.0.1",
             "-device", f"virtio-net-pci,netdev=link,mac=52:54:00:00:00:0{number}",
-            "-display", "none", "-monitor", "none", "-no-reboot", "-serial", f"file:{self.console}",
+            "-display", "none", "-monitor", "none", "-serial", f"file:{self.console}", *([] if fleet.can_reboot else ["-no-reboot"]),
         ]
         if seed:
             folder = fleet.work / f"{self.name}.seed"
@@ -198,6 +198,8 @@ class Fleet:
         self.link = free_port()
         self.machines = []
         self.forward = ""
+        # Otherwise a reboot ends a machine, so that a panic is noticed.
+        self.can_reboot = False
 
     def __enter__(self):
         # An interrupted run must kill its machines as well.

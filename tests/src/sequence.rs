@@ -15,6 +15,7 @@ mod model;
 mod observation;
 mod permission;
 mod stack_file;
+mod status;
 mod step;
 mod world;
 
@@ -52,6 +53,8 @@ pub enum Invariant {
     SiteStaysUp,
     /// A schedule makes backups or reports an error, and `keep` never deletes the newest backup of any data.
     BackupsStay,
+    /// `status` names no service that answers, and is not silent about one that has failed or about an incomplete backup.
+    StatusIsTrue,
     /// After everything is removed, nothing is left.
     NothingIsLeft,
 }

@@ -15,9 +15,11 @@ mod options;
 mod registry;
 mod release;
 mod run;
+mod servers;
 mod service;
 mod session;
 mod snapshot;
+mod status;
 mod ui;
 
 use std::path::PathBuf;
@@ -47,11 +49,13 @@ pub(crate) use registry::{
 };
 pub(crate) use release::{ReleaseCommand, Rollback};
 pub(crate) use run::{ContainerRun, name_and_command};
+pub(crate) use servers::{ClusterUpgrade, NodeAdd, RoleArg};
 pub(crate) use service::{
-    AvailabilityArg, NodeCommand, NodeUpdateArgs, RoleArg, ServiceCommand, ServiceUpdateArgs, TaskCommand,
+    AvailabilityArg, NodeCommand, NodeUpdateArgs, ServiceCommand, ServiceUpdateArgs, TaskCommand,
 };
 pub(crate) use session::{Attach, Exec, Run};
 pub(crate) use snapshot::{Ci, RepositoryOptions, SnapshotCommand, Undo, UpData, Verify};
+pub(crate) use status::{NotifyAdd, NotifyCommand, PortForward, Why};
 pub(crate) use ui::Ui;
 
 /// Run stacks of containers on one host or a cluster
@@ -173,6 +177,10 @@ pub(crate) enum Command {
     Config(Config),
     /// List the stack's containers
     Ps(Ps),
+    /// List the problems of the host or cluster; exit code 1 if there are any
+    Status(ListFormat),
+    /// Explain what is wrong with a service
+    Why(Why),
     /// Show the logs of services
     Logs(Logs),
     /// Run a command in a running container of a service
@@ -199,6 +207,8 @@ pub(crate) enum Command {
     Attach(Attach),
     /// Print the host address of a published port
     Port(Port),
+    /// Reach a port of a service from this machine, also one that is not published
+    PortForward(PortForward),
     /// Show the running processes of the stack's containers
     Top(Services),
     /// Show the resource usage of the stack's containers
@@ -294,6 +304,9 @@ pub(crate) enum Command {
     /// Show routes, certificates and requests, and configure the ingress
     #[command(subcommand)]
     Ingress(IngressCommand),
+    /// Manage notifications: messages about problems
+    #[command(subcommand)]
+    Notify(NotifyCommand),
     /// Manage services
     #[command(subcommand)]
     Service(ServiceCommand),

@@ -18,18 +18,23 @@ mod egress;
 mod events;
 mod from_docker;
 mod image;
+mod image_upload;
 mod ingress;
 mod job;
 mod login;
 mod logs;
 mod lookup;
+mod named_service;
 mod network;
 mod node;
+mod notify;
 mod object;
 mod one_off;
+mod port_forward;
 mod port_text;
 mod prune;
 mod release;
+mod servers;
 mod service;
 mod session;
 mod snapshot;
@@ -37,12 +42,14 @@ mod snapshot_work;
 mod stack;
 mod stack_build;
 mod statistics;
+mod status;
 mod system;
 mod transfer;
 mod ui;
 mod versions;
 mod volume;
 mod volume_copies;
+mod why;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -51,12 +58,12 @@ use std::sync::atomic::Ordering;
 use anyhow::Result;
 use orch_launch::Daemon;
 
-use crate::args::{Cli, ClusterCommand, Command, Config, ImageCommand, NodeCommand, Up};
+use crate::args::{Cli, ClusterCommand, Command, Config, ImageCommand, NodeCommand, SystemCommand, Up};
 use crate::connect::connect;
 use crate::dialect::Dialect;
 use crate::docker_target::Target;
 use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
+use crate::settings::{Reach, Settings};
 use crate::{grammar, printer, unsupported};
 use cluster::authority;
 use stack::{act, ci, config, down, environment, graph, list, missing_stack, report, up, watch};
@@ -121,7 +128,7 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
     if let Command::Context(command) = cli.command {
         return context::run(&cli.global, dialect, command).unwrap_or_else(report).into();
     }
-    let settings = match Settings::new(&cli.global, dialect) {
+    let settings = match Settings::new(&cli.global, dialect, reach(&cli.command)) {
         Ok(settings) => settings,
         Err(failure) => return report(failure.into()).into(),
     };
@@ -129,6 +136,18 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
     match run(cli, &settings, daemon).map_err(|error| settings.report(&error)) {
         Err(exit) if is_merged(exit) => Exit::Failed.into(),
         Ok(exit) | Err(exit) => exit.into(),
+    }
+}
+
+/// A command about one machine must not go to another manager when that machine is lost.
+fn reach(command: &Command) -> Reach {
+    use ClusterCommand::{Init, Join, Leave, Recover, Restore};
+    match command {
+        Command::Agent(_) | Command::System(SystemCommand::DialStdio) => Reach::Local,
+        Command::Container(_) | Command::System(_) => Reach::Host,
+        Command::Cluster(Leave { .. } | Recover(_)) => Reach::Host,
+        Command::Cluster(Init(_) | Join(_) | Restore(_)) => Reach::AnyCluster,
+        _ => Reach::Cluster,
     }
 }
 
@@ -170,6 +189,8 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Plan(_)
         | Command::Config(Config { command: None, .. })
         | Command::Ps(_)
+        | Command::Status(_)
+        | Command::Why(_)
         | Command::Ls(_)
         | Command::Images(_)
         | Command::Volumes(_)
@@ -182,11 +203,11 @@ fn check_dry_run(command: &Command) -> Result<(), Failure> {
         | Command::Stats(_)
         | Command::Egress(_)
         | Command::Events(_)
-        | Command::Node(NodeCommand::Drain { .. })
-        | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_))
+        | Command::Node(NodeCommand::Drain { .. } | NodeCommand::Add(_))
+        | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_) | ClusterCommand::Upgrade(_))
         | Command::Version { .. } => Ok(()),
         _ => Err(Failure::usage("this command does not support --dry-run; nothing was changed").hint(
-            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, rollback, undo, ci, node drain, cluster rebalance or cluster restore; \
+            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, rollback, undo, ci, node add, node drain, cluster rebalance, cluster restore or cluster upgrade; \
              `orch plan` shows what `up` would change, also with `--scale`",
         )),
     }
@@ -204,9 +225,14 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     }
     // Commands that need neither an agent nor the async runtime.
     let command = match cli.command {
+        Command::Agent(_) if settings.remote.is_some() => {
+            return Err(Failure::usage("`orch agent` runs on this machine, and takes no --host or --context")
+                .hint("`orch node add` installs and starts an agent on another host")
+                .into());
+        }
         Command::Agent(args) => return (daemon.run_agent)(&args).map(|()| Exit::Done),
-        Command::System(crate::args::SystemCommand::Doctor { format }) => {
-            return system::doctor(&(daemon.check_host)(&settings.data_dir), &format);
+        Command::System(SystemCommand::Doctor { format }) if settings.remote.is_none() => {
+            return system::doctor((daemon.check_host)(&settings.data_dir), &format);
         }
         Command::Version { short, format } => {
             printer::line(&settings.dialect.version(short, format.as_deref() == Some("json")));
@@ -243,8 +269,9 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
         let text = "note: the leader of the cluster is unreachable; this is the last state known to the manager";
         printer::message(&format!("{text} (index {index}) and may be outdated"));
     }
+    let used = settings.hosts.as_ref().map_or(settings.remote.as_ref(), |hosts| runtime.block_on(hosts.endpoint()));
     if let (Some(folder), Some(endpoint), true) =
-        (&settings.certificates, &settings.remote, settings.has_new_ca.load(Ordering::Relaxed))
+        (&settings.certificates, used, settings.has_new_ca.load(Ordering::Relaxed))
         && let Err(error) = runtime.block_on(authority::renew_certificate(folder, endpoint))
     {
         printer::message(&format!(
@@ -330,6 +357,10 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Rm(args) => act::remove(settings, args).await,
         Command::Wait(args) => act::wait(settings, args).await,
         Command::Ps(args) => list::ps(settings, args).await,
+        Command::Status(list) => status::run(settings, &list.format).await,
+        Command::Why(args) => why::run(settings, &args).await,
+        Command::Notify(command) => notify::run(settings, command).await,
+        Command::PortForward(args) => port_forward::run(settings, &args).await,
         Command::Ls(args) => list::ls(settings, args).await,
         Command::Images(args) => list::images(settings, args).await,
         Command::Volumes(args) => list::volumes(settings, args).await,
@@ -366,6 +397,8 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Config(Config { command: Some(command), .. }) => object::run(settings, "config", command).await,
         Command::Config(args) => config::with_digests(settings, &args).await,
         Command::Network(command) => network::run(settings, command).await,
+        Command::Cluster(ClusterCommand::Upgrade(args)) => servers::upgrade::run(settings, &args).await,
+        Command::Node(NodeCommand::Add(args)) => servers::add::run(settings, &args).await,
         Command::Cluster(command) => cluster::run(settings, command).await,
         Command::Node(command) => node::run(settings, command).await,
         Command::Service(command) => service::run(settings, command).await,

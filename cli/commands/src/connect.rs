@@ -114,7 +114,7 @@ pub(crate) fn connect_local(settings: &Settings) -> Option<Client> {
     }
 }
 
-fn probe(socket: &Path) -> std::io::Result<()> {
+pub(crate) fn probe(socket: &Path) -> std::io::Result<()> {
     std::os::unix::net::UnixStream::connect(socket).map(drop)
 }
 

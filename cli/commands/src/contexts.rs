@@ -5,11 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use orch_api::cluster::{ClusterView, PeerView};
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{Exit, Failure};
+use crate::ssh::Ssh;
 
 /// The built-in context: the agent of this host.
 pub(crate) const DEFAULT_CONTEXT: &str = "default";
@@ -26,6 +29,56 @@ pub(crate) struct Context {
     /// Free text.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
+    /// The ID of the cluster of `host`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster: String,
+    /// The URLs of its managers, for the time when `host` is lost. The one that answered last is the first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub managers: Vec<String>,
+    /// The `ssh://` URLs by which nodes were reached, by node ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes: BTreeMap<String, String>,
+}
+
+impl Context {
+    /// The URLs of the hosts to ask, in order.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let own = (!self.managers.contains(&self.host)).then(|| self.host.clone());
+        self.managers.iter().cloned().chain(own).collect()
+    }
+
+    /// How a node is reached by ssh: as before, else as the context's host is, at the node's address in the cluster.
+    pub(crate) fn ssh_to(&self, node: &PeerView) -> Option<Ssh> {
+        let address = node.address.parse::<SocketAddr>().ok();
+        let beside = || Some(Ssh::from_url(&self.host)?.beside(&address?.ip().to_string()));
+        self.nodes.get(&node.node).and_then(|url| Ssh::from_url(url)).or_else(beside)
+    }
+
+    /// The context after the host at `url` has described its cluster.
+    pub(crate) fn with_managers(&self, view: &ClusterView, url: &str) -> Self {
+        let mut new = self.clone();
+        if view.id != self.cluster {
+            (new.cluster, new.managers, new.nodes) = Default::default();
+        }
+        // A context of a worker is for that host. A manager that has just joined knows no members yet.
+        if !view.open || view.role != "manager" || view.removed || view.members.is_empty() {
+            return new;
+        }
+        new.cluster.clone_from(&view.id);
+        new.nodes.extend(url.starts_with("ssh://").then(|| (view.node.clone(), url.to_owned())));
+        let was_node = new.nodes.values().any(|it| *it == self.host);
+        new.nodes.retain(|node, _| view.members.iter().any(|member| member.node == *node));
+        // Its own host was removed.
+        if was_node && new.nodes.values().all(|it| *it != self.host) && url.starts_with("ssh://") {
+            url.clone_into(&mut new.host);
+        }
+        let of = |manager: &PeerView| match url.starts_with("ssh://") {
+            true => new.ssh_to(manager).map(|ssh| ssh.to_string()),
+            false => Some(format!("tcp://{}", manager.address)),
+        };
+        let others = view.managers.iter().filter(|manager| manager.node != view.node).filter_map(of);
+        Self { managers: [url.to_owned()].into_iter().chain(others).collect(), ..new.clone() }
+    }
 }
 
 /// The file of contexts.
@@ -81,6 +134,30 @@ impl Contexts {
             std::fs::rename(&file.0, &path)
         });
         written.map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}", path.display())))
+    }
+
+    /// Reads the file, changes it and writes it. Commands that learn managers at the same time take turns.
+    ///
+    /// # Errors
+    /// As [`Self::read`] and [`Self::write`].
+    pub(crate) fn change(change: impl FnOnce(&mut Self)) -> Result<(), Failure> {
+        let folder = path().and_then(|path| std::fs::File::open(path.parent()?).ok());
+        folder.iter().for_each(|folder| drop(folder.lock()));
+        let mut all = Self::read()?;
+        change(&mut all);
+        all.write()
+    }
+
+    /// Refuses a name that no context can have.
+    ///
+    /// # Errors
+    /// With the rule.
+    pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
+        if name == DEFAULT_CONTEXT || !orch_spec::name::is_plain(name) {
+            return Err(Failure::usage(format!("invalid context name: {name}"))
+                .hint("use letters, digits, `.`, `-` and `_`, starting with a letter or digit; `default` is reserved for this host"));
+        }
+        Ok(())
     }
 
     /// A context by name; `None` for this host.

@@ -87,6 +87,11 @@ impl Failure {
         self
     }
 
+    /// Puts its subject before the message.
+    pub(crate) fn about(self, subject: &str) -> Self {
+        Self { message: format!("{subject}: {}", self.message), ..self }
+    }
+
     /// Adds more lines.
     pub(crate) fn details(mut self, details: Vec<String>) -> Self {
         self.details = details;

@@ -16,6 +16,8 @@ use crate::contexts::{Context, Contexts, DEFAULT_CONTEXT};
 use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
+use crate::remote::Remote;
+use crate::ssh::Ssh;
 
 /// Progress output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +30,19 @@ pub(crate) enum Progress {
     Json,
     /// Nothing.
     Quiet,
+}
+
+/// Which hosts of a context may carry out a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Any manager.
+    Cluster,
+    /// Only the context's own host: the command is about that machine.
+    Host,
+    /// That host in whichever cluster it is now: the command puts it into one.
+    AnyCluster,
+    /// This machine, unless an option names another.
+    Local,
 }
 
 /// Settings of one command.
@@ -57,6 +72,10 @@ pub(crate) struct Settings {
     pub socket: PathBuf,
     /// Agent of another host.
     pub remote: Option<Endpoint>,
+    /// What chooses that host, unless it is a single one by TLS.
+    pub hosts: Option<Arc<Remote>>,
+    /// The name of the context, if the host is that of one.
+    pub context: Option<String>,
     /// Folder of the client certificate for it.
     pub certificates: Option<PathBuf>,
     /// Whether to start an agent if none is running: only for the default socket; with an explicit `--host` the agent must exist.
@@ -102,21 +121,12 @@ impl Settings {
     ///
     /// # Errors
     /// When `--host` or the context is invalid.
-    pub(crate) fn new(global: &Global, dialect: Dialect) -> Result<Self, Failure> {
+    pub(crate) fn new(global: &Global, dialect: Dialect, reach: Reach) -> Result<Self, Failure> {
         let variable = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty());
         let run_dir = folders::run_dir().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
         let data_dir = folders::data_dir();
-        let target = target(global)?;
-        let has_new_ca = Arc::default();
-        let (socket, remote) = match &target {
-            None => (run_dir.join("orch.sock"), None),
-            Some(target) => match target.host.strip_prefix("unix://") {
-                Some(path) if path.starts_with('/') => (PathBuf::from(path), None),
-                _ => (PathBuf::new(), Some(remote(target, &has_new_ca)?)),
-            },
-        };
-        let certificates = target.as_ref().filter(|target| target.host.starts_with("tcp://")).map(certificates);
-        let start_agent = target.is_none();
+        let is_typed = global.host.is_some() || global.context.is_some();
+        let target = if reach == Reach::Local && !is_typed { None } else { target(global)? };
         let stderr = std::io::stderr().is_terminal();
         let dumb = variable("TERM").is_some_and(|term| term == "dumb");
         let color = |terminal: bool| match global.color {
@@ -148,12 +158,12 @@ impl Settings {
             printer::print_messages_to_stdout();
         }
         let or = |typed: &[String], fallback: Vec<String>| if typed.is_empty() { fallback } else { typed.to_vec() };
-        Ok(Self {
+        let local = Self {
             dialect,
             files: global.files.clone(),
             project_name: global.project_name.clone(),
             copy: global.copy.clone(),
-            host: target.map(|target| target.host),
+            host: None,
             target_variable: global
                 .host
                 .clone()
@@ -166,10 +176,12 @@ impl Settings {
             profiles: or(&global.profiles, list("COMPOSE_PROFILES", ',')),
             typed_env_files: global.env_files.clone(),
             env_files: or(&global.env_files, list("COMPOSE_ENV_FILES", ',')),
-            socket,
-            remote,
-            certificates,
-            start_agent,
+            socket: run_dir.join("orch.sock"),
+            remote: None,
+            hosts: None,
+            context: None,
+            certificates: None,
+            start_agent: true,
             data_dir,
             run_dir,
             instance: std::env::var("ORCH_INSTANCE").unwrap_or_default(),
@@ -186,8 +198,34 @@ impl Settings {
             remove_orphans: yes("COMPOSE_REMOVE_ORPHANS"),
             reports_to_github: false,
             stale_index: StaleIndex::default(),
-            has_new_ca,
-        })
+            has_new_ca: Arc::default(),
+        };
+        match target {
+            Some((name, context)) => local.aimed_at(name, context, reach),
+            None => Ok(local),
+        }
+    }
+
+    /// The same settings for the hosts of a context; `name` is `None` for one that is not stored.
+    ///
+    /// # Errors
+    /// When a host is invalid, or needs a certificate that is not there.
+    pub(crate) fn aimed_at(&self, name: Option<String>, context: Context, reach: Reach) -> Result<Self, Failure> {
+        let certificates = context.host.starts_with("tcp://").then(|| certificates(&context));
+        let (host, start_agent) = (Some(context.host.clone()), false);
+        let aimed =
+            Self { host, context: name.clone(), certificates, start_agent, remote: None, hosts: None, ..self.clone() };
+        if let Some(path) = context.host.strip_prefix("unix://").filter(|path| path.starts_with('/')) {
+            return Ok(Self { socket: PathBuf::from(path), ..aimed });
+        }
+        let urls = if reach == Reach::Cluster { context.hosts() } else { vec![context.host.clone()] };
+        let endpoint = |url: String| remote(&url, &context, &self.has_new_ca).map(|endpoint| (url, endpoint));
+        let hosts = urls.into_iter().map(endpoint).collect::<Result<Vec<_>, _>>()?;
+        if let ([(_, only @ Endpoint::Tls { .. })], None) = (&hosts[..], &name) {
+            return Ok(Self { socket: PathBuf::new(), remote: Some(only.clone()), ..aimed });
+        }
+        let hosts = Remote::new(hosts, name.filter(|_| reach != Reach::AnyCluster).map(|name| (name, context)));
+        Ok(Self { socket: PathBuf::new(), remote: Some(Endpoint::Other(hosts.clone())), hosts: Some(hosts), ..aimed })
     }
 
     /// The settings of a command that reports to GitHub Actions, if it runs there.
@@ -216,31 +254,31 @@ impl Settings {
     }
 }
 
-/// Host that commands connect to; `None` = this host.
+/// Host that commands connect to, with the name of its context; `None` = this host.
 ///
 /// # Errors
 /// When both options are given, or the context does not exist.
-fn target(global: &Global) -> Result<Option<Context>, Failure> {
+fn target(global: &Global) -> Result<Option<(Option<String>, Context)>, Failure> {
     let variable = |name: &str| std::env::var(name).ok().filter(|v| !v.is_empty());
-    let host = |host: String| Some(Context { host, ..Context::default() });
+    let host = |host: String| Some((None, Context { host, ..Context::default() }));
+    let named =
+        |known: &Contexts, name: &str| Ok(known.find(name)?.map(|context| (Some(name.to_owned()), context.clone())));
     match (&global.host, &global.context) {
         (Some(_), Some(_)) => return Err(Failure::usage("--host and --context cannot be combined")),
         (Some(typed), None) => return Ok(host(typed.clone())),
         (None, Some(name)) if name == DEFAULT_CONTEXT => return Ok(None),
-        (None, Some(name)) => return Ok(Contexts::read()?.find(name)?.cloned()),
+        (None, Some(name)) => return named(&Contexts::read()?, name),
         (None, None) => {}
     }
     if let Some(named) = variable("ORCH_HOST") {
         return Ok(host(named));
     }
     let known = Contexts::read()?;
-    let name = variable("ORCH_CONTEXT").unwrap_or_else(|| known.current.clone());
-    Ok(known.find(&name)?.cloned())
+    named(&known, &variable("ORCH_CONTEXT").unwrap_or_else(|| known.current.clone()))
 }
 
 /// Endpoint of another host: `tcp://` with a client certificate, or `ssh://` with the user's ssh configuration.
-fn remote(target: &Context, has_new_ca: &Arc<AtomicBool>) -> Result<Endpoint, Failure> {
-    let host = target.host.as_str();
+fn remote(host: &str, target: &Context, has_new_ca: &Arc<AtomicBool>) -> Result<Endpoint, Failure> {
     if let Some(address) = host.strip_prefix("tcp://") {
         let address = address.trim_end_matches('/');
         let has_port = address.rsplit_once(':').is_some_and(|(before, port)| {
@@ -269,20 +307,7 @@ fn ssh(host: &str) -> Result<Endpoint, Failure> {
         Failure::usage(format!("--host {host} is invalid"))
             .hint("use unix:///path/to/orch.sock, tcp://HOST[:PORT] or ssh://[USER@]HOST[:PORT]")
     };
-    let rest = host.strip_prefix("ssh://").ok_or_else(invalid)?.trim_end_matches('/');
-    let (target, port) = match rest.rsplit_once(':') {
-        Some((target, port)) if port.parse::<u16>().is_ok() => (target, Some(port)),
-        _ => (rest, None),
-    };
-    // ssh would parse a target that begins with a dash as an option.
-    if target.is_empty() || target.starts_with('-') || target.contains(char::is_whitespace) {
-        return Err(invalid());
-    }
-    let program = std::env::var("ORCH_SSH").ok().filter(|p| !p.is_empty()).unwrap_or_else(|| "ssh".to_owned());
-    let mut words = vec![program, "-T".to_owned()];
-    words.extend(port.into_iter().flat_map(|port| ["-p".to_owned(), port.to_owned()]));
-    words.extend(["--", target, "orch", "system", "dial-stdio"].map(str::to_owned));
-    Ok(Endpoint::Program(words))
+    Ok(Endpoint::Other(Arc::new(Ssh::from_url(host).ok_or_else(invalid)?)))
 }
 
 /// Folder with ca.pem, cert.pem and key.pem.

@@ -158,6 +158,29 @@ impl Loaded {
         self.spec.services.get(service).is_some_and(|spec| spec.image != format!("{}-{service}", self.spec.name))
     }
 
+    /// The base folder of relative paths.
+    pub(crate) fn project_directory(&self) -> &Path {
+        Path::new(&self.inner.project_directory)
+    }
+
+    /// Whether the source of a service's bind mount is a part of the project: within its folder, or written relative to it.
+    pub(crate) fn is_of_project(&self, service: &str, path: &str) -> bool {
+        let mounts =
+            self.inner.tree.as_ref().and_then(|tree| tree.get("services")?.get(service)?.get("volumes")?.as_list());
+        let sources = mounts.into_iter().flatten().filter_map(|mount| mount.get("source"));
+        let is_relative =
+            |node: &Node| self.inner.files.text(node.span).trim_start_matches(['"', '\'']).starts_with('.');
+        Path::new(path).starts_with(self.project_directory())
+            || sources.filter(|node| node.as_text() == Some(path)).any(is_relative)
+    }
+
+    /// A path as the stack file may have it.
+    pub(crate) fn relative_path(&self, path: &str) -> String {
+        Path::new(path)
+            .strip_prefix(self.project_directory())
+            .map_or(path.to_owned(), |rest| format!("./{}", rest.display()))
+    }
+
     /// Profiles of all services.
     pub(crate) fn profiles(&self) -> &[String] {
         &self.inner.profiles

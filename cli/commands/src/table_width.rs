@@ -5,6 +5,9 @@ const GAP: usize = 3;
 /// A cell is not cut below this, which still shows what kind of text it is.
 const MIN_CELL_CHARS: usize = 12;
 
+/// Columns that are never cut: half a port is another port, and half a reason is none. Their lines wrap instead.
+const WHOLE_COLUMNS: [&str; 7] = ["PORTS", "STATUS", "STATE", "WHY", "ERROR", "RESULT", "NODE"];
+
 /// Shortens the widest columns until the table fits. The first one stays whole: people copy names from it.
 pub(crate) fn fit(titles: &[&str], rows: &mut [Vec<String>], terminal: usize) {
     let length = |text: &str| text.chars().count();
@@ -13,7 +16,8 @@ pub(crate) fn fit(titles: &[&str], rows: &mut [Vec<String>], terminal: usize) {
     let total = widths.iter().sum::<usize>() + GAP * widths.len().saturating_sub(1);
     // A terminal without a size says 0.
     for _ in 0..if terminal == 0 { 0 } else { total.saturating_sub(terminal) } {
-        let can_shrink = |at: &usize| widths[*at] > MIN_CELL_CHARS.max(length(titles[*at]));
+        let can_shrink =
+            |at: &usize| !WHOLE_COLUMNS.contains(&titles[*at]) && widths[*at] > MIN_CELL_CHARS.max(length(titles[*at]));
         let Some(at) = (1..widths.len()).filter(can_shrink).max_by_key(|at| widths[*at]) else { break };
         widths[at] -= 1;
     }
@@ -27,6 +31,15 @@ pub(crate) fn fit(titles: &[&str], rows: &mut [Vec<String>], terminal: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ports_and_reasons_stay_whole() {
+        let row =
+            ["web-1", "Created: dependency failed to start: container db-1 exited", "127.166.211.208:8000->80/tcp"];
+        let mut rows = [row.map(str::to_owned).to_vec()];
+        fit(&["NAME", "STATUS", "PORTS"], &mut rows, 40);
+        assert_eq!(rows[0], row);
+    }
 
     #[test]
     fn widest_column_is_cut_and_names_stay() {

@@ -167,7 +167,15 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     }
     composition.agent.log_drivers().finish().await;
     let releasing = composition.agent.clone();
-    let _ = tokio::task::spawn_blocking(move || releasing.release()).await;
+    let run_dir = args.run_dir.clone();
+    let release = move || {
+        releasing.release();
+        let has_clients = releasing.serves_dns() && !releasing.is_idle() && !supervisor::host_is_shutting_down();
+        if has_clients && let Err(error) = crate::dns_holder::start(&run_dir) {
+            tracing::warn!(%error, "DNS queries of containers are lost until the next agent runs");
+        }
+    };
+    let _ = tokio::task::spawn_blocking(release).await;
     if let Some(control) = &composition.control {
         control.shutdown().await;
     }
@@ -229,9 +237,9 @@ async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activ
             _ = terminate.recv() => return "SIGTERM",
             _ = interrupt.recv() => return "SIGINT",
             () = tokio::time::sleep(interval), if idle_exit > 0 => {
-                // A member of a cluster never exits when idle, nor does an agent with schedules or work on data.
+                // A member of a cluster never exits when idle, nor does an agent with schedules, notifications or work on data.
                 let is_alone = composition.peers.membership().borrow().is_none();
-                let has_work = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work() || state.has_scheduled_jobs());
+                let has_work = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work() || state.has_scheduled_jobs() || !state.notifications.is_empty());
                 let is_needed = composition.control.as_ref().is_some_and(has_work);
                 let is_idle = composition.agent.is_idle() && composition.agent.log_drivers().is_idle();
                 if activity.take_had_clients() || !is_alone || is_needed || !is_idle {

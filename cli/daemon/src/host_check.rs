@@ -4,6 +4,8 @@ use std::path::Path;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use orch_api::error::chain;
+use orch_api::node;
+use orch_api::router::Serve;
 use orch_api::unenforced::CONTROLLERS;
 use orch_engine::apparmor;
 use orch_engine::cgroup::Layout;
@@ -38,6 +40,17 @@ fn passed(check: &'static str, found: impl Into<String>) -> Finding {
 
 fn failed(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Finding {
     Finding { check, ok: false, found: found.into(), remedy: remedy.into() }
+}
+
+/// The route by which a client on another machine has this host checked.
+pub(crate) fn routes(data_dir: std::path::PathBuf) -> axum::Router {
+    let check = move || {
+        let hostname = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+        let view = |Finding { check, ok, found, remedy }| node::Finding { check: check.to_owned(), ok, found, remedy };
+        node::HostChecks { hostname, findings: findings(&data_dir).into_iter().map(view).collect() }
+    };
+    let handler = async move || axum::Json(tokio::task::spawn_blocking(check).await.unwrap_or_default());
+    axum::Router::new().serve(&orch_api::routes::DOCTOR, handler)
 }
 
 /// Runs all checks. The process must have one thread: that of an ordinary user enters a user namespace.

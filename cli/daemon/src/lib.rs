@@ -6,6 +6,7 @@
 
 pub mod agent;
 mod confine;
+pub mod dns_holder;
 pub mod docker_process;
 pub mod host_check;
 pub mod ingress_process;

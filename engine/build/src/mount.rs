@@ -80,7 +80,10 @@ impl Sources<'_> {
                             self.copy_content(&tree, path, folder)
                         }
                     };
-                    let used = self.folders.acquire(id, *sharing, *permissions, self.cancel, fill)?;
+                    let scope = &self.settings.cache_scope;
+                    // No Dockerfile has a zero byte.
+                    let id = if scope.is_empty() { id.clone() } else { format!("\0{scope}\0{id}") };
+                    let used = self.folders.acquire(&id, *sharing, *permissions, self.cancel, fill)?;
                     add(bind(used.path().to_owned()), *read_only);
                     mounts._caches.push(used);
                 }

@@ -14,6 +14,8 @@ use crate::tree::Tree;
 pub struct Settings {
     /// The group of the containers: see [`orch_engine::config::ContainerConfig::group`].
     pub group: String,
+    /// Not empty for a user who must not affect the builds of others, or reach the host's network: the name of that user's cache.
+    pub cache_scope: String,
     /// The user who asked for the build.
     pub rights: Rights,
     /// The network of commands without `--network`; empty for the default one.

@@ -246,6 +246,10 @@ impl Work<'_> {
     pub(crate) fn key(&self, kind: &str, below: &[BuiltLayer]) -> Key {
         let mut key = Key::new(kind);
         key.digest(chain_of(below)).text(&format!("{:?}", self.plan.created));
+        let scope = &self.request.settings.cache_scope;
+        if !scope.is_empty() {
+            key.text(scope);
+        }
         key
     }
 

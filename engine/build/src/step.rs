@@ -162,6 +162,10 @@ impl Work<'_> {
                 CopySource::Inline { name, content } => {
                     pieces.push(Piece::Text { name: name.clone(), content: content.clone() });
                 }
+                CopySource::Url { .. } | CopySource::Git { .. } if !self.request.settings.cache_scope.is_empty() => {
+                    let why = "`ADD` downloads on the host's network, which is not allowed for a client that is bound to stacks";
+                    return Err(StepFailure::new(format!("{why}: download it in a `RUN` step")));
+                }
                 CopySource::Url { url, checksum } => {
                     let folder = Downloads::new(&self.builder.folder.join("tmp"))?;
                     let name = remote::file(self.host, url, checksum.as_deref(), authorization, folder.path())?;

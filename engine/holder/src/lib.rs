@@ -3,6 +3,8 @@
 //! The engine knows some holders, the control plane the others. The absence of holders permits a removal, and never causes one.
 #![forbid(unsafe_code)]
 
+pub mod sent_files;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

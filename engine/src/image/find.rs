@@ -17,6 +17,8 @@ pub(super) fn name_of(text: &str) -> Result<Reference, ReferenceError> {
 
 /// Names take precedence over ids, as with Docker: an image may be called `cafe`.
 pub(super) fn find(refs: &Refs, wanted: &str) -> Result<Digest, ImageError> {
+    /// As many as listings show.
+    const SHORT_ID_DIGITS: usize = 12;
     // A whole id is no name, and needs no search.
     if let Ok(id) = Digest::parse(wanted)
         && refs.images.contains_key(&id)
@@ -43,7 +45,12 @@ pub(super) fn find(refs: &Refs, wanted: &str) -> Result<Digest, ImageError> {
         // An untrusted reference may be megabytes long.
         return Err(ImageError::NotFound(wanted.chars().take(300).collect()));
     }
-    let candidates: Vec<Digest> = refs.images.keys().filter(|id| id.hex().starts_with(prefix)).copied().collect();
+    // A client that may not list the files of other stacks must not find them by trying prefixes.
+    let matching = refs.images.iter().filter(|(id, _)| id.hex().starts_with(prefix));
+    let found = matching.filter(|(_, it)| {
+        prefix.len() >= SHORT_ID_DIGITS || !it.names.keys().any(|name| orch_holder::sent_files::is_image(name))
+    });
+    let candidates: Vec<Digest> = found.map(|(id, _)| *id).collect();
     match candidates[..] {
         [] => Err(ImageError::NotFound(wanted.to_owned())),
         [id] => Ok(id),

@@ -120,6 +120,9 @@ impl Drop for Datagrams {
 fn serve(set: &SocketSet, shared: &Arc<Shared>) {
     let mut buffers = Buffers::new();
     let mut events = [EpollEvent::empty(); MAX_EVENTS_PER_WAIT];
+    while shared.waits_for_names() {
+        thread::sleep(super::serve::NAMES_POLL_INTERVAL);
+    }
     while !set.stopping.load(Ordering::Relaxed) {
         let count = match set.epoll.wait(&mut events, EpollTimeout::NONE) {
             Ok(count) => count,

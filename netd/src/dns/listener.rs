@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, listen, setsockopt, socket, sockopt,
 };
+use parking_lot::Mutex;
 
+use super::handover::Inherited;
 use super::nat::{self, NatError};
 use super::{DNS_ADDRESS, DNS_LISTEN_PORT};
 use crate::config::{DnsRules, SandboxId};
@@ -123,10 +125,11 @@ pub(crate) fn open(
     path: &Path,
     guard: Option<Arc<Guard>>,
     rules: DnsRules,
+    inherited: &Mutex<Inherited>,
 ) -> Result<Sockets, AttachError> {
     let enter = |source| AttachError::Namespace { path: path.to_owned(), source };
     let namespace = Namespace::open(path).map_err(enter)?;
-    let (udp, tcp) = namespace.run(|| open_here(sandbox, rules)).map_err(enter)??;
+    let (udp, tcp) = namespace.run(|| open_here(sandbox, rules, inherited)).map_err(enter)??;
     let client = DnsClient {
         sandbox: sandbox.clone(),
         namespace: Arc::new(namespace),
@@ -137,9 +140,15 @@ pub(crate) fn open(
     Ok(Sockets { client: Arc::new(client), udp, tcp })
 }
 
-fn open_here(sandbox: &SandboxId, rules: DnsRules) -> Result<(UdpSocket, TcpListener), AttachError> {
+fn open_here(
+    sandbox: &SandboxId,
+    rules: DnsRules,
+    inherited: &Mutex<Inherited>,
+) -> Result<(UdpSocket, TcpListener), AttachError> {
     let listening = |protocol| move |source| AttachError::Listen { sandbox: sandbox.clone(), protocol, source };
-    let udp = open_socket(SockType::Datagram).map_err(listening("udp"))?;
+    let kept = inherited.lock().take_here();
+    let udp =
+        kept.map_or_else(|| open_socket(SockType::Datagram), |socket| Ok(socket.into())).map_err(listening("udp"))?;
     let tcp = open_socket(SockType::Stream).map_err(listening("tcp"))?;
     if rules == DnsRules::Unknown {
         if let Err(error) = reserve_listen_port() {

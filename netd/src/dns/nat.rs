@@ -17,7 +17,7 @@
 //! the second chain does so if the connection was deleted meanwhile. The table has no owner, so that it outlives the agent and the next one
 //! finds it complete.
 //!
-//! While an agent restarts, nothing listens. A resolver fails at once when the kernel says so; without an answer it asks again.
+//! After an agent has crashed, nothing listens. A resolver fails at once when the kernel says so; without an answer it asks again.
 
 use std::io;
 

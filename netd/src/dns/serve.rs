@@ -28,6 +28,8 @@ pub(crate) struct Shared {
     pub(crate) host: HostServers,
     pub(crate) forwarder: mpsc::Sender<Forward>,
     pub(crate) counters: Counters,
+    /// Until then no query is read; `None` once the table has its names.
+    pub(crate) waits_until: parking_lot::Mutex<Option<std::time::Instant>>,
 }
 
 /// Event counters.
@@ -107,7 +109,15 @@ impl ReplyTo {
     }
 }
 
+/// Between two checks of [`Shared::waits_for_names`], which is true only for the first moments of an agent.
+pub(crate) const NAMES_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(2);
+
 impl Shared {
+    /// Whether queries must still wait in their sockets.
+    pub(crate) fn waits_for_names(&self) -> bool {
+        self.waits_until.lock().is_some_and(|until| std::time::Instant::now() < until)
+    }
+
     /// Handles one message. `None`: there is no answer now, but the forwarder may send one later through `reply`.
     pub(crate) fn handle(
         &self,

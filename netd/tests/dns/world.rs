@@ -69,7 +69,12 @@ impl World {
     }
 
     fn agent_in(directory: &tempfile::TempDir) -> Dns {
-        Dns::start(DnsConfig { resolv_conf: directory.path().join("resolv.conf"), threads: 2 }).unwrap()
+        Dns::start(DnsConfig {
+            names_timeout: std::time::Duration::ZERO,
+            resolv_conf: directory.path().join("resolv.conf"),
+            threads: 2,
+        })
+        .unwrap()
     }
 
     /// The DNS of another agent on this host.

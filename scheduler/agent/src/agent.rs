@@ -10,6 +10,7 @@ use orch_api::histogram::Histogram;
 use orch_api::image::NamedImage;
 use orch_api::plane::ControlPlane;
 use orch_engine::engine::{Engine, EngineConfig, EngineError};
+use orch_netd::dns::handover::Inherited;
 use orch_netd::dns::{Dns, DnsConfig};
 use orch_netd::{Netd, NetdConfig};
 use orch_registry::Registries;
@@ -23,6 +24,9 @@ use crate::network::names;
 use crate::record::{RecordError, Records};
 use crate::shared::{Builds, Images, Networking, Shared};
 use crate::{boot, build, chain, facts, journal, metrics, observe, reconcile, removed_logs, routes};
+
+/// How long DNS queries wait for the first assignment: longer than an election. Without a leader, other names must resolve after all.
+const NAMES_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
 
 /// The agent could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +75,10 @@ impl Agent {
             None => Netd::open(networks),
         };
         let netd = Arc::new(netd.map_err(|e| AgentError::Netd(Box::new(e)))?);
-        let dns = Arc::new(Dns::start(DnsConfig::default()).map_err(AgentError::Dns)?);
+        let dns = Arc::new(
+            Dns::start(DnsConfig { names_timeout: NAMES_TIMEOUT, ..DnsConfig::default() }).map_err(AgentError::Dns)?,
+        );
+        dns.inherit(Inherited::take_over(&config.run_dir));
         let records = Records::open(&config.data_dir.join("agent"))?;
         let network = Networking::new(netd.cluster().underlay);
         let mut state = observe::adopt(&engine, &netd, &records);
@@ -103,10 +110,13 @@ impl Agent {
             version: watch::Sender::new(0),
         });
         names::attach_all(&shared);
+        shared.dns.inherit(Inherited::default());
         crate::copies::refresh_all(&shared);
         crate::log_driver::adopt(&shared, &containers);
         reconcile::spawn(&shared, link);
         tokio::spawn(disk_space::watch(shared.clone()));
+        tokio::spawn(crate::image::spares::keep(shared.clone()));
+        tokio::spawn(crate::memory_kills::watch(shared.clone()));
         build::clean(&shared);
         Ok(Self { shared, host_has_booted })
     }
@@ -129,6 +139,11 @@ impl Agent {
     /// The facts that this node reports about itself.
     pub fn facts(&self) -> NodeFacts {
         facts(&self.shared)
+    }
+
+    /// Whether it answers the DNS queries of any container.
+    pub fn serves_dns(&self) -> bool {
+        !self.shared.dns.serving().is_empty()
     }
 
     /// Its engine.

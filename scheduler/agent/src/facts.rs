@@ -21,6 +21,11 @@ const EMULATORS: [(&str, &str); 8] = [
     ("qemu-s390x", "s390x"),
 ];
 
+/// A disk is low with less than a tenth free: the removal of unused images, which begins earlier, has not helped.
+const LOW_DISK_SHARE: u64 = 10;
+/// A tenth of a large disk is more than a day of writes needs.
+const AMPLE_DISK_BYTES: u64 = 20 << 30;
+
 /// The facts that a node reports about itself.
 pub(crate) fn facts(shared: &Shared) -> NodeFacts {
     let Shared { config, netd, engine, .. } = shared;
@@ -36,6 +41,10 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
         let pools = Vec::from_iter(config.address_pools.iter().map(ToString::to_string));
         labels.insert(NodeFacts::ADDRESS_POOLS.to_owned(), pools.join(","));
     }
+    if config.data_dir != std::path::Path::new("/var/lib/orch") {
+        labels.insert(NodeFacts::DATA_DIR.to_owned(), config.data_dir.display().to_string());
+    }
+    labels.extend(is_disk_low(shared).then(|| (NodeFacts::DISK_LOW.to_owned(), config.data_dir.display().to_string())));
     let abilities = [
         &orch_spec::model::LIVE_KEYS[..],
         &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION, orch_spec::log_driver::ABILITY, orch_spec::trust::ABILITY],
@@ -64,6 +73,14 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
         mtu: own.and_then(|address| netd.underlay_mtu(address).ok()).unwrap_or(0),
         ..NodeFacts::default()
     }
+}
+
+/// Whether the disk of the data directory is nearly out of bytes or of files.
+pub(crate) fn is_disk_low(shared: &Shared) -> bool {
+    shared.engine.images().disk_space().is_ok_and(|disk| {
+        disk.free_bytes < (disk.bytes / LOW_DISK_SHARE).min(AMPLE_DISK_BYTES)
+            || disk.free_files < disk.files / LOW_DISK_SHARE / 2
+    })
 }
 
 /// This host's name.

@@ -8,4 +8,5 @@ pub(crate) mod logins;
 pub(crate) mod needs;
 pub(crate) mod pull;
 pub(crate) mod push;
+pub(crate) mod spares;
 pub(crate) mod trust;

@@ -32,6 +32,7 @@ mod lease;
 mod local;
 mod log_driver;
 pub mod lower;
+mod memory_kills;
 mod metrics;
 mod network;
 mod observe;

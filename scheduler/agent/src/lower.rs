@@ -84,6 +84,13 @@ pub struct HostNames {
     pub hosts: String,
 }
 
+fn way_to_image(image: &str) -> String {
+    match orch_spec::sent_files::is_image(image) {
+        true => "it has files of the project, so run `orch up` in the project's folder".to_owned(),
+        false => format!("fetch it with `orch image pull {image}`"),
+    }
+}
+
 /// Why no container can be created for a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
@@ -110,7 +117,7 @@ pub enum LowerError {
     #[error("volume `{0}` is not declared")]
     Volume(String),
     /// An image whose files are to be mounted is missing.
-    #[error("cannot mount image {0}: it is not on this node; fetch it with `orch image pull {0}`")]
+    #[error("cannot mount image {0}: it is not on this node; {way}", way = way_to_image(.0))]
     MountedImage(String),
     /// Devices that this node does not have.
     #[error(transparent)]

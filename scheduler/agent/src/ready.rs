@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use orch_engine::logs::reader::{LogQuery, LogReader, Next};
 use orch_netd::{Namespace, tcp};
@@ -19,6 +19,10 @@ use crate::health::Run;
 
 /// Short, because dependent containers start only after this one is ready.
 const PORT_POLL_INTERVAL: Duration = Duration::from_millis(15);
+/// Most servers listen sooner, and then cost no further report.
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(3);
+/// A container on the host's network sees all of the host's.
+const MAX_NAMED_LISTENERS: usize = 5;
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for the status line of an HTTP response.
 const STATUS_LINE_BYTES: u64 = 64;
@@ -82,13 +86,41 @@ fn wait_for_servers(shared: &Shared, run: &Run, is_ready: impl Fn(&[SocketAddr])
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         namespace => namespace?.enter()?,
     }
-    while process(shared, run).is_some() {
-        if is_ready(&reachable(tcp::listeners())) {
-            return Ok(true);
+    let (mut explain_at, mut is_met) = (Instant::now() + EXPLAIN_INTERVAL, false);
+    while !is_met && process(shared, run).is_some() {
+        let listeners = tcp::listeners();
+        is_met = is_ready(&reachable(listeners.clone()));
+        if !is_met {
+            if Instant::now() > explain_at {
+                explain_at += EXPLAIN_INTERVAL;
+                explain(shared, run, unmet(&listeners, &route_ports(shared, run).unwrap_or_default()));
+            }
+            std::thread::sleep(PORT_POLL_INTERVAL);
         }
-        std::thread::sleep(PORT_POLL_INTERVAL);
     }
-    Ok(false)
+    explain(shared, run, String::new());
+    Ok(is_met)
+}
+
+/// Puts into the task's status why it is not ready.
+fn explain(shared: &Shared, run: &Run, text: String) {
+    let mut state = shared.lock();
+    let Some(seen) = state.observed.tasks.get_mut(&run.task).filter(|seen| seen.not_ready != text) else { return };
+    seen.not_ready = text;
+    drop(state);
+    shared.touch();
+}
+
+fn unmet(listeners: &[SocketAddr], route_ports: &[u16]) -> String {
+    // Each sandbox has the socket of its name server.
+    let own = listeners.iter().filter(|it| it.ip() != Ipv4Addr::new(127, 0, 0, 11));
+    let own = Vec::from_iter(own.take(MAX_NAMED_LISTENERS).map(ToString::to_string));
+    let found = if own.is_empty() { "no port".to_owned() } else { own.join(", ") };
+    let servers = reachable(listeners.to_vec());
+    let lacking = route_ports.iter().find(|port| servers.iter().all(|server| server.port() != **port));
+    let wanted =
+        lacking.map_or("its `x-ready` is not met".to_owned(), |port| format!("its route needs 0.0.0.0:{port}"));
+    format!("it listens on {found}, and {wanted}")
 }
 
 /// The container's init process; `None` once this run has ended.

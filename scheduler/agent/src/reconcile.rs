@@ -77,6 +77,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
             if assignment.version > 0 {
                 // Before planning: a container may resolve its dependencies as its first act.
                 names::apply(&to, &assignment);
+                to.dns.release_queries();
                 crate::image::trust::remember(&to, &assignment);
                 let current = {
                     let mut state = to.lock();
@@ -122,7 +123,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, link: NodeLink) {
     tokio::spawn(ingress::supervise(shared.clone(), reports.clone()));
     tokio::spawn(crate::network::encryption::watch(shared.clone(), reports.clone()));
     tokio::spawn(crate::log_driver::report_losses(shared.clone(), reports.clone()));
-    tokio::spawn(report::report_devices(shared.clone(), reports.clone()));
+    tokio::spawn(report::report_facts(shared.clone(), reports.clone()));
     tokio::spawn(report::report_changes(shared.clone(), reports));
     tokio::spawn(lease::renew(shared.clone(), leases));
     tokio::spawn(cluster::apply_changes(shared.clone()));

@@ -15,8 +15,8 @@ const REPORT_PAUSE_FACTOR: u32 = 8;
 const MIN_REPORT_PAUSE: Duration = Duration::from_millis(5);
 /// The check may have been slow only because the host was busy.
 const MAX_REPORT_PAUSE: Duration = Duration::from_millis(20);
-/// Between two reads of the files that describe devices. Drivers write them at boot and when they are updated.
-const DEVICE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Between two reads of the free space, and of the files that describe devices. Drivers write those at boot and when they are updated.
+const FACTS_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports every change since the last report.
 pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
@@ -69,14 +69,15 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
     }
 }
 
-/// Reports the node's facts again when its devices change.
-pub(crate) async fn report_devices(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
-    let mut known = shared.engine.cdi_devices().names();
+/// Reports the node's facts again when its devices change, or its disk fills up.
+pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
+    let observe = || (shared.engine.cdi_devices().names(), crate::facts::is_disk_low(&shared));
+    let mut known = observe();
     while !reports.is_closed() {
-        tokio::time::sleep(DEVICE_POLL_INTERVAL).await;
-        let now = shared.engine.cdi_devices().names();
+        tokio::time::sleep(FACTS_POLL_INTERVAL).await;
+        let now = observe();
         if now != known {
-            tracing::info!(devices = now.join(", "), "devices of this node changed");
+            tracing::info!(devices = now.0.join(", "), is_disk_low = now.1, "facts of this node changed");
             if reports.send(NodeReport::Facts(crate::facts(&shared))).await.is_err() {
                 return;
             }

@@ -5,6 +5,7 @@ mod changes;
 mod container;
 mod egress;
 mod event;
+mod forward;
 mod image;
 mod ingress;
 mod log;
@@ -57,6 +58,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::INFO, system::info)
         .serve(&routes::UNENFORCED, system::unenforced_limits)
         .serve(&routes::MISSING_PATHS, system::missing_paths)
+        .serve(&routes::EMPTY_PATHS, system::empty_paths)
         .serve(&routes::DISK_USE, system::disk_use)
         .serve(&routes::PRUNE, system::prune)
         .serve(&routes::CONTAINERS, container::list)
@@ -76,6 +78,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::WAIT_FOR_CONTAINER, container::wait)
         .serve(&routes::ATTACH, container::attach)
         .serve(&routes::EXEC, session::exec)
+        .serve(&routes::FORWARD_PORT, forward::forward)
         .serve(&routes::CONTAINER_CHANGES, changes::changes)
         .serve(&routes::EXPORT_CONTAINER, changes::export)
         .serve(&routes::COMMIT_CONTAINER, changes::commit)

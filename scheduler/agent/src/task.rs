@@ -197,6 +197,10 @@ pub struct ObservedTask {
     pub is_in_grace_period: bool,
     /// Open sessions of `exec` and `attach`.
     pub sessions: usize,
+    /// When the kernel last killed one of its processes for lack of memory while it kept running, in milliseconds since the epoch.
+    pub memory_kill_at: Option<u64>,
+    /// Why its readiness condition is not met yet.
+    pub not_ready: String,
     /// Why it cannot sleep.
     pub sleep_problem: String,
     /// Its current record.
@@ -414,12 +418,13 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         image_id: container.map(|c| c.image_id.clone()).unwrap_or_default(),
         exit_code: container.filter(|_| !running && sleep.is_none()).and_then(|c| c.exit_code),
         oom_killed: container.is_some_and(|c| c.oom_killed),
+        memory_kill_at: seen.memory_kill_at,
         health: sleep.map_or(if running { seen.health } else { Health::None }, |sleep| sleep.health),
         sleeping: sleep.is_some() && !running,
         sleeps: record.sleeps.saturating_sub((running && seen.is_asleep()).into()),
         confirmed_stop: desired.unconfirmed_stop,
         image_ports: seen.image_ports.clone(),
-        health_output: seen.failed_probe().map(|probe| probe.output.clone()).unwrap_or_default(),
+        health_output: seen.failed_probe().map_or(&seen.not_ready, |probe| &probe.output).clone(),
         restarts: record.restarts,
         restart_generation: record.restart_generation,
         error: error.map(|e| e.message.clone()).unwrap_or_default(),

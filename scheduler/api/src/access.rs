@@ -57,7 +57,7 @@ impl Access {
 /// The limits of a route for clients that are bound to stacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Confinement {
-    /// They cannot call it. This includes routes that change or send images: that could change what other stacks run.
+    /// They cannot call it.
     Closed,
     /// It concerns no stack, and changes nothing that other stacks use.
     Free,
@@ -75,6 +75,14 @@ pub enum Confinement {
     Events,
     /// The answer consists of objects that name their stack at this place (a JSON pointer); those of others are left out.
     Listed(&'static str),
+    /// It lists images; those with the files of other stacks are left out.
+    Images,
+    /// It stores an offered image, whose names must be those of their stacks: others could change what other stacks run.
+    ImageOffer,
+    /// The same for an image that is made from an archive.
+    ImageImport,
+    /// The same for a build, which also must not reach the host, and gets a cache of its own.
+    Build,
     /// It reads from a container.
     Look,
     /// It acts within a container.

@@ -120,8 +120,14 @@ pub enum Endpoint {
         /// Own certificate, and the trusted CA.
         config: Arc<rustls::ClientConfig>,
     },
-    /// A program whose standard input and output are the connection (`ssh host orch system dial-stdio`).
-    Program(Vec<String>),
+    /// Any other way, such as ssh, or the first of several managers that answers.
+    Other(Arc<dyn Connector>),
+}
+
+/// Makes the connections of an [`Endpoint::Other`], and names it in errors.
+pub trait Connector: std::fmt::Debug + std::fmt::Display + Send + Sync {
+    /// Connects.
+    fn connect(&self) -> BoxFuture<'_, std::io::Result<Box<dyn Connection>>>;
 }
 
 impl std::fmt::Display for Endpoint {
@@ -129,7 +135,7 @@ impl std::fmt::Display for Endpoint {
         match self {
             Self::Unix(path) => write!(f, "{}", path.display()),
             Self::Tls { address, .. } => f.write_str(address),
-            Self::Program(words) => f.write_str(&words.join(" ")),
+            Self::Other(connector) => write!(f, "{connector}"),
         }
     }
 }
@@ -160,20 +166,7 @@ impl Endpoint {
                 let elapsed = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "it does not answer");
                 Ok(Box::new(tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.map_err(elapsed)??))
             }
-            Self::Program(words) => {
-                let (program, arguments) = words.split_first().ok_or(std::io::ErrorKind::InvalidInput)?;
-                let mut child = tokio::process::Command::new(program)
-                    .args(arguments)
-                    .stdin(std::process::Stdio::piped())
-                    .stdout(std::process::Stdio::piped())
-                    .spawn()?;
-                let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-                    return Err(std::io::ErrorKind::BrokenPipe.into());
-                };
-                // It exits when its pipes close; this task reaps it.
-                tokio::spawn(async move { child.wait().await });
-                Ok(Box::new(tokio::io::join(stdout, stdin)))
-            }
+            Self::Other(connector) => connector.connect().await,
         }
     }
 }

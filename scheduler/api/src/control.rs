@@ -471,6 +471,15 @@ pub struct TaskView {
     pub one_off: bool,
     /// The node it is on; empty while it has none.
     pub node: String,
+    /// The host name of that node, in a cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub hostname: String,
+    /// That node is down, so the status is only the last one that it has reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unreachable: bool,
+    /// Its last exit that no user has asked for, also if it has been restarted since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_crash: Option<crate::status::CrashView>,
     /// Name of its container.
     pub container_name: String,
     /// Image as the file names it.

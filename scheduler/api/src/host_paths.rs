@@ -4,10 +4,37 @@ use std::collections::BTreeSet;
 
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::{ErrorCode, ErrorDetail};
 
 /// The file name of Docker's socket. A bind never creates a folder of that name.
 const DOCKER_SOCKET: &str = "/docker.sock";
+
+/// A bind mount of a path in the client's project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct LocalBind {
+    /// Its service.
+    pub service: String,
+    /// Its source, an absolute path.
+    pub path: String,
+    /// Its path in the container.
+    pub target: String,
+    /// The service has placement constraints, so some nodes never run it.
+    pub is_constrained: bool,
+    /// In an answer: the deployed service has files that were sent for it.
+    #[serde(default)]
+    pub was_sent: bool,
+}
+
+/// Paths of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PathsQuery {
+    /// Absolute paths.
+    pub path: Vec<String>,
+}
 
 /// The paths that the services of a stack need.
 pub fn required(spec: &StackSpec) -> Vec<String> {

@@ -63,6 +63,9 @@ pub struct NamedImage {
     /// Its platform: `linux/arm64`; empty if not specified.
     #[serde(default)]
     pub platform: String,
+    /// A registry has given it this name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pulled: bool,
 }
 
 /// A node that has an image.

@@ -43,6 +43,7 @@ mod schema;
 pub mod service;
 pub mod session;
 pub mod snapshot;
+pub mod status;
 pub mod stream;
 pub mod tls;
 pub mod trust;

@@ -574,6 +574,12 @@ pub struct VolumeSummary {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Info {
+    /// The agent has just started, and lacks the names and routes of its containers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_assignment: bool,
+    /// The file of the agent's executable has not been replaced since its start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_installed_executable: bool,
     /// Version of orch.
     pub version: String,
     /// Node id.
@@ -692,4 +698,36 @@ pub struct Held {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
     pub held_by: Vec<Holder>,
+}
+
+/// The results of `system doctor`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct HostChecks {
+    /// The name of the host that was checked.
+    pub hostname: String,
+    /// In the order in which they ran.
+    pub findings: Vec<Finding>,
+}
+
+/// The result of one check of `system doctor`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Finding {
+    /// Name of the check.
+    pub check: String,
+    /// Whether the host has passed it.
+    pub ok: bool,
+    /// The state of the host.
+    pub found: String,
+    /// The step that makes a failed check pass.
+    pub remedy: String,
+}
+
+/// A connection to a port of a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ForwardRequest {
+    /// The TCP port.
+    pub port: u16,
 }

@@ -32,6 +32,9 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Ids and names of the images that services may need later, each with its holder. A worker asks a manager.
     fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, assignment::Holder)>, ErrorDetail>>;
 
+    /// Ids and names of the images that this node keeps in case another one is lost. Returns when they differ from `known`: never on a worker.
+    fn spare_images(&self, known: BTreeSet<String>) -> BoxFuture<'_, BTreeSet<String>>;
+
     /// Removes a volume of this node with its record, or returns what holds it. A worker removes none.
     fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<assignment::Holder>, ErrorDetail>>;
 

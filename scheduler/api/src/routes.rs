@@ -57,6 +57,7 @@ mod node;
 mod object;
 mod peer;
 mod stack;
+mod status;
 mod trust;
 
 pub use self::cluster::*;
@@ -67,6 +68,7 @@ pub use self::node::*;
 pub use self::object::*;
 pub use self::peer::*;
 pub use self::stack::*;
+pub use self::status::*;
 pub use self::trust::*;
 
 /// The OpenAPI 3.1 document of all routes but those between nodes. `UPDATE_EXPECT=1 cargo test -p orch-api --lib` rewrites it.
@@ -86,6 +88,7 @@ pub fn all() -> impl Iterator<Item = &'static Rule> {
         container::RULES,
         image::RULES,
         ingress::RULES,
+        status::RULES,
         trust::RULES,
     ];
     PARTS.iter().copied().flatten().copied()

@@ -12,6 +12,9 @@ pub const PROTOCOL: &str = "orch-stream";
 /// Largest payload that is accepted: pipes hand over at most 64 KiB at once, and errors are short.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 
+/// Bytes of a forwarded connection in one frame.
+const FORWARD_BYTES: usize = 64 << 10;
+
 /// What a frame carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -127,6 +130,38 @@ pub async fn write_frame<W: AsyncWrite + Unpin>(writer: &mut W, frame: &Frame) -
     buffer.extend_from_slice(&frame.payload);
     writer.write_all(&buffer).await?;
     writer.flush().await
+}
+
+/// Carries a TCP connection in frames until both of its directions have ended. `data` is the kind of the frames that this side sends.
+///
+/// The end of a direction is a frame of its own, since ssh does not pass on a half-closed connection.
+///
+/// # Errors
+/// When either connection breaks.
+pub async fn forward(
+    mut socket: tokio::net::TcpStream,
+    framed: impl AsyncRead + AsyncWrite,
+    data: Kind,
+) -> std::io::Result<()> {
+    socket.set_nodelay(true)?;
+    let ((mut from_socket, mut to_socket), (mut reader, mut writer)) = (socket.split(), tokio::io::split(framed));
+    let outward = async {
+        let mut buffer = vec![0; FORWARD_BYTES];
+        while let count @ 1.. = from_socket.read(&mut buffer).await? {
+            write_frame(&mut writer, &Frame::new(data, buffer[..count].to_vec())).await?;
+        }
+        write_frame(&mut writer, &if data == Kind::Stdin { Frame::new(Kind::StdinEof, "") } else { Frame::exit(0) })
+            .await
+    };
+    let inward = async {
+        loop {
+            match read_frame(&mut reader).await?.ok_or(std::io::ErrorKind::ConnectionAborted)? {
+                Frame { kind: Kind::Stdin | Kind::Stdout, payload } => to_socket.write_all(&payload).await?,
+                _ => return to_socket.shutdown().await,
+            }
+        }
+    };
+    tokio::try_join!(outward, inward).map(drop)
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@ use rustls::sign::CertifiedKey;
 pub struct Certificate {
     /// The chain, which is not empty, and its key.
     pub key: Arc<CertifiedKey>,
+    /// The beginning of its validity, milliseconds since the epoch.
+    pub not_before: u64,
     /// The end of its validity, milliseconds since the epoch.
     pub not_after: u64,
 }
@@ -40,11 +42,12 @@ impl Certificate {
     pub fn read(pair: &KeyedChain) -> Result<Self, String> {
         let chain = chain(&pair.chain.0)?;
         let (_, first) = x509_parser::parse_x509_certificate(&chain[0]).map_err(|_| "the certificate is damaged")?;
-        let not_after = u64::try_from(first.validity().not_after.timestamp()).unwrap_or(0) * 1000;
+        let [not_before, not_after] = [first.validity().not_before, first.validity().not_after]
+            .map(|it| u64::try_from(it.timestamp()).unwrap_or(0) * 1000);
         let key = PrivateKeyDer::from_pem_slice(without_mark(&pair.key.0))
             .map_err(|_| "the key is not in PEM format, or has a passphrase")?;
         match CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()) {
-            Ok(key) => Ok(Self { key: Arc::new(key), not_after }),
+            Ok(key) => Ok(Self { key: Arc::new(key), not_before, not_after }),
             Err(rustls::Error::InconsistentKeys(_)) => {
                 Err("the key does not belong to the first certificate".to_owned())
             }

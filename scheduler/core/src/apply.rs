@@ -144,6 +144,10 @@ impl State {
                 changes.objects = true;
                 return Ok(Answer::default());
             }
+            Command::Notification { name, command } => {
+                self.change_notification(moment, name, command);
+                return Ok(Answer::default());
+            }
             Command::Backups(command) => {
                 self.change_backups(moment, command);
                 return Ok(Answer::default());

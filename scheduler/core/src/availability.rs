@@ -87,10 +87,12 @@ impl State {
         let time = self.time;
         let Some(task) = self.tasks.get(id) else { return };
         let since = if is_available(self, task) { None } else { Some(task.unavailable_since.unwrap_or(time)) };
-        if since != task.unavailable_since
+        let is_missed = since.is_some() && task.desired == DesiredTask::Running && self.follows(crate::rules::PROBLEMS);
+        let missed_since = is_missed.then(|| task.missed_since.unwrap_or(time));
+        if (since, missed_since) != (task.unavailable_since, task.missed_since)
             && let Some(task) = self.tasks.get_mut(id)
         {
-            task.unavailable_since = since;
+            (task.unavailable_since, task.missed_since) = (since, missed_since);
         }
     }
 }

@@ -108,6 +108,7 @@ impl State {
             kept_binds,
             ingress,
             trust,
+            notifications,
             requests,
             tracked,
             releases,
@@ -136,6 +137,7 @@ impl State {
         sum.add_items(kept_binds);
         sum.add_items(tracked);
         sum.add_items(releases);
+        sum.add_items(notifications);
         sum.add_items(secrets);
         sum.add_items(configs);
         sum.add_items(nodes);

@@ -184,6 +184,13 @@ pub enum Command {
     AutoUpdate(crate::state::AutoUpdateCommand),
     /// Changes the rules for signatures.
     Trust(crate::TrustCommand),
+    /// Change a notification.
+    Notification {
+        /// Its name.
+        name: String,
+        /// The change.
+        command: crate::NotificationCommand,
+    },
     /// Change the scheduled backups.
     Backups(BackupCommand),
     /// Change the snapshots, the replicas or the time to live of a stack.

@@ -520,6 +520,19 @@ pub enum Forbidden {
         /// The client.
         client: String,
     },
+    /// A name for an image that others may run.
+    #[error(
+        "client {client} may not name an image {name}: the name must begin with {}-, and no other stack or privileged service may run it",
+        stacks.join("- or ")
+    )]
+    Image {
+        /// The name.
+        name: String,
+        /// The client.
+        client: String,
+        /// Its stacks.
+        stacks: Vec<String>,
+    },
 }
 
 impl Hint for Refusal {

@@ -92,7 +92,11 @@ impl State {
 
     /// The services whose tasks keep failing on a node.
     pub fn faulty_services<'s>(&'s self, node: &'s Node) -> impl Iterator<Item = &'s String> {
-        node.faulty.keys().filter(|service| is_faulty(self, node, service))
+        let exists = |key: &str| {
+            key.split_once('/')
+                .is_some_and(|(stack, name)| self.stacks.get(stack).is_some_and(|it| it.services.contains_key(name)))
+        };
+        node.faulty.keys().filter(move |service| exists(service) && is_faulty(self, node, service))
     }
 
     /// Whether a node gets a task like this one only when no other node accepts it.

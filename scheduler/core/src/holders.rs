@@ -147,6 +147,17 @@ impl State {
         needed
     }
 
+    /// Ids and names of the images that every manager keeps, because no registry has them: built ones and sent files.
+    pub fn spare_images(&self) -> BTreeSet<String> {
+        let mut images = BTreeSet::new();
+        for service in self.stacks.values().filter(|_| self.nodes.len() > 1).flat_map(|it| it.services.values()) {
+            let spec = &self.revision(service.revision).spec;
+            images.extend(spec.further_images().filter(|it| orch_spec::sent_files::is_image(it)).cloned());
+            images.extend(spec.build.as_ref().map(|_| service.image_id.clone()).filter(|id| !id.is_empty()));
+        }
+        images
+    }
+
     /// The holders of images that end with a `down` of these services. `with_data`: the snapshots of a copy and replicas may go too.
     pub fn ending_holders(&self, stack: &str, services: &[String], with_data: bool) -> Vec<Holder> {
         let mut ending = Vec::new();

@@ -104,16 +104,12 @@ fn is_over(state: &State, task: &Task) -> bool {
 fn result(tasks: &[&Task]) -> (Option<i32>, String) {
     let has_completed = |task: &Task| task.status.state == TaskState::Exited && task.status.exit_code == Some(0);
     let Some(failed) = tasks.iter().find(|task| !has_completed(task)) else {
-        return if tasks.is_empty() {
-            (None, "its containers were removed".to_owned())
-        } else {
-            (Some(0), String::new())
-        };
+        return if tasks.is_empty() { (None, JobRun::REMOVED.to_owned()) } else { (Some(0), String::new()) };
     };
     let status = &failed.status;
     let error = match status.state {
         TaskState::Failed => status.error.clone(),
-        _ if failed.desired != DesiredTask::Running => "was stopped".to_owned(),
+        _ if failed.desired != DesiredTask::Running => JobRun::STOPPED.to_owned(),
         _ => String::new(),
     };
     (status.exit_code.or(status.error_code), error)

@@ -26,6 +26,7 @@ mod auto_update;
 mod availability;
 mod checksum;
 mod command;
+mod crash;
 mod dependency;
 pub mod drain;
 mod encryption;
@@ -42,12 +43,14 @@ mod job;
 mod job_run;
 pub mod lease;
 mod node;
+mod notification;
 mod operation;
 mod place;
 pub mod plan;
 mod policy;
 mod pre_start;
 mod pre_update;
+mod problem;
 mod prospect;
 pub mod rebalance;
 mod release;
@@ -83,6 +86,7 @@ pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, ReleaseFaul
 pub use ingress::ServedRoute;
 pub use operation::{Answer, Changes, Plan, Targets};
 pub use place::{Explanation, Obstacle};
+pub use problem::Now;
 pub use prospect::{Awaited, Cause, Prospect};
 pub use release::Undo;
 pub use state::security;
@@ -103,6 +107,8 @@ pub use state::{
     BackupRecord, Exchange, Failover, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind, Restoring,
     ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
+pub use state::{Crash, Message, Notification, NotificationCommand, NotificationSettings};
 pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{OpenRequest, Progress, Release, ReleaseOrigin, ReleaseResult, Releases, TrackedRequest, Wish};
+pub use state::{Problem, ProblemKind};
 pub use trust::TrustCommand;

@@ -76,6 +76,7 @@ impl State {
         let removes_stopped = self.follows(crate::rules::AS_COMPOSE);
         let keeps_anonymous_volumes = self.follows_stamps();
         let keeps_reason = self.follows(crate::rules::TYPED_REASONS);
+        let keeps_memory_kills = self.follows(crate::rules::PROBLEMS);
         for status in statuses {
             let Some(task) = self.tasks.get_mut(&status.task) else { continue };
             // Ignore tasks that are not assigned to this node.
@@ -88,6 +89,7 @@ impl State {
             }
             task.status.anonymous_volumes.retain(|_| keeps_anonymous_volumes);
             task.status.reason.take_if(|_| !keeps_reason);
+            task.status.memory_kill_at.take_if(|_| !keeps_memory_kills);
             task.changed = index;
             if task.remove_ended
                 && (task.desired == DesiredTask::Running || removes_stopped && task.desired == DesiredTask::Stopped)
@@ -102,6 +104,7 @@ impl State {
                 changes.objects = true;
             }
             self.refresh_availability(&status.task);
+            self.note_crash(&status.task, &former);
             if status.image_ports != former.image_ports {
                 self.touch_endpoints(&status.task);
             }

@@ -2,9 +2,10 @@
 //!
 //! Such a client must not reach the host or the containers of others. Every command is checked here, as a part of applying it, so no route
 //! of the API is a way around. Its own settings are limited, and so are those that others have given its stacks: it could otherwise enter a
-//! privileged container, or share its namespaces and mounts.
+//! privileged container, or share its namespaces and mounts. Only a release may keep those: see `granted`.
 
 mod backup;
+mod granted;
 mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,25 +51,42 @@ impl Bound {
         }
     }
 
-    fn check_spec(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
+    /// `may_keep`: what an admin has deployed may stay. Changes of such services are judged by their plan.
+    fn check_spec(&self, state: &State, spec: &StackSpec, may_keep: bool) -> Result<(), Forbidden> {
         self.require_stack(&spec.name)?;
+        let present = state.stacks.get(&spec.name).filter(|_| may_keep);
         if state.keeps_stack_data() {
             // A copy shares the snapshots of its original.
             spec.copy.iter().try_for_each(|copy| self.require_stack(&copy.original))?;
-            self.check_policy(state, spec)?;
+            match present.filter(|it| it.data.policy.as_ref() == spec.extensions.get(orch_spec::snapshot::KEY)) {
+                Some(_) => self.check_policy_secrets(state, spec)?,
+                None => self.check_policy(state, spec)?,
+            }
         }
-        spec.services
-            .iter()
-            .try_for_each(|(name, service)| self.check_service(name, service, state.follows(rules::LOG_DRIVERS)))?;
+        for (name, service) in &spec.services {
+            let deployed = present.and_then(|it| it.services.get(name)).map(|it| state.revision(it.revision));
+            if deployed.is_none_or(|it| self.check_revision(state, name, it).is_ok()) {
+                self.check_service(name, service, state.follows(rules::LOG_DRIVERS))?;
+            }
+        }
         for (key, volume) in &spec.volumes {
             let full = if volume.name.is_empty() { format!("{}_{key}", spec.name) } else { volume.name.clone() };
             let is_present = state.volumes.get(&full).is_some_and(|present| present.driver_opts == volume.driver_opts);
             // The local driver has the options of mount(8). Others may have created a remote file system for the stack.
-            if !volume.driver_opts.is_empty() && (!is_present || is_of_host(&volume.driver_opts)) {
+            if !volume.driver_opts.is_empty() && (!is_present || is_of_host(&volume.driver_opts) && present.is_none()) {
                 return Err(self.setting(format!("volume {key}"), "driver_opts"));
             }
         }
-        for (key, network) in &spec.networks {
+        let is_kept = |key: &String, network: &orch_spec::model::NetworkSpec| {
+            let mut own =
+                state.networks.values().filter(|it| present.is_some() && it.stack == spec.name && it.key == *key);
+            own.any(|it| {
+                it.name.as_str() == network.name
+                    && it.definition.driver == network.driver.as_deref().unwrap_or("bridge")
+                    && it.definition.driver_opts == network.driver_opts
+            })
+        };
+        for (key, network) in spec.networks.iter().filter(|(key, network)| !is_kept(key, network)) {
             if let Some(driver) = network.driver.as_deref().filter(|driver| is_lan_driver(driver)) {
                 return Err(self.setting(format!("network {key}"), format!("driver: {driver}")));
             }
@@ -102,8 +120,23 @@ impl Bound {
     }
 
     pub(crate) fn check_apply(&self, state: &State, request: &ApplyStack) -> Result<(), Forbidden> {
-        self.check_spec(state, &request.spec)?;
+        self.check_spec(state, &request.spec, state.follows(rules::GRANTED_SETTINGS))?;
+        self.check_release(state, &request.spec.name)
+    }
+
+    /// A restore writes the data of all services, so none may have a setting of an admin.
+    pub(crate) fn check_restore(&self, state: &State, request: &ApplyStack) -> Result<(), Forbidden> {
+        self.check_spec(state, &request.spec, false)?;
         self.check_present(state, &request.spec.name)
+    }
+
+    /// Checks a stack before a release, whose plan is judged later.
+    pub(crate) fn check_release(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
+        if state.follows(rules::GRANTED_SETTINGS) {
+            self.require_stack(stack)
+        } else {
+            self.check_present(state, stack)
+        }
     }
 
     /// A folder as repository is a file of the host, and an external secret is not the stack's.
@@ -115,6 +148,11 @@ impl Bound {
         if !policy.include.is_empty() && state.records_backups() {
             return Err(self.setting(of(), "x-snapshots.include"));
         }
+        self.check_policy_secrets(state, spec)
+    }
+
+    fn check_policy_secrets(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
+        let policy = spec.snapshot_policy();
         let present = state.stacks.get(&spec.name).map(|stack| &stack.data);
         let is_unchanged = |key: &str| {
             let is_same = |data: &crate::StackData| {
@@ -133,7 +171,7 @@ impl Bound {
         match command {
             DataCommand::Begin { stack, .. } => {
                 self.require_stack(state.original_of(stack))?;
-                self.check_present(state, stack)
+                self.check_release(state, stack)
             }
             DataCommand::Reserve { stack, .. }
             | DataCommand::BackedUp { stack, .. }
@@ -166,7 +204,7 @@ impl Bound {
                 if request.container_name.as_deref().is_some_and(limits::is_like_id) {
                     return Err(self.setting(format!("service {}", request.service), "container_name"));
                 }
-                request.spec.iter().try_for_each(|spec| self.check_spec(state, spec))?;
+                request.spec.iter().try_for_each(|spec| self.check_spec(state, spec, false))?;
                 self.check_present(state, &request.stack)?;
                 request
                     .container_name
@@ -178,7 +216,8 @@ impl Bound {
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
-            Command::Change { stack, .. } | Command::RollbackStack { stack, .. } => self.check_present(state, stack),
+            Command::Change { stack, .. } => self.check_present(state, stack),
+            Command::RollbackStack { stack, .. } => self.check_release(state, stack),
             Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
             Command::Scale(request) => self.check_present(state, &request.stack),
@@ -236,6 +275,7 @@ impl Bound {
             | Command::Ingress(_)
             | Command::AutoUpdate(_)
             | Command::Trust(_)
+            | Command::Notification { .. }
             | Command::Backups(_)
             | Command::RemoveNode { .. } => self.require_stack(""),
         }
@@ -278,6 +318,9 @@ impl Bound {
     /// Checks what the names in the new specifications refer to.
     pub(crate) fn check_planned(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
         let Some(stack) = records.stack.as_ref().map(|stack| stack.name.as_str()) else { return Ok(()) };
+        if state.follows(rules::GRANTED_SETTINGS) {
+            self.check_changed_services(state, records)?;
+        }
         let foreign = state.foreign_hosts(|other| !self.stacks.contains(other));
         let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect();
         for revision in records.revisions.values() {
@@ -293,6 +336,12 @@ impl Bound {
                 .find(|it| !self.stacks.contains(it.target(stack).0) && it.target(stack).0 != stack && !is_given(*it))
             {
                 return Err(self.object("stack", auth.target(stack).0));
+            }
+            let mut images = revision.spec.further_images().chain([&revision.spec.image]);
+            if let Some(image) = images.find(|it| orch_spec::sent_files::is_foreign(it, &self.stacks))
+                && state.follows(rules::GRANTED_SETTINGS)
+            {
+                return Err(self.object("image", image));
             }
             for name in revision.networks.values() {
                 let network = state.networks.get(name).or_else(|| records.networks.get(name));

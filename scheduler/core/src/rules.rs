@@ -138,6 +138,10 @@ pub(crate) const HOST_NETWORKS: u32 = 27;
 pub(crate) const JOINED_UPDATES: u32 = 27;
 /// A service can have `userns_mode: keep-id`.
 pub(crate) const KEEP_ID: u32 = 27;
+/// Tasks record their crashes and since when they are missed, and the state has notifications.
+pub(crate) const PROBLEMS: u32 = 27;
+/// A client that is bound to stacks may deploy settings that an admin has deployed, as long as it leaves them unchanged.
+pub(crate) const GRANTED_SETTINGS: u32 = 27;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;

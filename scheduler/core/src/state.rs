@@ -12,6 +12,8 @@ mod job_run;
 mod member;
 mod network;
 mod node;
+mod notification;
+mod problem;
 mod release;
 mod replacement;
 mod replica;
@@ -51,6 +53,9 @@ pub use network::{
 };
 pub(crate) use network::{leave_network, volume_driver};
 pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
+pub use notification::{Message, Notification, NotificationCommand, NotificationSettings};
+pub(crate) use problem::why;
+pub use problem::{Problem, ProblemKind};
 pub use release::{Release, ReleaseOrigin, ReleaseResult, Releases};
 pub use replica::{Failover, Replica};
 pub use request::Requests;
@@ -63,7 +68,7 @@ pub use stack_data::{
     BackupRecord, Exchange, KnownBackup, KnownFolder, PausedSchedule, RestoreKind, Restoring, ScheduleHold, SkipReason,
     SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
-pub use task::{Draining, HandOver, Serving, Task, state_word};
+pub use task::{Crash, Draining, HandOver, Serving, Task, state_word};
 pub(crate) use task::{holder_of, reservation_holder, vip_holder};
 pub use task_index::TaskIndex;
 pub use tasks::Tasks;
@@ -165,6 +170,9 @@ pub struct State {
     /// Who must have signed which images.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub trust: Arc<BTreeSet<orch_spec::trust::TrustRule>>,
+    /// Where messages about problems go, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub notifications: BTreeMap<String, Notification>,
     /// Recent requests, for deduplication.
     #[serde(default)]
     pub requests: Requests,

@@ -473,6 +473,10 @@ impl NodeFacts {
     pub const EMULATED: &str = "orch.emulated";
     /// The label that lists the host's [pools of addresses](crate::address_pool), separated by commas.
     pub const ADDRESS_POOLS: &str = "orch.address-pools";
+    /// The label that names the node's data directory, unless it is the usual one.
+    pub const DATA_DIR: &str = "orch.data-dir";
+    /// The label that names the node's data directory while its disk is nearly full.
+    pub const DISK_LOW: &str = "orch.disk-low";
     /// The label that lists the keys of services which the node carries out, and an older one would ignore.
     pub const ABILITIES: &str = "orch.abilities";
     /// In that list: the node can encrypt its tunnels.
@@ -586,6 +590,9 @@ pub struct TaskStatus {
     pub exit_code: Option<i32>,
     /// The kernel's OOM killer ended the last run.
     pub oom_killed: bool,
+    /// When it last killed a process while the container kept running, in milliseconds since the epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_kill_at: Option<u64>,
     /// See [`Health`].
     pub health: Health,
     /// Output of the last failed probe, cut.

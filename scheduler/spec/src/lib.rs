@@ -65,3 +65,5 @@ mod suggest;
 pub use suggest::suggest;
 mod words;
 mod yaml;
+
+pub use orch_holder::sent_files;

@@ -3,12 +3,15 @@
 //! The state machine checks their changes ([`orch_core::Forbidden`]). Here is the rest: what they see, and what they do in containers. Each
 //! route declares its [`Confinement`].
 
+mod body;
+mod image;
+
 use std::collections::BTreeSet;
 
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::to_bytes;
 use axum::extract::Request;
-use axum::http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use axum::http::header::CONTENT_LENGTH;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -18,8 +21,10 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ExecRequest;
 use orch_api::route::Rule;
 use orch_core::State;
+use orch_spec::sent_files;
 use serde_json::Value;
 
+use self::body::{not_allowed, with_checked_body};
 use crate::control::Control;
 use crate::refused::{MAX_JSON_BYTES, Refused};
 
@@ -74,8 +79,19 @@ pub(super) async fn run(
                 let text = format!("{} is ambiguous: write the whole name, with its stack", unescape(&named));
                 Refused::from(ErrorDetail::new(ErrorCode::Conflict, text)).into_response()
             }
-            answer => keep(answer, place, client.stacks).await,
+            answer => keep(answer, is_of(place, client.stacks)).await,
         },
+        Confinement::Images => {
+            let is_foreign = |name: &Value| name.as_str().is_some_and(|it| sent_files::is_foreign(it, client.stacks));
+            let is_shared = |image: &Value| !image["references"].as_array().into_iter().flatten().any(is_foreign);
+            keep(next.run(request).await, is_shared).await
+        }
+        Confinement::ImageOffer | Confinement::ImageImport | Confinement::Build => {
+            match image::check(control, (client.name, &stacks), confinement, request).await {
+                Ok(request) => next.run(request).await,
+                Err(refused) => refused.into_response(),
+            }
+        }
         Confinement::Look | Confinement::Enter | Confinement::Exec => {
             let found = control.read(|state| {
                 let stack = stack_of(state, &named)?;
@@ -87,7 +103,7 @@ pub(super) async fn run(
                 Some((true, Ok(()))) if confinement == Confinement::Enter => next.run(request).await,
                 Some((true, Ok(()))) => match unprivileged(request).await {
                     Ok(request) => next.run(request).await,
-                    Err(detail) => Refused::from(detail).into_response(),
+                    Err(refused) => refused.into_response(),
                 },
                 _ => refuse(format!(
                     "container {named} is not known by this id in the stacks {stacks}, to which client {} is bound",
@@ -115,31 +131,22 @@ fn stack_of(state: &State, id: &str) -> Option<String> {
     Some(task.stack.clone())
 }
 
-/// Refuses `exec --privileged`. The body is written again, so that the node reads what was checked here.
-async fn unprivileged(request: Request) -> Result<Request, ErrorDetail> {
-    let invalid = |text: String| ErrorDetail::new(ErrorCode::Invalid, format!("invalid request: {text}"));
-    let (mut parts, body) = request.into_parts();
-    let body = to_bytes(body, MAX_JSON_BYTES).await.map_err(|error| invalid(error.to_string()))?;
-    let exec: ExecRequest = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
-    if exec.privileged {
-        return Err(ErrorDetail::new(
-            ErrorCode::Forbidden,
-            "`--privileged` is not allowed for a client that is bound to stacks",
-        ));
-    }
-    let body = serde_json::to_vec(&exec).map_err(|error| invalid(error.to_string()))?;
-    parts.headers.remove(TRANSFER_ENCODING);
-    parts.headers.insert(CONTENT_LENGTH, body.len().into());
-    Ok(Request::from_parts(parts, Body::from(body)))
+/// Refuses `exec --privileged`.
+async fn unprivileged(request: Request) -> Result<Request, Refused> {
+    let check = |exec: &mut ExecRequest| if exec.privileged { Err(not_allowed("`--privileged`")) } else { Ok(()) };
+    with_checked_body(request, MAX_JSON_BYTES, check).await
+}
+
+/// Whether an object names one of the stacks at this place.
+fn is_of(place: &str, stacks: &BTreeSet<String>) -> impl Fn(&Value) -> bool {
+    move |object| object.pointer(place).and_then(Value::as_str).is_some_and(|stack| stacks.contains(stack))
 }
 
 /// Leaves out of an answer what belongs to other stacks.
-async fn keep(response: Response, place: &str, stacks: &BTreeSet<String>) -> Response {
+async fn keep(response: Response, is_own: impl Fn(&Value) -> bool) -> Response {
     if response.status() != StatusCode::OK {
         return response;
     }
-    let is_own =
-        |object: &Value| object.pointer(place).and_then(Value::as_str).is_some_and(|stack| stacks.contains(stack));
     let (mut parts, body) = response.into_parts();
     let read = to_bytes(body, usize::MAX).await.ok().and_then(|body| serde_json::from_slice(&body).ok());
     parts.headers.remove(CONTENT_LENGTH);
@@ -213,15 +220,9 @@ mod tests {
             "GET /v1/image/files",
             "POST /v1/image/tag",
             "GET /v1/images/offer",
-            "POST /v1/images/offer",
             "GET /v1/images/blobs/{digest}",
-            "PUT /v1/images/blobs/{digest}",
             "POST /v1/images/push",
-            "POST /v1/build",
             "POST /v1/build/archives",
-            "POST /v1/build/contexts",
-            "PUT /v1/build/contexts/{id}",
-            "POST /v1/images/import",
             "POST /v1/images/load",
             "GET /v1/images/save",
             "GET /v1/node/events",
@@ -242,7 +243,7 @@ mod tests {
     async fn answers_contain_only_own_stacks() {
         let stacks = BTreeSet::from(["shop".to_owned()]);
         let kept = async |value: Value| {
-            let response = keep(Json(value).into_response(), "/stack", &stacks).await;
+            let response = keep(Json(value).into_response(), is_of("/stack", &stacks)).await;
             let status = response.status().as_u16();
             (status, String::from_utf8(to_bytes(response.into_body(), 1000).await.unwrap().to_vec()).unwrap())
         };

@@ -18,10 +18,10 @@ use orch_spec::assignment::KeyedChain;
 use orch_spec::ingress::{self, Tls, host};
 use orch_spec::model::{ContentBytes, LIVE_KEYS, StackSpec};
 
-use super::view::ingress as view;
 use super::{Body, Injected, Reply, Server, not_found, propose};
 use crate::certificates::{local_authority, wait_for_nodes};
 use crate::control::Control;
+use crate::ingress_view as view;
 
 /// How long a command waits for an order. With the wait for the nodes, it returns within 30 s.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(27);

@@ -122,10 +122,14 @@ pub(super) async fn rollback(
 async fn check_images(server: &Server, number: u64, content: &orch_core::SnapshotContent) -> Result<(), ErrorDetail> {
     let is_used = |(service, id): &(&String, &String)| !id.is_empty() && content.replicas.get(*service) != Some(&0);
     let used = || content.images.iter().filter(is_used);
-    let found = server.images.resolve(&Vec::from_iter(used().map(|(_, id)| id.clone()))).await;
+    let found =
+        server.images.resolve(&Vec::from_iter(used().map(|(_, id)| id).chain(content.sent_files()).cloned())).await;
+    let lost_files = content.sent_files().filter(|name| found.get(*name).is_none_or(Option::is_none)).cloned();
     let missing = used().filter(|(_, id)| found.get(*id).is_none_or(Option::is_none));
-    let missing: Vec<String> =
-        missing.map(|(service, id)| format!("{} ({id})", content.spec.services[service].image)).collect();
+    let missing: Vec<String> = missing
+        .map(|(service, id)| format!("{} ({id})", content.spec.services[service].image))
+        .chain(lost_files)
+        .collect();
     if missing.is_empty() {
         return Ok(());
     }

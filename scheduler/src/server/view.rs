@@ -1,6 +1,5 @@
 //! Converts the state into the views of the API.
 
-pub(super) mod ingress;
 mod job;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +15,9 @@ use orch_core::{Network, NetworkPhase, Node, NodeState, RevisionId, Rollout, Ser
 use orch_spec::assignment::{DesiredTask, Health, NodeId, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 
-use super::unpublished;
 use crate::control::Control;
 use crate::node_name::hostname;
+use crate::unpublished;
 use crate::{snapshot_view, version};
 
 /// `running(4)`, `exited(1), running(3)`: by state, in alphabetical order, as Compose prints it.
@@ -268,6 +267,7 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
             (key.unwrap_or_else(|| endpoint.network.0.clone()), view)
         })
         .collect();
+    let is_unreachable = down_node(state, task).is_some();
     TaskView {
         id: task.id.to_string(),
         stack: task.stack.clone(),
@@ -275,6 +275,12 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
         slot: task.slot,
         one_off: task.one_off,
         node: task.node.as_ref().map(|n| n.0.clone()).unwrap_or_default(),
+        hostname: task.node.as_ref().filter(|_| state.is_cluster()).map(|it| hostname(state, it)).unwrap_or_default(),
+        is_unreachable,
+        last_crash: task.crashes_of_this_start().next_back().map(|crash| orch_api::status::CrashView {
+            exit_code: crash.exit_code,
+            out_of_memory: crash.is_out_of_memory,
+        }),
         container_name: task.container_name.clone(),
         image: revision.spec.image.clone(),
         image_id: task.image_id.clone(),
@@ -282,7 +288,7 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
         up_to_date: current == Some(task.revision),
         desired: task.desired,
         again: again(task),
-        status: present(task),
+        status: TaskStatus { health: if is_unreachable { Health::None } else { task.status.health }, ..present(task) },
         waiting_on: task
             .waiting
             .iter()

@@ -74,6 +74,8 @@ impl Data {
                 digests.push(content.digests.get(id).unwrap_or(name).clone());
             }
         }
+        let is_present = |name: &String| present.iter().any(|image| image.references.contains(name));
+        names.extend(content.sent_files().filter(|name| !needed.is_empty() && !is_present(name)).cloned());
         if names.is_empty() {
             return Ok(equal);
         }

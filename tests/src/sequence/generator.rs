@@ -66,6 +66,8 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "orch <|--copy auto> ci -- true",
             "orch up -d --ttl 1h",
             "orch plan",
+            "orch why $service",
+            "orch notify <add team --url http://127.0.0.1:9/hook|add pulse --url http://127.0.0.1:9/ping --heartbeat 1s|rm team|test team>",
         ],
     ),
     (Setup::Single, RELEASES_AND_SNAPSHOTS),

@@ -143,6 +143,7 @@ impl Model {
         self.check_backups(done, after).map_err(|text| Invariant::BackupsStay.broken(text))?;
         check_site(done, before, after).map_err(|text| Invariant::SiteStaysUp.broken(text))?;
         self.check_data(done, before, after).map_err(|text| Invariant::DataStays.broken(text))?;
+        super::status::check(after).map_err(|text| Invariant::StatusIsTrue.broken(text))?;
         self.check_jobs(done, after).map_err(|text| Invariant::JobsRunOnRequest.broken(text))?;
         check_protections(done, before, after).map_err(|text| Invariant::ProtectionsStay.broken(text))?;
         for (outcome, other) in done.with_others() {

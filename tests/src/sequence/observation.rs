@@ -123,6 +123,8 @@ pub(super) struct Observation {
     pub(super) volumes: Vec<Value>,
     pub(super) snapshots: Vec<Value>,
     pub(super) events: Vec<Value>,
+    /// As `status` lists them; `None` from a released executable.
+    pub(super) problems: Option<Vec<Value>>,
     /// By stack, the present one first.
     pub(super) releases: BTreeMap<String, Vec<Value>>,
     /// By service: which of `basic_auth` and `x-egress` it has.
@@ -157,6 +159,7 @@ impl Observation {
 
     /// Adds the rest, with the events after this index.
     pub(super) fn complete(mut self, hosts: &[Host], since: u64) -> Result<Self, String> {
+        self.problems = get(&hosts[0], "/v1/problems").ok();
         self.events = get(&hosts[0], &format!("/v1/events?since_index={since}&follow=false"))?;
         for id in self.services.iter().filter(|it| it["name"] == "web").map(|it| text(it, "id")) {
             let spec: String = get(&hosts[0], &format!("/v1/services/{id}"))?.iter().map(Value::to_string).collect();

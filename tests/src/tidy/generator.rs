@@ -14,6 +14,9 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "config ls",
             "config inspect",
             "ps",
+            "status",
+            "notify ls",
+            "POST /v1/stacks/{name}/binds/plan",
             "logs",
             "attach",
             "port",
@@ -144,6 +147,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
         &[
             "agent",
             "cluster *",
+            "node add",
             "node promote",
             "node demote",
             "node rm",
@@ -158,7 +162,10 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "POST /swarm/*",
         ],
     ),
-    ("runs until its user ends it, and sends the requests of other commands", &["watch", "ui"]),
+    (
+        "runs until its user ends it, and sends the requests of other commands",
+        &["watch", "ui", "port-forward", "POST /v1/containers/{id}/forward"],
+    ),
     (
         "is the code of secrets",
         &["config create", "config update", "config rm", "POST /v1/configs*", "DELETE /v1/configs/{name}"],
@@ -200,6 +207,8 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "PUT /v1/node/volumes/{name}/archive",
             "POST /v1/networks",
             "POST /v1/volumes",
+            "POST /v1/notifications*",
+            "DELETE /v1/notifications/{name}",
             "POST /v1/secrets*",
             "DELETE /v1/secrets/{name}",
             "POST /v1/containers/{id}/networks",

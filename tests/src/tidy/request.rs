@@ -24,6 +24,7 @@ pub const SEVERAL: &[(&str, &[&str])] = &[
             "network.rs run",
             "network.rs connect",
             "network.rs leave",
+            "notify.rs run",
             "object.rs run",
         ],
     ),
@@ -37,6 +38,7 @@ pub const SEVERAL: &[(&str, &[&str])] = &[
             "snapshot_work.rs run",
         ],
     ),
+    ("they go to two hosts, and an unused token expires", &["servers/add.rs join"]),
     ("the token is only printed", &["cluster.rs init"]),
     ("Compose's containers are standalone, so no entry of the log can remove them", &["compose_project.rs take_over"]),
     (

@@ -60,6 +60,33 @@ fn guide_of_ci_runs_as_shown() {
 }
 
 #[test]
+fn guide_of_notifications_runs_as_shown() {
+    let host = Host::with_busybox();
+    let receiver = orch_tests::receiver::Receiver::start(&host, std::net::Ipv4Addr::LOCALHOST);
+    ["hook.txt", "ping.txt", "ntfy.txt"].iter().for_each(|name| host.write(name, &receiver.url()));
+    guide::run(&host, "docs/guides/notifications.md");
+    receiver.gets("test", "test");
+}
+
+#[test]
+fn guide_of_secrets_runs_as_shown() {
+    orch_test_needs::program("age-keygen");
+    let (host, sops) = (Host::with_busybox(), orch_test_needs::cached_program("sops"));
+    if sops.starts_with('/') {
+        host.sh(
+            orch_tests::machine::Place::Host,
+            &format!("mount -t tmpfs tmpfs /usr/local/bin; ln -s {sops} /usr/local/bin/"),
+        );
+    }
+    guide::run(&host, "docs/guides/secrets.md");
+}
+
+#[test]
+fn guide_of_git_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/git.md");
+}
+
+#[test]
 fn guide_of_https_runs_as_shown() {
     guide::run(&host_with_low_ports(), "docs/guides/https.md");
 }

@@ -49,4 +49,5 @@ mod requests;
 mod snapshots;
 mod stack_builds;
 mod starts;
+mod status;
 mod takeover;

@@ -22,6 +22,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Make this manager the only voter after the majority of the managers is lost for good
     Recover(ClusterRecover),
+    /// Install this version of orch on all hosts by ssh, one after the other; containers keep running
+    Upgrade(super::servers::ClusterUpgrade),
     /// Print a join token
     Token(ClusterToken),
     /// Write the whole state of the cluster to an encrypted file

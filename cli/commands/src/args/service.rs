@@ -4,10 +4,13 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use super::LogStyle;
 use super::options::{InspectFormat, ListFormat, LogSelection, ServiceWait};
+use super::servers::{NodeAdd, RoleArg};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum NodeCommand {
+    /// Install orch on hosts by ssh, and make them a new cluster or nodes of the current one
+    Add(NodeAdd),
     /// List nodes
     #[command(alias = "list")]
     Ls(ListFormat),
@@ -90,12 +93,6 @@ pub(crate) enum AvailabilityArg {
     Pause,
     /// Accepts no new tasks; its tasks move to other nodes
     Drain,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum RoleArg {
-    Manager,
-    Worker,
 }
 
 #[derive(Debug, Subcommand)]

@@ -120,6 +120,7 @@ pub(crate) fn request(
         check: options.check,
         shell_at: None,
         compare: String::new(),
+        cache_scope: String::new(),
         logins: Vec::new(),
     }
 }

@@ -58,13 +58,14 @@ pub(super) async fn run(settings: &Settings, command: ClusterCommand) -> Result<
         ClusterCommand::Encryption { change, list } => encryption::run(settings, change.as_deref(), &list).await?,
         ClusterCommand::Ca(args) => authority::run(settings, args).await?,
         ClusterCommand::Rebalance { max } => return rebalance::run(settings, max).await,
+        ClusterCommand::Upgrade(_) => unreachable!("it needs other hosts, and is dispatched apart"),
         ClusterCommand::Client(command) => return clients(settings, command).await,
     }
     Ok(Exit::Done)
 }
 
 /// Parses a number of seconds, or a duration of whole seconds such as `15m` or `7d`; 0 = unlimited.
-fn parse_duration(text: &str) -> Result<u64, Failure> {
+pub(super) fn parse_duration(text: &str) -> Result<u64, Failure> {
     let duration = text.parse::<orch_spec::model::Duration>().ok().filter(|duration| duration.as_nanos() >= 0);
     let whole = duration.map(|duration| duration.to_std()).filter(|duration| duration.subsec_nanos() == 0);
     let value = text.parse().ok().or(whole.map(|duration| duration.as_secs()));
@@ -148,7 +149,7 @@ fn reconnected(joined: &Joined, is_connected: bool) -> Result<()> {
 }
 
 /// Waits until the agent, which restarts meanwhile, reports the expected membership.
-async fn wait_for_membership(client: &Client, expected: impl Fn(&ClusterView) -> bool) -> bool {
+pub(super) async fn wait_for_membership(client: &Client, expected: impl Fn(&ClusterView) -> bool) -> bool {
     let until = Instant::now() + MEMBERSHIP_TIMEOUT;
     while Instant::now() < until {
         // The old process may still answer with the old state.

@@ -45,11 +45,7 @@ pub(super) fn run(global: &Global, dialect: Dialect, command: ContextCommand) ->
         }
         ContextCommand::Show => printer::line(&current(global, &known)),
         ContextCommand::Create { cert_path, description, name } => {
-            if name == DEFAULT_CONTEXT || !orch_spec::name::is_plain(&name) {
-                return Err(Failure::usage(format!("invalid context name: {name}"))
-                    .hint("use letters, digits, `.`, `-` and `_`, starting with a letter or digit; `default` is reserved for this host")
-                    .into());
-            }
+            Contexts::check_name(&name)?;
             if known.contexts.contains_key(&name) {
                 return Err(Failure::new(Exit::Failed, format!("context {name} already exists"))
                     .hint(format!("remove it first: `orch context rm {name}`"))
@@ -65,7 +61,7 @@ pub(super) fn run(global: &Global, dialect: Dialect, command: ContextCommand) ->
                 None => None,
             };
             Settings::check_host(&host)?;
-            known.contexts.insert(name.clone(), Context { host, cert_path, description });
+            known.contexts.insert(name.clone(), Context { host, cert_path, description, ..Context::default() });
             known.write()?;
             printer::line(&name);
         }

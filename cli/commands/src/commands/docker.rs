@@ -119,7 +119,7 @@ fn report(error: &anyhow::Error) -> Exit {
 
 fn run(target: Vec<String>, command: DockerCommand) -> Result<Exit> {
     let arguments = ["orch".to_owned()].into_iter().chain(target).chain(["version".to_owned()]);
-    let settings = Settings::new(&grammar::parse(arguments)?.global, Dialect::Docker)?;
+    let settings = Settings::new(&grammar::parse(arguments)?.global, Dialect::Docker, crate::settings::Reach::Host)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let engine = Engine::new(connect(&settings)?);

@@ -30,6 +30,7 @@ const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exit> {
     let client = connect(settings)?;
     match command {
+        NodeCommand::Add(_) => unreachable!("it needs no agent, and is dispatched apart"),
         NodeCommand::Ls(list) => ls(settings, &client, &list.format).await?,
         NodeCommand::Ps { list, nodes } => {
             let mut tasks = Vec::new();

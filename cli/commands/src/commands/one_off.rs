@@ -134,11 +134,10 @@ pub(super) async fn attach_to(
 pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let (name, _) = name_and_command(&args.words);
     let chosen = [name.to_owned()];
-    let loaded = stack_file::load(settings, &chosen)?;
+    let (loaded, client) = super::stack::local_files::load(settings, &chosen).await?;
     let Some(service) = loaded.spec.services.get(name) else {
         return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).into());
     };
-    let client = connect(settings)?;
     let stack = loaded.spec.name.clone();
     let services = loaded.chosen(&chosen, !args.no_deps)?;
     let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), args.pull.as_deref(), args.quiet_pull);

@@ -15,7 +15,7 @@ use super::stack::change;
 use super::stack::follow::{Follow, follow};
 use super::transfer::provision::Images;
 use super::volume_copies;
-use super::{each, logs};
+use super::{each, logs, status};
 use crate::args::{Logs, ServiceCommand, ServiceUpdateArgs, ServiceWait, TaskCommand};
 use crate::cells::{ago, shown_state};
 use crate::connect::connect;
@@ -114,6 +114,7 @@ struct Row {
     mode: String,
     desired: u32,
     running: u32,
+    ready: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<JobView>,
     image: String,
@@ -142,6 +143,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
             mode: service.mode,
             desired: service.desired,
             running: service.running,
+            ready: service.ready,
             job: service.job,
             image: service.image,
             unpublished: service.unpublished,
@@ -151,7 +153,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
         .collect();
     let cells = |row: &Row| {
         let replicas = match &row.job {
-            None => format!("{}/{}", row.running, row.desired),
+            None => format!("{}/{}", row.ready, row.desired),
             Some(job) => {
                 format!("{}/{} ({}/{} completed)", row.running, job.max_concurrent, job.completed, row.desired)
             }
@@ -161,16 +163,13 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
     };
     let titles = ["ID", "MODE", "REPLICAS", "IMAGE", "PORTS", "UPDATE"];
     printer::listing(&Format::parse(format)?, settings.quiet, &rows, &titles, cells, |row| row.id.clone())?;
-    for (row, why) in rows.iter().filter_map(|row| Some((row, row.auto_update_error.as_ref()?))) {
-        printer::message(&format!("warning: service {}: auto-update failed: {why}", row.id));
+    if !settings.quiet {
+        status::warn(status::problems(client).await.iter().filter(|problem| !problem.services.is_empty()));
     }
     for id in stopped {
         printer::message(&format!(
             "hint: service {id} has exited with code 0 and has no restart policy; `restart: always` restarts it, as Swarm does"
         ));
-    }
-    for (row, why) in rows.iter().flat_map(|row| row.unpublished.iter().map(move |why| (row, why))) {
-        printer::message(&format!("warning: service {}: {why}", row.id));
     }
     Ok(())
 }

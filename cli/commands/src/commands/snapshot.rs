@@ -16,11 +16,11 @@ use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, Snapsh
 use orch_spec::snapshot::LATEST;
 
 use super::build::StackBuilds;
+use super::image_upload::send_missing;
 use super::snapshot_work::{self, amount, explain_old_agent, show};
 use super::stack::follow::{Follow, follow};
 use super::stack::way_back;
 use super::transfer::pull::pull;
-use super::transfer::upload::send_missing;
 use crate::args::{Building, RepositoryOptions, SnapshotCommand, Undo};
 use crate::cells::ago;
 use crate::connect::connect;

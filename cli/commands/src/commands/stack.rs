@@ -17,6 +17,7 @@ pub(super) mod graph;
 mod host_check;
 mod last_lines;
 pub(super) mod list;
+pub(super) mod local_files;
 pub(super) mod missing_stack;
 pub(crate) mod reconnect;
 pub(super) mod report;

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use orch_api::cluster::ClusterView;
 use orch_api::docker::{DockerSocket, DockerTcp};
-use orch_api::node::{Info, PruneRequest};
+use orch_api::node::{Finding, Info, PruneRequest};
 use orch_api::routes;
-use orch_launch::Finding;
 
 use super::volume::prune;
 use crate::args::SystemCommand;
@@ -17,6 +16,9 @@ use crate::settings::Settings;
 use crate::terminal::confirmed;
 use crate::units::size;
 use crate::{grammar, printer};
+
+/// How long `dial-stdio` waits for an agent that restarts.
+const AGENT_RESTART_TIME: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// `explain`.
 pub(super) fn explain(code: &str) -> Result<Exit> {
@@ -96,7 +98,15 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
             };
             remove_unused(settings, &request, all_nodes, force).await
         }
-        SystemCommand::Doctor { .. } => unreachable!("it runs before the async runtime starts"),
+        // That of this host runs before the async runtime starts.
+        SystemCommand::Doctor { format } => {
+            let checks = connect(settings)?.call(&routes::DOCTOR, [], &()).await;
+            let checks = checks
+                .map_err(super::status::needs_newer_agent)
+                .context("cannot check the host through its agent; run `orch system doctor` there")?;
+            printer::message(&format!("checks of host {}", checks.hostname));
+            print_findings(&checks.findings, &format)
+        }
         SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
             let of_file = crate::stack_file::volumes_of(settings, &projects);
             super::from_docker::import(
@@ -218,6 +228,19 @@ async fn docker_socket(settings: &Settings, state: Option<&str>, tcp: Option<Doc
 /// Forwards bytes in both directions until the agent closes the connection. The end of standard input ends only the request; the last
 /// response may still be in transfer.
 async fn dial_stdio(settings: &Settings) -> Result<Exit> {
+    // An agent that changes its role or version is back in a moment. No other one must start meanwhile, and only root could start one.
+    let deadline = std::time::Instant::now() + AGENT_RESTART_TIME;
+    let may_return = || {
+        orch_launch::folders::is_closed_default(&settings.run_dir)
+            || orch_launch::data_lock::is_held(&settings.data_dir)
+    };
+    while settings.host.is_none()
+        && crate::connect::probe(&settings.socket).is_err()
+        && may_return()
+        && std::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(AGENT_RESTART_TIME / 200).await;
+    }
     let endpoint = connect(settings)?.endpoint().clone();
     let (mut reader, mut writer) = tokio::io::split(endpoint.connect().await.context("connect to the agent")?);
     let up = async {
@@ -226,7 +249,11 @@ async fn dial_stdio(settings: &Settings) -> Result<Exit> {
     };
     let down = async {
         let mut stdout = tokio::io::stdout();
-        tokio::io::copy(&mut reader, &mut stdout).await?;
+        match tokio::io::copy(&mut reader, &mut stdout).await {
+            // The agent has restarted. The client sees the end of the connection, and repeats its request or says so.
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {}
+            copied => copied.map(drop)?,
+        }
         tokio::io::AsyncWriteExt::flush(&mut stdout).await
     };
     tokio::pin!(up, down);
@@ -241,7 +268,13 @@ async fn dial_stdio(settings: &Settings) -> Result<Exit> {
 }
 
 /// Checks the host without an agent, because it must also work when none starts.
-pub(super) fn doctor(findings: &[Finding], format: &str) -> Result<Exit> {
+pub(super) fn doctor(findings: Vec<orch_launch::Finding>, format: &str) -> Result<Exit> {
+    let view =
+        |orch_launch::Finding { check, ok, found, remedy }| Finding { check: check.to_owned(), ok, found, remedy };
+    print_findings(&Vec::from_iter(findings.into_iter().map(view)), format)
+}
+
+fn print_findings(findings: &[Finding], format: &str) -> Result<Exit> {
     let bad = findings.iter().filter(|f| !f.ok).count();
     if format == "json" {
         findings.iter().try_for_each(printer::json)?;

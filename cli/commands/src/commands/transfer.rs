@@ -5,7 +5,6 @@ pub(super) mod outdated;
 pub(super) mod provision;
 pub(super) mod pull;
 pub(super) mod push;
-pub(super) mod upload;
 
 use anyhow::Result;
 use orch_api::client::Client;

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 /// Commands that get a line each.
-const FIRST: [&str; 8] = ["up", "down", "ps", "logs", "exec", "run", "build", "plan"];
+const FIRST: [&str; 10] = ["up", "down", "ps", "status", "why", "logs", "exec", "run", "build", "plan"];
 /// The others, which are only named.
 const GROUPS: [(&str, &str); 7] = [
     ("Control the stack", "create start stop restart kill pause unpause rm scale wait watch attach cp"),
@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Releases, data, CI", "release rollback undo snapshot ci env report"),
     ("Registries", "pull push outdated lock search login logout"),
     ("Objects of this host", "container image volume network secret system"),
-    ("Cluster", "cluster node service task job ingress context"),
+    ("Cluster", "cluster node service task job ingress notify context port-forward"),
     ("The program", "agent explain completion man version help"),
 ];
 

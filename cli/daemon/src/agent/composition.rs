@@ -161,12 +161,13 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     tokio::spawn(steward::run(leader.clone(), pulse.clone()));
     tokio::spawn(orch_scheduler::schedule::run(control.clone()));
     tokio::spawn(orch_scheduler::certificates::run(control.clone()));
+    tokio::spawn(orch_scheduler::notifier::run(control.clone()));
     tokio::spawn(volume_moves::run(leader.clone()));
     tokio::spawn(discovery::run_on_manager(leader.clone()));
     tokio::spawn(backups::run(leader.clone(), args.data_dir.clone()));
     let source = Source { agent: agent.clone(), plane: Plane::Manager(leader.clone()) };
     let own = Manager { leader: leader.clone(), host: host.clone(), pulse };
-    let node_routes = agent.routes();
+    let node_routes = agent.routes().merge(crate::host_check::routes(args.data_dir.clone()));
     let data = stack_snapshots::Data::start(leader.clone(), node_routes.clone());
     tokio::spawn(orch_scheduler::auto_update::run(data.clone(), agent.clone()));
     let nodes = volumes::Nodes { leader: leader.clone(), own: node_routes.clone() };
@@ -213,7 +214,7 @@ async fn worker(
     let source = Source { agent: agent.clone(), plane: Plane::Worker(peers.clone(), knowledge.clone()) };
     let router = worker_routes(Worker { host: host.clone(), knowledge: knowledge.clone() })
         .merge(metrics::routes(source, args.metrics_addr))
-        .merge(only_here(agent.routes()));
+        .merge(only_here(agent.routes().merge(crate::host_check::routes(args.data_dir.clone()))));
     let admission: Arc<dyn Admission> =
         Arc::new(ManagersOnly { cluster: membership.cluster.clone(), revoked: knowledge.revoked.clone() });
     let urgent = urgency::runtime().context("start the thread for urgent work")?;

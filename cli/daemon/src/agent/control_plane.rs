@@ -1,6 +1,6 @@
 //! Requests between the control plane and this node, wherever the leader is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -22,6 +22,8 @@ use parking_lot::Mutex;
 
 /// How long a manager may take to read its own state.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Between two looks at all services, so that a burst of changes costs one.
+const SPARE_IMAGES_PAUSE: std::time::Duration = std::time::Duration::from_millis(300);
 /// How long a prune waits until the nodes have removed a volume. One that is down does so on its return.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -168,6 +170,25 @@ impl ControlPlane for ControlPlaneClient {
                 Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Forbidden) => Ok(Vec::new()),
                 answer => Ok(answer?.into_iter().map(|image| (image, assignment::Holder::Stacks)).collect()),
             }
+        })
+    }
+
+    fn spare_images(&self, known: BTreeSet<String>) -> BoxFuture<'_, BTreeSet<String>> {
+        Box::pin(async move {
+            if let Some(leader) = &self.leader {
+                let mut applied = leader.control.watch();
+                loop {
+                    tokio::time::sleep(SPARE_IMAGES_PAUSE).await;
+                    let images = leader.control.read(orch_core::State::spare_images);
+                    if images != known {
+                        return images;
+                    }
+                    if applied.changed().await.is_err() {
+                        break;
+                    }
+                }
+            }
+            std::future::pending().await
         })
     }
 

@@ -33,6 +33,8 @@ pub(super) struct BuildHost {
     built_images: Vec<String>,
     /// Pulls and reports nothing: the build only compares sources.
     is_silent: bool,
+    /// Those to which the client is bound; empty = it is not bound.
+    stacks: Vec<String>,
     logins: Arc<Logins>,
     networks: Networks,
     cancel: Cancel,
@@ -56,6 +58,7 @@ impl BuildHost {
             pull: request.pull,
             built_images: request.built_images.iter().map(|it| canonical(it)).collect(),
             is_silent: false,
+            stacks: request.cache_scope.split_terminator(", ").map(str::to_owned).collect(),
             logins: Arc::new(crate::image::logins::logins(logins)),
             cancel,
         }
@@ -154,6 +157,9 @@ impl RemoteImage for FoundImage {
 
 impl Host for BuildHost {
     fn image(&self, request: &ImageRequest) -> Result<String, Failure> {
+        if !self.stacks.is_empty() && orch_spec::sent_files::is_foreign(&request.reference, &self.stacks) {
+            return Err(Failure::new("it has the files of another stack, and this client is bound to stacks"));
+        }
         let local = self.shared.engine.images().find(&request.reference).ok();
         let fits = |image: &orch_engine::image::Image| {
             image.platform.architecture.is_empty() || image.platform.satisfies(&request.platform)

@@ -61,7 +61,9 @@ pub(crate) fn named(shared: &Shared, references: &[String]) -> BTreeMap<String, 
     let name = |reference: &String| {
         let found = shared.engine.images().named(reference);
         let platform = |id| shared.engine.images().platform(id).unwrap_or_default();
-        let named = found.map(|(id, since)| NamedImage { id: id.to_string(), since, platform: platform(id) });
+        let is_pulled = shared.engine.images().confirmed(reference).is_some();
+        let named =
+            found.map(|(id, since)| NamedImage { id: id.to_string(), since, platform: platform(id), is_pulled });
         (reference.clone(), named)
     };
     references.iter().map(name).collect()

@@ -32,7 +32,7 @@ pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
             let word = serde_json::to_value(view.state).ok().and_then(|v| v.as_str().map(str::to_owned));
             *containers.entry(word.unwrap_or_default()).or_insert(0) += 1;
         }
-        let devices = shared.engine.cdi_devices();
+        let (devices, awaits_assignment) = (shared.engine.cdi_devices(), !shared.lock().assigned);
         let kernel = nix::sys::utsname::uname().map(|u| u.release().to_string_lossy().into_owned());
         Ok(Json(Info {
             version: facts.version,
@@ -49,6 +49,8 @@ pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
             agent_pid: std::process::id(),
             data_dir: shared.config.data_dir.display().to_string(),
             containers,
+            awaits_assignment,
+            runs_installed_executable: std::env::current_exe().is_ok_and(|path| path.exists()),
             images: u32::try_from(shared.engine.images().list()?.len()).unwrap_or(u32::MAX),
             warnings: obstacles(&shared).into_iter().chain(devices.warnings()).collect(),
             cdi_devices: Some(devices.names()),
@@ -58,6 +60,24 @@ pub(super) async fn info(State(shared): State<Arc<Shared>>) -> Answer<Info> {
         }))
     })
     .await
+}
+
+/// A bind mount creates empty folders for a missing source, so a folder without any file counts as missing.
+fn lacks_files(path: &std::path::Path, budget: &mut usize) -> bool {
+    let Ok(mut entries) = std::fs::read_dir(path) else { return matches!(std::fs::exists(path), Ok(false)) };
+    entries.all(|entry| {
+        *budget = budget.saturating_sub(1);
+        *budget > 0
+            && entry.is_ok_and(|it| it.file_type().is_ok_and(|it| it.is_dir()) && lacks_files(&it.path(), budget))
+    })
+}
+
+pub(super) async fn empty_paths(axum::extract::RawQuery(query): axum::extract::RawQuery) -> Answer<Vec<String>> {
+    /// No stack file has made more.
+    const MAX_FOLDERS: usize = 100;
+    let is_empty = |path: &String| lacks_files(path.as_ref(), &mut { MAX_FOLDERS });
+    let paths = super::image::repeated(query.as_deref(), "path");
+    blocking(move || Ok(Json(paths.into_iter().filter(is_empty).collect()))).await
 }
 
 pub(super) async fn missing_paths(

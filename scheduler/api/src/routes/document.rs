@@ -124,6 +124,7 @@ fn operations() -> impl Iterator<Item = &'static Operation> {
         container::OPERATIONS,
         image::OPERATIONS,
         super::ingress::OPERATIONS,
+        super::status::OPERATIONS,
         super::trust::OPERATIONS,
     ]
     .into_iter()

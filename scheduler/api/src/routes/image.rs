@@ -15,7 +15,7 @@ use crate::route::{Blob, Json, Lines, Object, Query, Tar};
 
 routes! {
     /// Images.
-    IMAGES: GET "/v1/images", Query<ImageListQuery> => Vec<ImageView>, Read, Free, CalledNode;
+    IMAGES: GET "/v1/images", Query<ImageListQuery> => Vec<ImageView>, Read, Images, CalledNode;
     /// One image, in the format of `docker inspect`.
     INSPECT_IMAGE: GET "/v1/image", Query<ImageQuery> => Object, Read, Free, CalledNode;
     /// What needs an image.
@@ -36,13 +36,13 @@ routes! {
     /// The manifest, configuration and names of an image.
     IMAGE_OFFER: GET "/v1/images/offer", Query<ImageQuery> => ImageOffer, Deploy, Closed, CalledNode;
     /// Returns the missing blobs of an offered image; if none is missing, the image is stored.
-    OFFER_IMAGE: POST "/v1/images/offer", Json<ImageOffer> => Offered, Deploy, Closed, CalledNode;
+    OFFER_IMAGE: POST "/v1/images/offer", Json<ImageOffer> => Offered, Deploy, ImageOffer, CalledNode;
     /// A blob of an image.
     IMAGE_BLOB: GET "/v1/images/blobs/{digest}", Query<BlobQuery> => Blob, Deploy, Closed, CalledNode;
     /// Receives a blob of an offered image.
-    SEND_BLOB: PUT "/v1/images/blobs/{digest}", Blob => (), Deploy, Closed, CalledNode;
+    SEND_BLOB: PUT "/v1/images/blobs/{digest}", Blob => (), Deploy, Free, CalledNode;
     /// Creates an image from a root file system.
-    IMPORT_IMAGE: POST "/v1/images/import", Tar<ImageImportQuery> => ImageView, Deploy, Closed, CalledNode;
+    IMPORT_IMAGE: POST "/v1/images/import", Tar<ImageImportQuery> => ImageView, Deploy, ImageImport, CalledNode;
     /// Loads images from a `docker save` archive or an OCI layout.
     LOAD_IMAGES: POST "/v1/images/load", Tar => Vec<ImageView>, Deploy, Closed, CalledNode;
     /// Images as `docker load` takes them.
@@ -54,13 +54,13 @@ routes! {
     /// Compares tags here with those of their registries.
     OUTDATED_IMAGES: POST "/v1/images/outdated", Json<OutdatedRequest> => Vec<TagState>, Deploy, Free, CalledNode;
     /// Builds an image from a Dockerfile; answers with the progress.
-    BUILD: POST "/v1/build", Json<BuildRequest> => Lines<BuildEvent>, Deploy, Closed, NamedNode;
+    BUILD: POST "/v1/build", Json<BuildRequest> => Lines<BuildEvent>, Deploy, Build, NamedNode;
     /// Sends a build context as a tar, which may be compressed, or a single Dockerfile.
     SEND_BUILD_ARCHIVE: POST "/v1/build/archives", Tar => ArchiveAnswer, Deploy, Closed, NamedNode;
     /// Announces the files of a build context on the client's host.
-    OFFER_BUILD_CONTEXT: POST "/v1/build/contexts", Json<ContextOffer> => ContextAnswer, Deploy, Closed, NamedNode;
+    OFFER_BUILD_CONTEXT: POST "/v1/build/contexts", Json<ContextOffer> => ContextAnswer, Deploy, Free, NamedNode;
     /// Sends the missing files of a build context.
-    SEND_BUILD_CONTEXT: PUT "/v1/build/contexts/{id}", Tar => (), Deploy, Closed, NamedNode;
+    SEND_BUILD_CONTEXT: PUT "/v1/build/contexts/{id}", Tar => (), Deploy, Free, NamedNode;
     /// Checks a login; it is not stored.
     REGISTRY_LOGIN: POST "/v1/registry/login", Json<LoginRequest> => LoginResponse, Deploy, Free, CalledNode;
     /// Searches a registry for repositories.

@@ -18,6 +18,10 @@ routes! {
     UNENFORCED: GET "/v1/unenforced", () => std::collections::BTreeMap<String, String>, Read, Closed, CalledNode;
     /// Those of the given paths that do not exist on the node.
     MISSING_PATHS: POST "/v1/missing-paths", Json<Vec<String>> => Vec<String>, Admin, Closed, CalledNode;
+    /// Those of the given paths that are missing on the node, or are empty folders.
+    EMPTY_PATHS: GET "/v1/empty-paths", Query<crate::host_paths::PathsQuery> => Vec<String>, Admin, Closed, CalledNode;
+    /// The checks of `system doctor` on the node.
+    DOCTOR: GET "/v1/doctor", () => crate::node::HostChecks, Admin, Closed, CalledNode;
     /// The disk usage of the node.
     DISK_USE: GET "/v1/df", () => DiskUse, Read, Closed, NamedNode;
     /// Removes unused objects.

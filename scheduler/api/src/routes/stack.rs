@@ -15,6 +15,9 @@ use crate::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
 use crate::snapshot::{RenewRequest, SnapshotQuery, SnapshotRequest, SnapshotView, WorkView};
 
 routes! {
+    /// Those of the client's bind mounts whose sources the nodes lack: the client must send their files.
+    PLAN_BINDS: POST "/v1/stacks/{name}/binds/plan", Json<Vec<crate::host_paths::LocalBind>> => Vec<crate::host_paths::LocalBind>,
+        Read, Stack, ControlPlane;
     /// All stacks.
     STACKS: GET "/v1/stacks", () => Vec<StackSummary>, Read, Listed("/name"), ControlPlane;
     /// A stack with its services, tasks, networks and volumes.

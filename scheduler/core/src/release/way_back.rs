@@ -174,7 +174,7 @@ impl State {
         number: Option<u64>,
     ) -> Result<Answer, Refusal> {
         let bound = self.bound(initiator)?;
-        bound.iter().try_for_each(|bound| bound.check_present(self, stack))?;
+        bound.iter().try_for_each(|bound| bound.check_release(self, stack))?;
         Ok(self.admit_rollback(Moment::default(), (stack, number), Origin::Rollback, bound.as_ref())?.1)
     }
 
@@ -187,9 +187,8 @@ impl State {
         bound: Option<&Bound>,
     ) -> Result<(Admitted, Answer), Refusal> {
         let release = self.rollback_target(name, number)?;
-        for (service, version) in &release.services {
+        for version in release.services.values() {
             let revision = self.revision(version.revision);
-            bound.iter().try_for_each(|bound| bound.check_revision(self, service, revision))?;
             // The `up` would create an empty one.
             let is_gone = |volume: &&String| self.volumes.get(*volume).is_none_or(|it| it.removing);
             if let Some(volume) = revision.volumes.values().find(is_gone).filter(|_| revision.spec.profiles.is_empty())

@@ -184,7 +184,7 @@ impl State {
         let newest = self.newest_snapshot(&request.spec.name).filter(|_| is_revived);
         if let Some(bound) = bound {
             bound.require_stack(&source.stack)?;
-            bound.check_apply(self, &request)?;
+            bound.check_restore(self, &request)?;
             newest.into_iter().try_for_each(|it| bound.check_policy(self, &it.content.spec))?;
         }
         let keys = source.parts.iter().map(|part| part.key.as_str()).collect();

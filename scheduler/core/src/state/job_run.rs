@@ -30,6 +30,16 @@ pub struct JobRun {
 }
 
 impl JobRun {
+    /// The error of a run that a user has stopped.
+    pub(crate) const STOPPED: &str = "was stopped";
+    /// The error of a run whose containers a user has removed.
+    pub(crate) const REMOVED: &str = "its containers were removed";
+
+    /// Whether a user has ended it. Released versions have stored that only as its error.
+    pub(crate) fn is_cancelled(&self) -> bool {
+        [Self::STOPPED, Self::REMOVED].contains(&self.error.as_str())
+    }
+
     /// Whether it is in progress.
     pub fn is_active(&self) -> bool {
         self.finished_at.is_none()

@@ -339,3 +339,11 @@ impl Exchange {
         !self.key.contains([':', '@']) && !self.is_folder()
     }
 }
+
+impl SnapshotContent {
+    /// The images with files of the project that its services mount. No registry has them.
+    pub fn sent_files(&self) -> impl Iterator<Item = &String> {
+        let used = self.spec.services.iter().filter(|(name, _)| self.replicas.get(*name) != Some(&0));
+        used.flat_map(|(_, service)| service.further_images()).filter(|it| orch_spec::sent_files::is_image(it))
+    }
+}

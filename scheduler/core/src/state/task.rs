@@ -134,6 +134,12 @@ pub struct Task {
     /// available, 0 = new slot.
     #[serde(rename = "missing_since", default, skip_serializing_if = "Option::is_none")]
     pub unavailable_since: Option<u64>,
+    /// Since when it is to run and is not available, by the log's time. Unlike `unavailable_since`, a stop ends that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed_since: Option<u64>,
+    /// Its latest crashes, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub crashes: Vec<Crash>,
     /// Times of its latest failures on its node, by the log's time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<u64>,
@@ -144,6 +150,21 @@ pub struct Task {
     pub created_at: u64,
     /// Index of the last entry that changed it.
     pub changed: u64,
+}
+
+/// An exit that no user has asked for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crash {
+    /// By the log's time.
+    pub time: u64,
+    /// The time of the first one of its series.
+    pub first_time: u64,
+    /// The task's `desired_generation` then.
+    pub generation: u64,
+    /// `None` if its node has restarted it before it reported the exit.
+    pub exit_code: Option<i32>,
+    /// The kernel has killed it.
+    pub is_out_of_memory: bool,
 }
 
 /// What the replacement in a slot must reach before the old task is removed.

@@ -233,7 +233,10 @@ impl Draw<'_> {
                 })
             }
             Command::AutoUpdate(_) => Command::Trust(TrustCommand::Remove(Vec::new())),
-            Command::Trust(_) => Command::Backups(BackupCommand::End),
+            Command::Trust(_) => {
+                Command::Notification { name: "team".to_owned(), command: orch_core::NotificationCommand::Remove }
+            }
+            Command::Notification { .. } => Command::Backups(BackupCommand::End),
             Command::Backups(_) => Command::Data(self.data()),
             Command::Data(_) => Command::Tick,
         }

@@ -11,6 +11,7 @@ use orch_api::client::Client;
 use orch_api::routes;
 
 use super::upload;
+use crate::commands::image_upload::send_base_images;
 use crate::diagnostics::dockerfile::Dockerfile;
 use crate::exit::{Exit, Failure};
 use crate::progress::build::{BuildProgress, STEP_REPORT_DELAY};
@@ -29,6 +30,11 @@ pub(crate) async fn run(
     let node = settings.builder.as_deref().unwrap_or_default();
     let sent;
     let builds = if settings.remote.is_some() || settings.builder.is_some() {
+        let is_built =
+            |image: &String| builds.values().any(|it| it.tags.contains(image) || it.built_images.contains(image));
+        let bases = builds.values().filter(|build| !build.pull && !build.check).flat_map(super::sources::named_images);
+        send_base_images(settings, client, BTreeSet::from_iter(bases).into_iter().filter(|it| !is_built(it)).collect())
+            .await?;
         sent = upload::send_contexts(settings, client, node, builds).await?;
         &sent
     } else {

@@ -21,11 +21,10 @@ use super::apply::{apply_request, apply_with_data, images, options};
 use super::follow::{Follow, follow};
 use super::{change, environment, host_check, report, up};
 use crate::args::{Ci, UpData};
-use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::settings::Settings;
-use crate::stack_file::{self, Loaded};
+use crate::stack_file::Loaded;
 
 /// The time to live, milliseconds: several renewals may fail while managers elect a leader.
 const TTL_MS: u64 = 15_000;
@@ -62,8 +61,8 @@ impl Signals {
 pub(crate) async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let settings = &settings.reporting_to_github();
     args.common.building.is_ci = true;
-    let loaded = stack_file::load(settings, &args.services)?;
-    let (client, stack) = (connect(settings)?, &loaded.spec.name);
+    let (loaded, client) = super::local_files::load(settings, &args.services).await?;
+    let stack = &loaded.spec.name;
     let request = apply_request(
         &loaded,
         UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? },

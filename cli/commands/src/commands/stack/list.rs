@@ -1,6 +1,7 @@
 //! Listings of a stack: `ps`, `ls`, `images`, `volumes`, `port`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
 
 use anyhow::Result;
 use orch_api::control::{StackSummary, StackView, TaskView};
@@ -14,6 +15,7 @@ use serde::Serialize;
 use crate::args::{CONTAINER_STATES, Images, Ls, Port, Ps};
 use crate::cells::{ago, short, shown_state, timestamp};
 use crate::commands::docker_names::{self, PublishedPort};
+use crate::commands::status;
 use crate::connect::{self, connect};
 use crate::exit::{Exit, Failure};
 use crate::printer::{self, Format};
@@ -32,6 +34,8 @@ struct PsRow {
     slot: u32,
     image: String,
     node: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    hostname: String,
     state: String,
     health: String,
     exit_code: Option<i32>,
@@ -105,6 +109,10 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
     let ports = published_ports(view, task);
     let container = containers.iter().find(|container| container.id == status.container);
     let waiting = task.waiting_on.iter().map(|w| w.text.as_str()).collect::<Vec<_>>().join(", ");
+    let mut docker = docker_names::Container::new(task, health(status.health), &ports, container);
+    if task.is_unreachable {
+        docker.status = "Unknown (its node is down)".to_owned();
+    }
     PsRow {
         id: status.container.clone(),
         name: task.container_name.clone(),
@@ -114,6 +122,7 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
         slot: task.slot,
         image: task.image.clone(),
         node: task.node.clone(),
+        hostname: task.hostname.clone(),
         state: shown_state(status.state, status.sleeping),
         health: health(status.health).to_owned(),
         exit_code: status.exit_code,
@@ -121,7 +130,7 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
         created_at: timestamp(status.created_at.or(Some(task.created_at))),
         started_at: timestamp(status.started_at),
         finished_at: timestamp(status.finished_at),
-        docker: docker_names::Container::new(task, health(status.health), &ports, container),
+        docker,
         ports,
         networks: task
             .networks
@@ -185,23 +194,36 @@ pub(crate) async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         }
     }
     print_rows(settings, &format, &titles, &rows)?;
-    let waits = |row: &PsRow| matches!(&*row.state, "pending" | "preparing") || !row.waiting_on.is_empty();
-    if matches!(format, Format::Table) && rows.iter().any(waits) {
-        let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
-        let troubled = || volumes.iter().filter(|volume| !volume.problem.is_empty());
-        for volume in troubled().filter(|volume| rows.iter().any(|row| volume.users.contains(&row.name))) {
-            printer::message(&format!("warning: {}", volume.problem));
-        }
-        // The table has the last status of a container whose node is down.
-        let is_shown = |task: &&TaskView| !task.node.is_empty() && rows.iter().any(|row| row.task == task.id);
-        for task in view.tasks.iter().filter(is_shown) {
-            let is_explained = troubled().any(|volume| volume.users.contains(&task.container_name));
-            if let Some(wait) = task.waiting_on.iter().find(|wait| wait.kind == "node" && !is_explained) {
-                printer::message(&format!("warning: {} waits for {}", task.container_name, wait.text));
-            }
-        }
+    // Scripts that call Compose may read its standard error.
+    if format == Format::Table && !settings.quiet && (!is_compose || std::io::stderr().is_terminal()) {
+        let problems = status::problems(&client).await;
+        let is_asked = |service: &String| args.services.contains(service);
+        let of_stack = problems.iter().filter(|it| it.stack == stack);
+        status::warn(of_stack.filter(|it| args.services.is_empty() || it.services.iter().any(is_asked)));
+    }
+    if format == Format::Table {
+        explain_waits(&client, &view, &rows).await;
     }
     Ok(Exit::Done)
+}
+
+/// Names the ways out for containers that wait for their data or their node.
+async fn explain_waits(client: &orch_api::client::Client, view: &StackView, rows: &[PsRow]) {
+    if !rows.iter().any(|row| matches!(&*row.state, "pending" | "preparing") || !row.waiting_on.is_empty()) {
+        return;
+    }
+    let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
+    let troubled = || volumes.iter().filter(|volume| !volume.problem.is_empty());
+    for volume in troubled().filter(|volume| rows.iter().any(|row| volume.users.contains(&row.name))) {
+        printer::message(&format!("warning: {}", volume.problem));
+    }
+    let is_shown = |task: &&TaskView| !task.node.is_empty() && rows.iter().any(|row| row.task == task.id);
+    for task in view.tasks.iter().filter(is_shown) {
+        let is_explained = troubled().any(|volume| volume.users.contains(&task.container_name));
+        if let Some(wait) = task.waiting_on.iter().find(|wait| wait.kind == "node" && !is_explained) {
+            printer::message(&format!("warning: {} waits for {}", task.container_name, wait.text));
+        }
+    }
 }
 
 /// The tasks that the options of `ps` select.
@@ -239,8 +261,10 @@ fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>>
 
 fn print_rows(settings: &Settings, format: &Format, titles: &[&str], rows: &[PsRow]) -> Result<()> {
     // People get what fits 80 columns, and see a container that keeps crashing.
-    let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
+    let is_terminal = std::io::stdout().is_terminal();
     let titles = if is_terminal { &["NAME", "IMAGE", "STATUS", "RESTARTS", "PORTS"] } else { titles };
+    let has_nodes = !settings.dialect.is_compose() && rows.iter().any(|row| !row.hostname.is_empty());
+    let titles: Vec<&str> = titles.iter().copied().chain(has_nodes.then_some("NODE")).collect();
     let cells = |r: &PsRow| {
         let status = r.docker.status.clone();
         let middle = match settings.dialect.is_compose() {
@@ -248,9 +272,14 @@ fn print_rows(settings: &Settings, format: &Format, titles: &[&str], rows: &[PsR
             true => vec![printer::inert(&r.docker.command), r.service.clone(), ago(r.created), status],
             false => vec![r.service.clone(), ago(r.created), r.state.clone(), status],
         };
-        [r.name.clone(), r.image.clone()].into_iter().chain(middle).chain([r.docker.ports.clone()]).collect()
+        [r.name.clone(), r.image.clone()]
+            .into_iter()
+            .chain(middle)
+            .chain([r.docker.ports.clone()])
+            .chain(has_nodes.then(|| r.hostname.clone()))
+            .collect()
     };
-    printer::listing(format, settings.quiet, rows, titles, cells, |r| r.id.clone())
+    printer::listing(format, settings.quiet, rows, &titles, cells, |r| r.id.clone())
 }
 
 fn print_empty(format: &Format, quiet: bool, titles: &[&str]) -> Result<Exit> {
@@ -281,7 +310,12 @@ pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
         return print_empty(&format, settings.quiet, &titles);
     };
     let mut stacks = client.call(&routes::STACKS, [], &()).await?;
-    stacks.retain(|s| args.all || s.status.contains("running") || s.status.contains("paused") || s.removing);
+    let is_for_people = format == Format::Table && !settings.quiet;
+    let problems = if is_for_people { status::problems(&client).await } else { Vec::new() };
+    let has_problem =
+        |name: &str| !settings.dialect.is_compose() && problems.iter().any(|problem| problem.stack == name);
+    let runs = |s: &StackSummary| s.status.contains("running") || s.status.contains("paused");
+    stacks.retain(|s| args.all || runs(s) || s.removing || has_problem(&s.name));
     for filter in &args.filter {
         let Some(("name", part)) = filter.split_once('=') else {
             return Err(Failure::usage(format!("--filter {filter}: use name=PART")).into());
@@ -301,12 +335,11 @@ pub(crate) async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, |r| {
         r.stack.name.clone()
     })?;
-    for stack in rows.iter().map(|row| &row.stack).filter(|_| matches!(format, Format::Table) && !settings.quiet) {
-        if let Some(backup) = &stack.backup {
-            printer::warnings(&backup.problems);
-        } else if let Some(error) = &stack.snapshot_error {
-            printer::message(&format!("warning: the last scheduled snapshot of {} has failed: {error}", stack.name));
-        }
+    status::warn(problems.iter().filter(|it| it.stack.is_empty() || rows.iter().any(|row| row.stack.name == it.stack)));
+    // An agent of 0.2.0 has no list of problems.
+    for stack in rows.iter().map(|row| &row.stack).filter(|stack| is_for_people && stack.backup.is_none()) {
+        let warning = |error| format!("the last scheduled snapshot of {} has failed: {error}", stack.name);
+        printer::warnings(stack.snapshot_error.as_ref().map(warning).as_slice());
     }
     Ok(Exit::Done)
 }

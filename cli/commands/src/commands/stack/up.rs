@@ -16,7 +16,7 @@ use super::act::start_goal;
 use super::apply::{apply, apply_request, apply_with_data, images, options, scales};
 use super::follow::{Follow, follow};
 use super::watch::Watcher;
-use super::{as_compose, attached, data, host_check, way_back};
+use super::{as_compose, attached, data, host_check, local_files, way_back};
 use crate::args::{Create, Plan, Scale, Up, UpCommon};
 use crate::commands::transfer::provision::Images;
 use crate::commands::transfer::pull::chosen;
@@ -49,8 +49,8 @@ pub(super) async fn planned(client: &Client, request: &ApplyRequest, images: &Im
 
 /// `plan`.
 pub(crate) async fn plan(settings: &Settings, args: Plan) -> Result<Exit> {
-    let loaded = stack_file::load(settings, &args.services)?;
-    let client = connect(settings)?;
+    let settings = &Settings { dry_run: true, ..settings.clone() };
+    let (loaded, client) = local_files::load(settings, &args.services).await?;
     let request = apply_request(&loaded, options(&loaded, &args.common, &args.services)?, Goal::Started)?;
     let images = images(&loaded, &args.common, &args.services)?;
     host_check::check(settings, &client, &loaded, loaded.chosen(&args.services, !args.common.no_deps)?.as_ref())
@@ -79,8 +79,7 @@ pub(super) fn print_plan(response: &ApplyResponse, as_json: bool) -> Result<()> 
 
 /// `create`.
 pub(crate) async fn create(settings: &Settings, args: Create) -> Result<Exit> {
-    let loaded = stack_file::load(settings, &args.services)?;
-    let client = connect(settings)?;
+    let (loaded, client) = local_files::load(settings, &args.services).await?;
     let options = UpOptions { no_start: true, ..options(&loaded, &args.common, &args.services)? };
     let request = apply_request(&loaded, options, Goal::Created)?;
     let images = images(&loaded, &args.common, &args.services)?;
@@ -111,7 +110,7 @@ pub(crate) async fn scale(settings: &Settings, args: Scale) -> Result<Exit> {
             scale: args.scale,
             ..UpCommon::default()
         };
-        let loaded = stack_file::load(settings, &names)?;
+        let (loaded, _) = local_files::load(settings, &names).await?;
         super::apply::start_with(settings, &client, &loaded, &names, &common).await?;
         if args.wait {
             follow(&client, settings, &Follow::since(&stack, names.into_iter().collect(), 0)).await?;
@@ -137,8 +136,7 @@ pub(crate) async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     args.wait |= args.rollback;
     check(&args)?;
     let settings = &settings.reporting_to_github();
-    let loaded = stack_file::load(settings, &args.services)?;
-    let client = connect(settings)?;
+    let (loaded, client) = local_files::load(settings, &args.services).await?;
     if args.rollback {
         // An agent of an older version would ignore the option.
         let answer =

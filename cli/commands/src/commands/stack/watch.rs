@@ -30,12 +30,11 @@ use super::apply;
 use super::reconnect::Watch as StackWatch;
 use crate::args::Watch;
 use crate::commands::build;
-use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::progress::{ObservedStack, ProgressWriter};
 use crate::settings::{Progress, Settings};
-use crate::stack_file::{self, Loaded};
+use crate::stack_file::Loaded;
 use crate::watch::backlog::{Backlog, Mount, Pending};
 use crate::watch::folders;
 use crate::watch::rules::{self, Changed, Rule, Work};
@@ -49,8 +48,7 @@ const NAMES_SHOWN_MAX: usize = 3;
 
 /// `watch`.
 pub(crate) async fn run(settings: &Settings, args: Watch) -> Result<Exit> {
-    let loaded = stack_file::load(settings, &args.services)?;
-    let client = connect(settings)?;
+    let (loaded, client) = super::local_files::load(settings, &args.services).await?;
     let watcher = Watcher::new(settings, &client, &loaded, &args.services, args.prune)?;
     if !args.no_up {
         apply::start(settings, &client, &loaded, &args.services).await?;
@@ -313,6 +311,13 @@ impl Acts<'_> {
         }
         let restarted: Vec<String> =
             work.iter().filter(|(_, work)| work.restart && !work.rebuild).map(|(service, _)| service.clone()).collect();
+        // A restart would keep the files that were sent.
+        let (replaced, restarted): (Vec<_>, Vec<_>) = restarted.into_iter().partition(|it| self.has_sent_files(it));
+        if !replaced.is_empty()
+            && let Err(error) = self.recreate(&replaced).await
+        {
+            printer::message(&format!("warning: {error:#}"));
+        }
         if !restarted.is_empty() {
             restart(self.client, &self.loaded.spec.name, Services::of(&restarted)).await;
             if self.settings.dialect.is_compose() {
@@ -322,12 +327,26 @@ impl Acts<'_> {
         }
     }
 
+    fn has_sent_files(&self, service: &str) -> bool {
+        let spec = self.loaded.spec.services.get(service);
+        spec.is_some_and(|it| it.further_images().any(|image| orch_spec::sent_files::is_image(image)))
+    }
+
+    /// Replaces containers, with the present files of the project.
+    async fn recreate(&self, services: &[String]) -> Result<()> {
+        // The stack's progress is shown already.
+        let quiet = Settings { progress: Progress::Quiet, ..self.settings.clone() };
+        if !services.iter().any(|it| self.has_sent_files(it)) {
+            return apply::recreate(&quiet, self.client, self.loaded, services).await;
+        }
+        let (loaded, _) = super::local_files::load(&quiet, services).await?;
+        apply::recreate(&quiet, self.client, &loaded, services).await
+    }
+
     async fn rebuild(&self, services: &[String]) -> Result<()> {
         printer::message(&format!("{}  building: files have changed", services.join(", ")));
         let replaced = build::rebuild(self.settings, self.client, self.loaded, services).await?;
-        // The stack's progress is shown already.
-        let quiet = Settings { progress: Progress::Quiet, ..self.settings.clone() };
-        apply::recreate(&quiet, self.client, self.loaded, services).await?;
+        self.recreate(services).await?;
         if self.prune {
             build::remove_replaced(self.client, &replaced).await;
         }

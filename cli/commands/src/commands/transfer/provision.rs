@@ -9,9 +9,10 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen};
 use orch_spec::model::{PullPolicy, ServiceSpec};
 
+use super::outdated;
 use super::pull::{Needed, needed};
-use super::{outdated, upload};
 use crate::commands::build::{BuildWhen, StackBuilds};
+use crate::commands::image_upload as upload;
 use crate::settings::Settings;
 
 /// The images that a command needs.
@@ -152,6 +153,10 @@ impl<'a> Images<'a> {
 
     /// Builds and pulls the images that policies and options ask for, whether they are missing or not.
     async fn refresh(&self, settings: &Settings, client: &Client) -> Result<()> {
+        let names = self.needed.images.iter().filter(|it| it.when == PullWhen::Missing).map(|it| &it.name);
+        let names = names.chain(self.needed.skipped.iter().map(|it| &it.image));
+        let is_of_file = |name: &&String| self.builds.as_ref().is_some_and(|builds| builds.builder(name).is_some());
+        upload::send_rebuilt(settings, client, names.filter(|name| !is_of_file(name)).cloned().collect()).await?;
         let mut first = self.builds.as_ref().map(StackBuilds::first).unwrap_or_default();
         if let Some(builds) = &self.builds {
             first.extend(builds.taken_back(settings, client).await);

@@ -1,4 +1,4 @@
-//! `push` and `image push`: pushes images to registries. ([`super::upload`] sends images to another orch host.)
+//! `push` and `image push`: pushes images to registries.
 
 use std::collections::BTreeSet;
 

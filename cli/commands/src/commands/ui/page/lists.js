@@ -57,7 +57,7 @@ export const routesCard = routes => card('Routes', table('routes', ['Address', '
 
 export const routesView = { draw: () => routesCard(state.routes) };
 
-export const backupProblems = ({ backup }) => backup?.problems.map(problem => h('p.notice.bad', problem));
+export const problemNotices = problems => problems.map(({ message, hint }) => h('p.notice.bad', `${message}; see `, h('code', hint)));
 
 export const snapshotsCard = snapshots => card('Snapshots', table('snapshots', ['Name', 'Stack', 'Taken', 'Cause', 'Size', 'Volumes'],
   snapshots.filter(({ name, stack, cause }) => state.matches(`${stack}/${name} ${cause}`)).reverse().map(snapshot => [
@@ -70,7 +70,7 @@ export const snapshotsCard = snapshots => card('Snapshots', table('snapshots', [
 
 export const snapshotsView = {
   read: () => optional('/v1/snapshots', []),
-  draw: snapshots => [state.stacks.map(backupProblems), snapshots && snapshotsCard(snapshots)],
+  draw: snapshots => [problemNotices(state.problems.filter(({ kind }) => kind === 'backup')), snapshots && snapshotsCard(snapshots)],
 };
 
 export const eventsView = { read: () => readEvents(), draw: events => events && card('Events', eventTable(events)) };

@@ -10,7 +10,6 @@ import { badge } from './parts.js';
 import { serviceView } from './service.js';
 import { stackView, stacksView } from './stacks.js';
 import { readState, readUsage, state } from './state.js';
-import { isTrouble } from './status.js';
 
 const SECTIONS = { stacks: stacksView, nodes: nodesView, routes: routesView, snapshots: snapshotsView, events: eventsView };
 // For changes without an event, and to notice a cut link. A hidden tab reads only to keep its title right.
@@ -122,8 +121,7 @@ function connectionNotice() {
 }
 
 function draw() {
-  const troubled = state.services.filter(isTrouble).length + state.nodes.filter(node => node.state !== 'ready').length
-    + state.stacks.filter(stack => stack.backup?.problems.length).length;
+  const troubled = state.problems.length;
   document.title = `${state.error ? '(offline) ' : troubled ? `(${troubled}) ` : ''}${current.title} · orch`;
   frame ??= requestAnimationFrame(() => {
     frame = null;

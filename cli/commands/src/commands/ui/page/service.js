@@ -5,6 +5,7 @@ import { optional, url } from './api.js';
 import { usageCells, usageTiles } from './charts.js';
 import { h } from './dom.js';
 import { bytes, plural } from './format.js';
+import { problemNotices } from './lists.js';
 import { Log } from './logs.js';
 import { badge, card, empty, eventTable, serviceAddress, siteLink, square, squares, stackLink, table, tile, time } from './parts.js';
 import { announce, readEvents, state } from './state.js';
@@ -124,6 +125,7 @@ export function serviceView(stack, name) {
             : tile('Ready', `${service.ready} of ${service.desired}`, squares(tasks)),
           tile('Image', h('span.image', { title: service.image }, service.image), service.routes.map(siteLink)),
           usageTiles(service.id)),
+        problemNotices(service.problems),
         updateCard(service),
         !job && tab !== 'why' && tasks.filter(isTrouble).slice(0, MAX_NOTICES).map(task =>
           h(`p.notice.${task.summary.tone}`, `${task.container_name}: ${task.summary.text} `, h('a', { href: `${address}/why` }, 'Why?'))),

@@ -6,12 +6,14 @@ import { usageCells, usageTiles } from './charts.js';
 import { h } from './dom.js';
 import { plural } from './format.js';
 import { graph, readDependencies } from './graph.js';
-import { backupProblems, routesCard, snapshotsCard } from './lists.js';
+import { problemNotices, routesCard, snapshotsCard } from './lists.js';
 import { badge, card, empty, serviceAddress, siteLink, squares, stackLink, table, tile, time } from './parts.js';
 import { state } from './state.js';
 import { byTrouble, isTrouble } from './status.js';
 
 const servicesOf = name => state.services.filter(service => service.stack === name);
+
+const problemsOf = name => state.problems.filter(problem => problem.stack === name);
 
 function serviceRow(service) {
   const { job, tasks } = service;
@@ -29,7 +31,7 @@ function serviceRow(service) {
 function filtered(stack) {
   const matches = ({ name, image, summary }) => state.matches(`${stack.name}/${name} ${image} ${summary.text}`);
   const services = servicesOf(stack.name).filter(matches).sort(byTrouble);
-  return { ...stack, services, summary: stack.backup?.problems.length ? { tone: 'bad' } : services[0]?.summary ?? { tone: 'idle' } };
+  return { ...stack, services, summary: problemsOf(stack.name).length ? { tone: 'bad' } : services[0]?.summary ?? { tone: 'idle' } };
 }
 
 function backupAge({ repo, name, age_seconds, verified_at }) {
@@ -41,7 +43,7 @@ const stackCard = stack => h('section.card.stack', { key: stack.name },
   h('h2', stackLink(stack.name), h('small.dim', stack.removing ? 'being removed' : plural(stack.services.length, 'service'),
     stack.copy && ', a copy', stack.expires_at && [', expires ', time(stack.expires_at)],
     stack.backup && backupAge(stack.backup))),
-  backupProblems(stack),
+  problemNotices(problemsOf(stack.name)),
   table('services', ['Service', 'Ready', 'State', 'Processor', 'Memory', 'Address'], stack.services.map(serviceRow), 'No services.'));
 
 export const stacksView = {
@@ -54,6 +56,7 @@ export const stacksView = {
         tile('Services', state.services.length, badge(troubled ? { tone: 'bad', text: `${troubled} in trouble` } : { tone: 'good', text: 'no trouble' })),
         tile('Containers', running, `running in ${plural(state.stacks.length, 'stack')}`),
         usageTiles('all')),
+      problemNotices(problemsOf('')),
       stacks.length ? stacks.map(stackCard) : card('', empty('No stacks. orch up -d starts one, and it appears here.')),
     ];
   },

@@ -13,6 +13,8 @@ export const state = {
   tasks: [],
   nodes: [],
   routes: [],
+  // As `orch status` lists them: the page has no verdict of its own.
+  problems: [],
   // Rounds of samples; each has sums by the id of a task, service or node, and `all`.
   usage: [],
   // The manager has no contact with a leader.
@@ -26,7 +28,7 @@ export const state = {
 export const announce = what => dispatchEvent(new Event(what));
 
 export async function readState() {
-  const [session, stacks, services, tasks, nodes, routes] = await Promise.all([
+  const [session, stacks, services, tasks, nodes, routes, problems] = await Promise.all([
     state.session ?? get('/ui/session'),
     request('/v1/stacks').then(response => {
       state.isStale = response.headers.has('orch-stale-index');
@@ -36,13 +38,14 @@ export async function readState() {
     get('/v1/tasks'),
     optional('/v1/nodes', []),
     optional('/v1/ingress/routes', []),
+    optional('/v1/problems', []),
   ]);
   nodes.sort((a, b) => a.hostname.localeCompare(b.hostname));
-  Object.assign(state, { session, stacks, tasks, nodes, routes, services: join(services, tasks, nodes, routes) });
+  Object.assign(state, { session, stacks, tasks, nodes, routes, problems, services: join(services, tasks, nodes, routes, problems) });
 }
 
 /** Gives services their tasks, routes and summaries. The runs of a job, which are services in the API, become part of it. */
-function join(services, tasks, nodes, routes) {
+function join(services, tasks, nodes, routes, problems) {
   const byName = new Map(services.map(service => [`${service.stack}/${service.name}`, Object.assign(service, { tasks: [], runs: [], routes: [] })]));
   const owner = (stack, name) => {
     const service = byName.get(`${stack}/${name}`);
@@ -60,6 +63,7 @@ function join(services, tasks, nodes, routes) {
   for (const { stack, name, job } of services) if (job?.run) owner(stack, name).runs.push(job.run);
   for (const service of services) {
     service.runs.sort((a, b) => b.number - a.number);
+    service.problems = problems.filter(({ stack, services }) => stack === service.stack && services.includes(service.name));
     service.summary = serviceSummary(service);
   }
   return services.filter(service => owner(service.stack, service.name) === service);

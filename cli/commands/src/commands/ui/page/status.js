@@ -46,7 +46,7 @@ export function updateSummary(update) {
     rollback_started: is(update.asked ? 'busy' : 'warn', `rolling back, ${progress}`),
     paused: is('bad', `update paused, ${progress}`),
     rollback_paused: is('bad', `rollback paused, ${progress}`),
-    rollback_completed: update.asked ? undefined : is('warn', 'update failed and was rolled back'),
+    rollback_completed: update.asked ? undefined : is('good', 'update failed and was rolled back'),
   }[update.state];
 }
 
@@ -64,14 +64,22 @@ export function routeSummary({ problems, certificate, redirect, ready, total }) 
   return is(ready ? 'good' : 'idle', `${ready} of ${total} ready`);
 }
 
-export function serviceSummary({ tasks, runs, job, update, routes, unpublished, desired, auto_update_error: autoUpdateError }) {
+/** What a service does. It is in trouble exactly if it has a problem. */
+export function serviceSummary(service) {
+  const { tone, text } = activity(service);
+  const [problem] = service.problems;
+  const isNoticeable = tone === 'bad' || tone === 'warn';
+  if (!problem) return is(isNoticeable ? 'busy' : tone, text);
+  const kind = problem.kind.replaceAll('-', ' ');
+  return is('bad', isNoticeable ? `${kind}: ${text}` : kind);
+}
+
+function activity({ tasks, runs, job, update, routes, desired }) {
   const ofTasks = tasks.filter(task => !task.one_off && task.desired !== 'removed').map(task => task.summary);
   if (runs.length) return ofTasks.find(({ tone }) => tone === 'warn') ?? runSummary(runs[0]);
   const all = [
     updateSummary(update),
     ...ofTasks,
-    ...unpublished.map(text => is('warn', text)),
-    autoUpdateError && is('warn', `auto-update failed: ${autoUpdateError}`),
     ...routes.filter(isTrouble).map(route => route.summary),
     is('idle', job ? 'has not run yet' : desired ? 'no containers' : 'no replicas'),
   ];

@@ -4,13 +4,13 @@ use orch_core::{MeshPort, Node, NodeState, Service, State};
 use orch_spec::assignment::{NodeId, UNPUBLISHED_SEPARATOR};
 
 /// What a node reports about itself; see [`NodeReport::Underlay`](orch_spec::assignment::NodeReport::Underlay).
-pub(super) fn of_node<'n>(id: &NodeId, node: &'n Node) -> impl Iterator<Item = &'n str> {
+pub(crate) fn of_node<'n>(id: &NodeId, node: &'n Node) -> impl Iterator<Item = &'n str> {
     let own = node.underlay.get(id).filter(|_| node.state == NodeState::Ready);
     own.into_iter().flat_map(|text| text.split(UNPUBLISHED_SEPARATOR))
 }
 
 /// The ports of a service that some node does not publish, with the node and the reason.
-pub(super) fn of_service(state: &State, service: &Service) -> Vec<String> {
+pub(crate) fn of_service(state: &State, service: &Service) -> Vec<String> {
     let is_meant = |text: &str| service.mesh_ports.iter().any(|port| names(text, port));
     let of_node = |(id, node): (&NodeId, &Node)| {
         let texts: Vec<String> =

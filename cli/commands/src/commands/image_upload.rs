@@ -7,8 +7,9 @@ use anyhow::Result;
 use bytes::Bytes;
 use futures_util::Stream;
 use orch_api::client::{Client, ClientError};
+use orch_api::error::ErrorCode;
 use orch_api::image::{self, BlobStream, ImageName, ImageOffer, MissingBlob, Offered, ZSTD};
-use orch_api::query::{BlobQuery, ImageQuery};
+use orch_api::query::{BlobQuery, ImageQuery, ImagesQuery};
 use orch_api::routes;
 
 use crate::settings::Settings;
@@ -29,11 +30,55 @@ pub(crate) async fn send_missing(settings: &Settings, client: &Client, missing: 
     let mut others = Vec::new();
     for reference in missing {
         match offer(&local, reference).await {
-            Some(offer) => push(&local, client, offer).await?,
+            Some(offer) => match push(&local, client, offer).await {
+                // A client that is bound to stacks may still have it pulled.
+                Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::Forbidden => {
+                    printer::message(&format!("note: this machine's image is not sent: {}", refusal.message));
+                    others.push(reference.clone());
+                }
+                pushed => pushed?,
+            },
             None => others.push(reference.clone()),
         }
     }
     Ok(others)
+}
+
+/// Sends the images that a build on another host starts from, if only this one has them or has rebuilt them.
+///
+/// # Errors
+/// When a transfer fails.
+pub(crate) async fn send_base_images(settings: &Settings, client: &Client, names: Vec<String>) -> Result<()> {
+    send_newer(settings, client, names, true).await
+}
+
+/// Sends the images that were built or loaded on this host after the other one got theirs of the same name.
+///
+/// # Errors
+/// When a transfer fails.
+pub(crate) async fn send_rebuilt(settings: &Settings, client: &Client, names: Vec<String>) -> Result<()> {
+    send_newer(settings, client, names, false).await
+}
+
+/// An image for another platform stays here: that host can pull the right one. A pull on this host changes nothing there.
+async fn send_newer(settings: &Settings, client: &Client, names: Vec<String>, sends_missing: bool) -> Result<()> {
+    let is_needed = settings.remote.is_some() && !names.is_empty();
+    let Some(local) = is_needed.then(|| connect::connect_local(settings)).flatten() else { return Ok(()) };
+    // The request that follows says what is wrong with a name.
+    let query = ImagesQuery { name: names };
+    let there = client.call(&routes::RESOLVE_IMAGES, [], &query).await.unwrap_or_default();
+    let mut here = local.call(&routes::RESOLVE_IMAGES, [], &query).await.unwrap_or_default();
+    here.retain(|name, own| match (own, there.get(name)) {
+        (Some(_), Some(None)) => sends_missing,
+        (Some(own), Some(Some(other))) => own.id != other.id && own.since > other.since && !own.is_pulled,
+        _ => false,
+    });
+    if here.is_empty() {
+        return Ok(());
+    }
+    let platform = client.call(&routes::INFO, [], &()).await.map(|info| info.platform).unwrap_or_default();
+    here.retain(|_, own| own.as_ref().is_some_and(|it| it.platform.is_empty() || it.platform.starts_with(&platform)));
+    send_missing(settings, client, &Vec::from_iter(here.into_keys())).await.map(drop)
 }
 
 /// The image of this host with this name.
@@ -45,7 +90,7 @@ async fn offer(local: &Client, reference: &str) -> Option<ImageOffer> {
     Some(ImageOffer { names: names.into_iter().collect(), ..offer })
 }
 
-async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<()> {
+async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<(), ClientError> {
     let name = offer.names.first().map_or_else(|| offer.id.clone(), |name| name.name.clone());
     let mut tries = 0;
     let mut reported = false;
@@ -74,7 +119,7 @@ async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<()> 
                     printer::message(&format!("warning: {error}: retrying"));
                     break;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
     }

@@ -1,0 +1,9 @@
+//! Commands that set up other hosts by ssh: `node add` and `cluster upgrade`.
+//!
+//! Two shell scripts do the work on a host: one describes it, and one, as root, brings it to the wanted state. Both can be interrupted
+//! and repeated. Everything else goes through the API.
+
+pub(super) mod add;
+mod executable;
+mod server;
+pub(super) mod upgrade;

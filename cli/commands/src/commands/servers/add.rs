@@ -1,0 +1,435 @@
+//! `node add`: installs orch on hosts, and makes them a cluster or nodes of one.
+//!
+//! Every host joins as a worker, and becomes a manager only when a manager has reached it. So a closed port never costs the quorum.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use orch_api::client::{Client, ClientError};
+use orch_api::cluster::{ClusterView, InitRequest, JoinRequest, PORT, TokenRequest};
+use orch_api::control::NodeView;
+use orch_api::error::ErrorCode;
+use orch_api::routes;
+use orch_api::service::NodeUpdate;
+use orch_spec::role::Role;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::executable::Executables;
+use super::server::{Purpose, Server, report};
+use crate::args::{NodeAdd, RoleArg};
+use crate::commands::cluster::wait_for_membership;
+use crate::connect::{connect, connect_existing};
+use crate::contexts::{Context, Contexts};
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::settings::{Reach, Settings};
+use crate::ssh::Ssh;
+
+/// Three managers survive the loss of one.
+const DEFAULT_MANAGERS: usize = 3;
+/// The token is used at once.
+const TOKEN_LIFE_SECONDS: u64 = 300;
+/// A port that does not accept a connection within this time is closed.
+const REACH_TIMEOUT: Duration = Duration::from_secs(6);
+/// Nodes probe their tunnels three seconds after a join, and report a failure after a second probe five seconds later.
+const TUNNEL_PROBE_TIME: Duration = Duration::from_secs(13);
+/// A small, busy server needs most of a minute to restart and to fetch the state.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The cluster that hosts are added to.
+struct Cluster {
+    /// The name of its context, if it has one.
+    context: Option<String>,
+    /// A manager; `None` until the first host has made the cluster.
+    manager: Option<Client>,
+    id: String,
+    /// The number of its managers.
+    managers: usize,
+    /// The managers among the hosts of this command.
+    added_managers: Vec<(String, Client)>,
+    has_new_node: bool,
+}
+
+/// `node add`.
+pub(in super::super) async fn run(settings: &Settings, args: &NodeAdd) -> Result<Exit> {
+    let mut hosts = args.hosts.iter().map(|host| Ssh::parse(host)).collect::<Result<Vec<_>, _>>()?;
+    let mut executables = Executables::open(args.release.as_deref()).await?;
+    let mut cluster = Cluster::find(settings, args, &mut hosts).await?;
+    let mut failed = 0;
+    for host in &hosts {
+        if let Err(error) = cluster.add(settings, args, host, &mut executables).await {
+            report(settings, host.host(), error);
+            failed += 1;
+        }
+    }
+    let has_closed_ports = !settings.dry_run && cluster.report_closed_ports().await?;
+    if let Some(name) = cluster.context.as_ref().filter(|_| cluster.manager.is_some() && !settings.dry_run) {
+        cluster.make_current(settings, name).await?;
+    }
+    match failed {
+        0 if has_closed_ports => {
+            Err(Failure::new(Exit::Failed, "the hosts have joined, but cannot reach each other on all ports")
+                .hint("open these ports between the hosts; orch changes no firewall")
+                .into())
+        }
+        0 => Ok(Exit::Done),
+        _ => Err(Failure::new(Exit::Failed, format!("{failed} of {} hosts could not be added", hosts.len())).into()),
+    }
+}
+
+fn say(server: &Server, text: &str) {
+    printer::message(&format!("{}: {text}", server.ssh.host()));
+}
+
+impl Cluster {
+    /// Finds the cluster that the options mean. If that is a single host so far, it moves to the front of `hosts`.
+    async fn find(settings: &Settings, args: &NodeAdd, hosts: &mut [Ssh]) -> Result<Self> {
+        let new = |context| Self {
+            context,
+            manager: None,
+            id: String::new(),
+            managers: 0,
+            added_managers: Vec::new(),
+            has_new_node: false,
+        };
+        if args.name.is_some() && settings.target_variable.is_some() && args.name != settings.context {
+            return Err(Failure::usage("--name cannot be combined with --host or another --context").into());
+        }
+        let local = if args.name.is_none() && settings.host.is_none() {
+            connect_existing(settings).ok().flatten()
+        } else {
+            None
+        };
+        let is_in_local_cluster = match &local {
+            Some(client) => client.call(&routes::CLUSTER, [], &()).await?.open,
+            None => false,
+        };
+        let is_current = args.name.is_none() && (settings.host.is_some() || is_in_local_cluster);
+        let name = args.name.clone().unwrap_or_else(|| hosts[0].host().replace([':', '%'], "-"));
+        let settings = if is_current {
+            settings.clone()
+        } else {
+            Contexts::check_name(&name)?;
+            let Some(context) = Contexts::read()?.contexts.remove(&name) else { return new(Some(name)).checked(args) };
+            settings.aimed_at(Some(name), context, Reach::Cluster)?
+        };
+        let place = settings.context.as_ref().map_or("the cluster".to_owned(), |name| format!("context {name}"));
+        let client = connect(&settings)?;
+        let view = client.call(&routes::CLUSTER, [], &()).await.map_err(|error| {
+            Failure::new(Exit::Failed, format!("{place}: {}", orch_api::error::chain(&error)))
+                .hint("for a new cluster, use a new `--name`, or `orch context rm` the former one")
+        })?;
+        if view.open {
+            // A host that replaces a lost manager becomes one.
+            let nodes = client.call(&routes::NODES, [], &()).await?;
+            let managers = nodes.iter().filter(|it| it.role == "manager" && it.state.as_str() != "down").count();
+            return Self { manager: Some(client), id: view.id, managers, ..new(settings.context) }.checked(args);
+        }
+        let own = settings.host.as_deref().and_then(Ssh::from_url).map(|ssh| ssh.to_string());
+        let Some(place) = hosts.iter().position(|host| Some(host.to_string()) == own) else {
+            return Err(Failure::new(Exit::Failed, format!("{place} is a single host, and no cluster"))
+                .hint("name that host first to make it a cluster with the others, or use a new `--name` for a cluster without it")
+                .into());
+        };
+        hosts[..=place].rotate_right(1);
+        new(settings.context).checked(args)
+    }
+
+    /// Refuses options that do not fit it.
+    fn checked(self, args: &NodeAdd) -> Result<Self> {
+        if self.manager.is_none() && args.role == Some(RoleArg::Worker) {
+            return Err(Failure::usage("a new cluster needs a manager")
+                .hint("add its first host without `--role worker`")
+                .into());
+        }
+        Ok(self)
+    }
+
+    async fn add(
+        &mut self,
+        settings: &Settings,
+        args: &NodeAdd,
+        host: &Ssh,
+        executables: &mut Executables,
+    ) -> Result<()> {
+        let server = Server::open(host).await?;
+        server.check_cluster(&self.id)?;
+        let is_member = server.has("cluster");
+        let executable =
+            if is_member && server.has("sum") { None } else { Some(executables.get(server.machine()).await?) };
+        let executable = executable.filter(|it| it.sum != server.fact("sum"));
+        if let Some(new) = executable.as_ref().filter(|_| server.has("version")) {
+            super::executable::check_versions(server.fact("version"), &new.version, false)?;
+        }
+        if self.managers > 0 && !is_member && server.has("stack") {
+            let text = format!("it runs the stack {}, which the cluster would not know about", server.fact("stack"));
+            return Err(Failure::new(Exit::Failed, text).hint("take its stacks down first; their volumes stay").into());
+        }
+        let is_set_up = is_member && server.has("answers") && server.has("service") == server.has("systemd");
+        if !is_set_up {
+            server.check_rights()?;
+        }
+        let is_manager = args.role.map_or(self.managers < DEFAULT_MANAGERS, |role| role == RoleArg::Manager);
+        if settings.dry_run {
+            self.describe(&server, executable.as_ref().map(|it| it.version.as_str()), is_manager);
+            return Ok(());
+        }
+        if !is_set_up {
+            say(
+                &server,
+                &executable
+                    .as_ref()
+                    .map_or("starting its agent".to_owned(), |it| format!("installing orch {}", it.version)),
+            );
+            server.install(Purpose::Add, &self.id, executable.as_deref()).await?;
+            if server.fact("rights") != "root" {
+                say(
+                    &server,
+                    &format!("user {} is in the group orch, which is as powerful as root", server.fact("user")),
+                );
+            }
+        }
+        if !server.has("systemd") {
+            printer::message(&format!(
+                "warning: {} has no systemd, so a boot does not start `orch agent`; add it to its init system",
+                host.host()
+            ));
+        }
+        let client = server.client();
+        let mut view = client.call(&routes::CLUSTER, [], &()).await?;
+        if view.removed {
+            return Err(Failure::new(Exit::Failed, "it was removed from the cluster, and has not left it yet")
+                .hint(format!("run `orch --host {host} cluster leave`, and then this command again"))
+                .into());
+        }
+        match self.manager.clone() {
+            None => view = self.init(args, &server, &client, &view).await?,
+            Some(manager) => {
+                if !view.open {
+                    view = join(&manager, &client).await?;
+                    self.has_new_node = true;
+                }
+                self.remember(&server, &view.node)?;
+                check_reach(&manager, &view).await?;
+                if is_manager && view.role != "manager" {
+                    check_address(&manager, &view).await?;
+                    view = promote(&manager, &client, &view.node).await?;
+                    self.managers += 1;
+                }
+            }
+        }
+        say(&server, &format!("{} at {}", view.role, view.address));
+        self.added_managers.extend((view.role == "manager").then(|| (host.host().to_owned(), client)));
+        Ok(())
+    }
+
+    /// Says what a run would do.
+    fn describe(&mut self, server: &Server, version: Option<&str>, is_manager: bool) {
+        let install =
+            version.map(|version| format!("install orch {version} as {}, ", server.fact("path"))).unwrap_or_default();
+        let (host, role) = (server.ssh.host(), if is_manager { "manager" } else { "worker" });
+        printer::line(&match self.managers {
+            _ if server.has("cluster") && is_manager => {
+                format!("{host}: is a node already; a worker becomes a manager")
+            }
+            _ if server.has("cluster") => format!("{host}: is a node already"),
+            0 => format!("{host}: {install}make a new cluster"),
+            _ => format!("{host}: {install}join as {role}"),
+        });
+        self.managers += usize::from(is_manager && !server.has("cluster"));
+    }
+
+    async fn init(
+        &mut self,
+        args: &NodeAdd,
+        server: &Server,
+        client: &Client,
+        view: &ClusterView,
+    ) -> Result<ClusterView> {
+        // Before the cluster exists: after an interruption, only the context tells it from a cluster of others.
+        if let Some(name) = &self.context {
+            Contexts::change(|all| {
+                let context = all.contexts.entry(name.clone()).or_default();
+                (context.host, context.cluster) = (server.ssh.to_string(), view.id.clone());
+            })?;
+        }
+        let is_usable = |address: &IpAddr| !address.is_loopback();
+        let reached = server.fact("address").parse().ok().filter(is_usable).map(|address| address.to_string());
+        let request = InitRequest {
+            advertise: args.advertise_addr.clone().or(reached).unwrap_or_default(),
+            ..InitRequest::default()
+        };
+        self.remember(server, &view.node)?;
+        let view = client.call(&routes::INIT_CLUSTER, [], &request).await?;
+        if view.encrypted == Some(false) {
+            printer::message(
+                "note: this kernel has no WireGuard, so traffic between containers is not encrypted; see `orch cluster encryption`",
+            );
+        }
+        (self.manager, self.id, self.managers) = (Some(client.clone()), view.id.clone(), 1);
+        Ok(view)
+    }
+
+    /// Records in the context how a node is reached, for upgrades and for the loss of a manager.
+    fn remember(&self, server: &Server, node: &str) -> Result<(), Failure> {
+        let Some(name) = &self.context else { return Ok(()) };
+        Contexts::change(|all| {
+            all.contexts
+                .get_mut(name)
+                .into_iter()
+                .for_each(|it| drop(it.nodes.insert(node.to_owned(), server.ssh.to_string())));
+        })
+    }
+
+    async fn make_current(&self, settings: &Settings, name: &str) -> Result<()> {
+        let Some(manager) = &self.manager else { return Ok(()) };
+        let view = manager.call(&routes::CLUSTER, [], &()).await?;
+        Contexts::change(|all| {
+            if let Some(context) = all.contexts.get_mut(name) {
+                let url = context
+                    .nodes
+                    .get(&view.node)
+                    .filter(|_| context.host.starts_with("ssh://"))
+                    .unwrap_or(&context.host)
+                    .clone();
+                *context = Context { cluster: view.id.clone(), ..context.clone() }.with_managers(&view, &url);
+            }
+            // A context that was chosen for this command alone does not become the current one.
+            if settings.context.as_deref() != Some(name) {
+                name.clone_into(&mut all.current);
+            }
+        })?;
+        let count = view.members.len();
+        printer::message(&format!("context {name} has {count} {}", if count == 1 { "node" } else { "nodes" }));
+        if settings.context.as_deref() != Some(name) {
+            printer::message("commands now act on it; `orch context use default` returns to this machine");
+        }
+        Ok(())
+    }
+
+    /// Names the ports that nodes cannot reach on each other. Returns whether there are any.
+    async fn report_closed_ports(&self) -> Result<bool> {
+        let Some(manager) = &self.manager else { return Ok(false) };
+        let (begun, view) = (Instant::now(), manager.call(&routes::CLUSTER, [], &()).await?);
+        let mut nodes = manager.call(&routes::NODES, [], &()).await?;
+        let is_replaced = |old: &&NodeView| nodes.iter().any(|it| it.hostname == old.hostname && it.id != old.id);
+        for old in nodes.iter().filter(|it| it.state.as_str() == "down").filter(is_replaced) {
+            printer::message(&format!(
+                "note: a former {} is still listed; `orch node rm {}` removes it",
+                old.hostname, old.id
+            ));
+        }
+        let mut closed = Vec::new();
+        // The first manager has reached each host already.
+        for (name, client) in self.added_managers.iter().skip(1) {
+            for other in view
+                .members
+                .iter()
+                .filter(|it| nodes.iter().any(|node| node.id == it.node && node.state.as_str() == "ready"))
+            {
+                if !reaches(client, &other.node).await {
+                    closed.push(format!("{name} cannot reach TCP port {}", port_of(&other.address)));
+                }
+            }
+        }
+        if self.has_new_node {
+            printer::message("checking the network between the hosts");
+        }
+        while self.has_new_node && begun.elapsed() < TUNNEL_PROBE_TIME {
+            sleep(POLL_INTERVAL).await;
+            nodes = manager.call(&routes::NODES, [], &()).await?;
+        }
+        for node in &nodes {
+            closed.extend(
+                node.underlay
+                    .iter()
+                    .map(|(other, why)| format!("containers of {} do not reach {other}: {why}", node.hostname)),
+            );
+        }
+        printer::warnings(&closed);
+        Ok(!closed.is_empty())
+    }
+}
+
+/// `7373 of 192.0.2.1`.
+fn port_of(address: &str) -> String {
+    address.rsplit_once(':').map_or(format!("{PORT} of {address}"), |(host, port)| format!("{port} of {host}"))
+}
+
+const FIREWALL_HINT: &str = "open that port between all hosts, and run this command again; orch changes no firewall";
+
+/// Joins as a worker. Returns the view of the new node.
+async fn join(manager: &Client, client: &Client) -> Result<ClusterView> {
+    let token = TokenRequest { role: Role::Worker, rotate: false, life: Some(TOKEN_LIFE_SECONDS), once: true };
+    let token = manager.call(&routes::CREATE_TOKEN, [], &token).await.context("cannot create a join token")?;
+    let mut managers = token.managers.into_iter();
+    let (first, others) = (managers.next().unwrap_or_default(), managers.collect());
+    let request = JoinRequest { token: token.token, manager: first.clone(), others, ..JoinRequest::default() };
+    let joined = client.call(&routes::JOIN_CLUSTER, [], &request).await.map_err(|error| match error {
+        ClientError::Refused(refusal) if refusal.code == ErrorCode::Unavailable => {
+            let text = format!("it cannot reach TCP port {}: {}", port_of(&first), refusal.message);
+            anyhow::Error::from(Failure::new(Exit::Failed, text).hint(FIREWALL_HINT))
+        }
+        other => other.into(),
+    })?;
+    printer::warnings(&joined.warnings);
+    restarted(client, |view| view.id == joined.cluster && view.connected).await
+}
+
+/// Refuses a manager at the address of a lost one: a host that was installed again.
+async fn check_address(manager: &Client, node: &ClusterView) -> Result<()> {
+    let members = manager.call(&routes::CLUSTER, [], &()).await?.members;
+    let Some(former) = members.iter().find(|it| it.address == node.address && it.node != node.node) else {
+        return Ok(());
+    };
+    Err(Failure::new(Exit::Failed, "it has joined as a worker, because a former node with its address is still listed")
+        .hint(format!("run `orch node rm {}`, and then this command again", former.node))
+        .into())
+}
+
+/// Makes a worker a manager.
+async fn promote(manager: &Client, client: &Client, node: &str) -> Result<ClusterView> {
+    manager
+        .call(
+            &routes::UPDATE_NODE,
+            [node],
+            &NodeUpdate { role: Some(Role::Manager.to_string()), ..NodeUpdate::default() },
+        )
+        .await?;
+    restarted(client, |view| view.role == "manager" && !view.leader.is_empty() && !view.members.is_empty()).await
+}
+
+/// Waits until the agent has restarted in its new role.
+async fn restarted(client: &Client, is_there: impl Fn(&ClusterView) -> bool) -> Result<ClusterView> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while !wait_for_membership(client, &is_there).await {
+        if Instant::now() > deadline {
+            return Err(Failure::new(Exit::Failed, "it has joined, but does not get an answer of a manager")
+                .hint("it keeps trying; `orch cluster info` on the host shows its state")
+                .into());
+        }
+    }
+    Ok(client.call(&routes::CLUSTER, [], &()).await?)
+}
+
+/// Whether a manager can open a connection to a node.
+async fn reaches(manager: &Client, node: &str) -> bool {
+    let asking = async {
+        // A node that has just joined may not be listed yet, or not listen yet.
+        while manager.send(routes::NODE_VOLUMES.with([], &()).on_node(node)).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(REACH_TIMEOUT, asking).await.is_ok()
+}
+
+async fn check_reach(manager: &Client, node: &ClusterView) -> Result<(), Failure> {
+    if reaches(manager, &node.node).await {
+        return Ok(());
+    }
+    let text =
+        format!("it has joined as a {}, but the managers cannot reach TCP port {}", node.role, port_of(&node.address));
+    Err(Failure::new(Exit::Failed, text).hint(FIREWALL_HINT))
+}

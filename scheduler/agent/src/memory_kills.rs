@@ -1,0 +1,46 @@
+//! Notices when the kernel kills a process of a container for lack of memory, and the container keeps running: a worker of a web server.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use orch_engine::config::ContainerId;
+use orch_spec::assignment::TaskId;
+
+use crate::{Shared, now_ms};
+
+/// Each check reads one file of the kernel, and those of the containers only after a kill.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Background task.
+pub(crate) async fn watch(shared: Arc<Shared>) {
+    let (mut of_host, mut known) = (kills_of_host(), kills(&shared));
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if std::mem::replace(&mut of_host, kills_of_host()) == of_host {
+            continue;
+        }
+        let former = std::mem::replace(&mut known, kills(&shared));
+        let mut state = shared.lock();
+        for ((task, _), _) in known.iter().filter(|(run, count)| **count > former.get(run).copied().unwrap_or(0)) {
+            state.observed.tasks.get_mut(task).into_iter().for_each(|seen| seen.memory_kill_at = Some(now_ms()));
+        }
+        drop(state);
+        shared.touch();
+    }
+}
+
+fn kills_of_host() -> Option<String> {
+    let counters = std::fs::read_to_string("/proc/vmstat").ok()?;
+    counters.lines().find(|line| line.starts_with("oom_kill ")).map(str::to_owned)
+}
+
+/// The kills in each present run, which a task and its time of start name.
+fn kills(shared: &Shared) -> BTreeMap<(TaskId, Option<u64>), u64> {
+    let runs: Vec<(_, ContainerId)> = {
+        let state = shared.lock();
+        let containers = state.observed.tasks.iter().filter_map(|(id, seen)| Some((id, seen.container.as_ref()?)));
+        containers.map(|(id, it)| ((id.clone(), it.started_at), it.id.clone())).collect()
+    };
+    runs.into_iter().filter_map(|(run, id)| Some((run, shared.engine.measures(&id).ok()?.1?.oom_kills))).collect()
+}

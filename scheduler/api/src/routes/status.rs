@@ -1,0 +1,18 @@
+//! Problems and notifications.
+
+use crate::control::IndexResponse;
+use crate::route::Json;
+use crate::status::{NotificationRequest, NotificationView, ProblemView};
+
+routes! {
+    /// All problems, the most urgent first.
+    PROBLEMS: GET "/v1/problems", () => Vec<ProblemView>, Read, Listed("/stack"), ControlPlane;
+    /// The notifications, without their URLs.
+    NOTIFICATIONS: GET "/v1/notifications", () => Vec<NotificationView>, Read, Closed, ControlPlane;
+    /// Adds a notification.
+    ADD_NOTIFICATION: POST "/v1/notifications", Json<NotificationRequest> => IndexResponse, Admin, Closed, ControlPlane;
+    /// Removes a notification, and its waiting messages.
+    REMOVE_NOTIFICATION: DELETE "/v1/notifications/{name}", () => IndexResponse, Admin, Closed, ControlPlane;
+    /// Sends a test message from the leader, and fails if the receiver does not accept it.
+    TEST_NOTIFICATION: POST "/v1/notifications/{name}/test", () => (), Admin, Closed, ControlPlane;
+}

@@ -1,0 +1,71 @@
+//! The problems of a host or cluster: what needs a person now.
+//!
+//! This is the only judge of health. `status`, `why`, the listings, the web UI, the metrics and the notifications show its result. It reads
+//! the state and two clocks, and changes nothing.
+
+mod node;
+mod release;
+mod service;
+
+use crate::state::{Problem, ProblemKind, State, why};
+
+/// The present time by both clocks, in milliseconds.
+#[derive(Debug, Clone, Copy)]
+pub struct Now {
+    /// The log's time, by which durations are measured.
+    pub log: u64,
+    /// Since the epoch.
+    pub wall: u64,
+}
+
+impl Now {
+    /// The time since the epoch of a time of the log.
+    fn wall_of(self, time: u64) -> u64 {
+        self.wall.saturating_sub(self.log.saturating_sub(time))
+    }
+}
+
+impl State {
+    /// All problems but those of routes, whose certificates this crate cannot read.
+    pub fn problems(&self, now: Now) -> Vec<Problem> {
+        let mut problems = node::problems(self, now);
+        for stack in self.stacks.values().filter(|stack| stack.removing.is_none()) {
+            problems.extend(service::problems(self, stack, now));
+            problems.extend(release::problems(self, stack, now));
+            if let Some(status) = self.backup_status(stack, now.wall).filter(|it| !it.problems.is_empty()) {
+                let (name, message) = (&stack.name, status.problems.join("; "));
+                problems.push(Problem::new(
+                    ProblemKind::Backup,
+                    (name, name),
+                    message,
+                    format!("orch -p {name} snapshot ls"),
+                ));
+            }
+        }
+        for volume in self.volumes.values().filter(|volume| !volume.users.is_empty()) {
+            problems.extend(self.replica_problem(volume, now.wall).map(|message| {
+                let hint = format!("orch volume inspect {}", volume.name);
+                let lost_node = volume.replica.as_ref().and_then(|replica| node::lost(self, &replica.node));
+                Problem {
+                    lost_node,
+                    ..Problem::new(ProblemKind::Replica, (&volume.stack, &volume.name), message, hint)
+                }
+            }));
+        }
+        if let Some((node, why)) = self.backups.as_ref().and_then(|backups| backups.unresolved().pop()) {
+            let message = format!("{} cannot write the backup of the cluster's state: {why}", self.hostname(node));
+            problems.push(Problem::new(
+                ProblemKind::Backup,
+                ("", "cluster"),
+                message,
+                "orch cluster backup".to_owned(),
+            ));
+        }
+        problems
+    }
+
+    /// The releases that have failed a moment ago and were rolled back at once. They are no problem now, but deserve a message.
+    pub fn passed_problems(&self, now: Now) -> Vec<Problem> {
+        self.stacks.values().filter_map(|stack| release::just_rolled_back(self, stack, now)).collect()
+    }
+}

@@ -1,0 +1,106 @@
+//! The problems of nodes and of the managers.
+
+use std::collections::BTreeSet;
+
+use orch_spec::assignment::{DesiredTask, NodeFacts, NodeId};
+
+use super::{Now, Problem, ProblemKind};
+use crate::state::{Availability, MemberRole, Node, NodeState, State, Task};
+
+/// A task that has no node counts as a victim of a node that went down at most this long before, milliseconds.
+const LOSS_SPAN_MS: u64 = 60_000;
+/// After this time, the others have probed their tunnels to a node that has returned, milliseconds.
+const PROBE_SPAN_MS: u64 = 120_000;
+/// The services that the problem of a node names.
+const NAMED_SERVICES: usize = 5;
+
+pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(quorum(state, now).into_iter().chain(broken_tunnel(state, now)));
+    for node in state.nodes.values() {
+        let name = &node.facts.hostname;
+        if node.state == NodeState::Down {
+            problems.extend(down(state, node, now));
+        } else if let Some(folder) = node.facts.labels.get(NodeFacts::DISK_LOW) {
+            let message = format!("the disk of {folder} on node {name} is nearly full");
+            let hint = format!("orch system prune{}", if state.is_cluster() { " --all-nodes" } else { "" });
+            problems.push(Problem::new(ProblemKind::DiskLow, ("", name), message, hint));
+        }
+    }
+    problems
+}
+
+fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
+    let name = &node.facts.hostname;
+    let tasks = node.tasks.iter().chain(&state.unplaced).filter_map(|id| state.tasks.get(id));
+    let is_waiting = |task: &&Task| {
+        task.is_replica()
+            && task.desired == DesiredTask::Running
+            && task.bound.is_none()
+            && !state.prospect(task).has_ended()
+            && cause(state, task).as_ref() == Some(name)
+    };
+    let waiting: BTreeSet<String> = tasks.filter(is_waiting).map(|it| format!("{}/{}", it.stack, it.service)).collect();
+    // Its operator has emptied it, and may switch it off.
+    if waiting.is_empty() && node.availability == Availability::Drain {
+        return None;
+    }
+    let named = Vec::from_iter(waiting.iter().take(NAMED_SERVICES).map(String::as_str)).join(", ");
+    let message = match waiting.len() {
+        0 => format!("node {name} is down"),
+        count if count <= NAMED_SERVICES => format!("node {name} is down, and replicas of {named} wait for it"),
+        count => {
+            format!("node {name} is down, and replicas of {named} and {} more wait for it", count - NAMED_SERVICES)
+        }
+    };
+    let hint = waiting.first().map_or("orch node ls".to_owned(), |service| format!("orch why {service}"));
+    let problem = Problem::new(ProblemKind::NodeDown, ("", name), message, hint);
+    // A restored state has times of another log.
+    Some(Problem { since: (node.since <= now.log).then(|| now.wall_of(node.since)), ..problem })
+}
+
+/// Two nodes answer, but the traffic of their containers does not get through. One problem stands for all such pairs.
+fn broken_tunnel(state: &State, now: Now) -> Option<Problem> {
+    let is_settled =
+        |node: &&Node| node.state != NodeState::Down && node.since.saturating_add(PROBE_SPAN_MS) <= now.log;
+    let (from, to, why) = state.nodes.values().filter(is_settled).find_map(|from| {
+        from.underlay.iter().find_map(|(to, why)| Some((from, state.nodes.get(to).filter(is_settled)?, why)))
+    })?;
+    let message = format!("containers on {} do not reach those on {}: {why}", from.facts.hostname, to.facts.hostname);
+    Some(Problem::new(ProblemKind::NodeDown, ("", "network"), message, "orch node ls".to_owned()))
+}
+
+/// The voters that are up are only just enough. A single manager is its operator's choice.
+fn quorum(state: &State, now: Now) -> Option<Problem> {
+    let voters = state.members.managers.values().filter(|member| member.role == MemberRole::Voter);
+    let voters: Vec<&Node> = voters.filter_map(|member| state.nodes.get(&member.node)).collect();
+    let down: Vec<&&Node> = voters.iter().filter(|node| node.state == NodeState::Down).collect();
+    let (all, up) = (voters.len(), voters.len() - down.len());
+    let since = down.iter().map(|node| now.wall_of(node.since)).max();
+    let (message, hint) = match since {
+        Some(_) if up <= all / 2 + 1 => {
+            (format!("only {up} of {all} managers are up: if another one fails"), "orch cluster info")
+        }
+        // With a third manager, the vote is only on its way.
+        None if all == 2 && state.members.managers.len() == 2 => {
+            ("the cluster needs both of its 2 managers: if one fails".to_owned(), "orch node add --help")
+        }
+        _ => return None,
+    };
+    let message = format!("{message}, nothing can be changed or replaced");
+    Some(Problem { since, ..Problem::new(ProblemKind::QuorumAtRisk, ("", "cluster"), message, hint.to_owned()) })
+}
+
+/// The host name of a node if it is down.
+pub(super) fn lost(state: &State, node: &NodeId) -> Option<String> {
+    state.nodes.get(node).filter(|node| node.state == NodeState::Down).map(|node| node.facts.hostname.clone())
+}
+
+/// The host name of the node whose loss keeps a task from running: its own, or one that went down when the task lost its place.
+pub(super) fn cause(state: &State, task: &Task) -> Option<String> {
+    if let Some(node) = &task.node {
+        return lost(state, node);
+    }
+    let since = task.missed_since?;
+    let is_cause = |node: &&Node| node.state == NodeState::Down && since.abs_diff(node.since) <= LOSS_SPAN_MS;
+    state.nodes.values().find(is_cause).map(|node| node.facts.hostname.clone())
+}

@@ -1,0 +1,70 @@
+//! The problems of releases.
+
+use super::{Now, Problem, ProblemKind, service, why};
+use crate::state::{Crash, Release, ReleaseResult, RolloutState, Stack, State, Task};
+
+/// How long a failed release gets a message after its rollback began, milliseconds: longer than a change of leaders and the notifier's
+/// own delay.
+const ROLLBACK_SPAN_MS: u64 = 15_000;
+/// How long a replica of a failed release must have run without a crash until it counts as recovered, milliseconds.
+const RECOVERY_MS: u64 = 60_000;
+/// How long after a release's beginning a replica's failure is put down to it, milliseconds: as long as an update gives a replica.
+const RELEASE_SPAN_MS: u64 = 600_000;
+
+pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(failed(state, stack, now));
+    for (name, record) in stack.services.iter().filter(|(_, it)| state.revision(it.revision).updates_itself) {
+        let what = record.auto_update_failure().map(|why| format!("could not be updated automatically: {why}"));
+        problems.extend(what.map(|what| Problem::of_service(ProblemKind::ReleaseFailed, &stack.name, name, &what)));
+    }
+    problems
+}
+
+/// The last release with a result, if it has failed and its services have neither recovered nor been stopped.
+fn failed(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
+    let releases = state.releases.get(&stack.name)?;
+    let present = releases.present()?;
+    // What failed before a `down` is over.
+    let is_of_stack = |it: &&Release| it.number == present.number || it.created_at >= stack.created_at;
+    let has_result = |it: &&Release| matches!(it.result, ReleaseResult::Ready | ReleaseResult::Failed(_));
+    let release = releases.kept.iter().rev().take_while(is_of_stack).find(has_result).filter(|it| !it.is_ready())?;
+    let services: Vec<String> =
+        release.unproved.iter().filter(|it| is_behind(state, (stack, release), it, now)).cloned().collect();
+    let can_go_back = releases.last_ready().is_some() && !present.is_deploying();
+    let hint = match &services[..] {
+        _ if can_go_back => format!("orch -p {} rollback", stack.name),
+        [only] => why(&stack.name, only),
+        _ => format!("orch -p {} ps -a", stack.name),
+    };
+    problem(stack, release, hint).filter(|_| !services.is_empty()).map(|it| Problem { services, ..it })
+}
+
+/// Whether a service lacks what a release wanted: its update has stopped, or a replica that is to run does not run steadily.
+fn is_behind(state: &State, (stack, release): (&Stack, &Release), name: &str, now: Now) -> bool {
+    let Some(record) = stack.services.get(name) else { return false };
+    if state.revision(record.revision).spec.deploy.mode.is_job() && stack.runs(name).any(|(_, run)| !run.is_active()) {
+        return service::failed_run(stack, name).is_some();
+    }
+    let mut tasks = state.service_tasks(&stack.name, name).filter(|it| it.is_replica() && !it.is_kept_stopped());
+    let update = record.rollout.as_ref().map(|rollout| rollout.state);
+    let is_paused = matches!(update, Some(RolloutState::Paused | RolloutState::RollbackPaused));
+    // Trouble that begins later is a problem of the service.
+    let is_of_release = |since: u64| now.wall_of(since) <= release.created_at.saturating_add(RELEASE_SPAN_MS);
+    let is_recent = |crash: &Crash| crash.time.saturating_add(RECOVERY_MS) > now.log && is_of_release(crash.first_time);
+    let is_missing = |task: &Task| !service::is_up(state, task) && task.missed_since.is_none_or(is_of_release);
+    tasks.any(|task| is_paused || is_missing(task) || task.crashes_of_this_start().any(is_recent))
+}
+
+pub(super) fn just_rolled_back(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
+    let [.., failed, back] = &state.releases.get(&stack.name)?.kept[..] else { return None };
+    let is_fresh = failed.is_taken_back && back.created_at.saturating_add(ROLLBACK_SPAN_MS) > now.wall;
+    let problem = problem(stack, failed, format!("orch -p {} release ls", stack.name)).filter(|_| is_fresh)?;
+    Some(Problem { message: format!("{}; it is rolled back", problem.message), ..problem })
+}
+
+fn problem(stack: &Stack, release: &Release, hint: String) -> Option<Problem> {
+    let ReleaseResult::Failed(why) = &release.result else { return None };
+    let message = format!("release {} of stack {} has failed: {why}", release.number, stack.name);
+    let problem = Problem::new(ProblemKind::ReleaseFailed, (&stack.name, &stack.name), message, hint);
+    Some(Problem { since: Some(release.created_at), ..problem })
+}

@@ -1,0 +1,221 @@
+//! What a bound client may do with settings that only an admin can deploy.
+//!
+//! It may release new versions of a service that keeps its folders of data and its log driver. Any other such setting makes the service
+//! as good as root on its host: that service must stay exactly as it is, with its image, and no other may join it.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path};
+use std::sync::Arc;
+
+use orch_spec::assignment::{DesiredTask, NodeFacts};
+use orch_spec::model::{MountSource, MountSpec, NamespaceMode, NetworkMode, ServiceSpec};
+
+use super::Bound;
+use crate::error::{Forbidden, Refusal};
+use crate::plan::Records;
+use crate::state::{Initiator, Revision, Service, Stack, State};
+
+/// Nothing in or below these is a service's data.
+const SYSTEM_FOLDERS: [&str; 15] = [
+    "/bin",
+    "/boot",
+    "/dev",
+    "/etc",
+    "/lib",
+    "/lib64",
+    "/proc",
+    "/run",
+    "/sbin",
+    "/sys",
+    "/usr",
+    "/var/run",
+    "/var/spool",
+    "/var/lib/orch",
+    "/var/lib/docker",
+];
+/// Many services read these, and they hold no secret.
+const PUBLIC_FILES: [&str; 3] = ["/etc/localtime", "/etc/timezone", "/etc/ssl/certs"];
+
+impl Bound {
+    /// Judges every service that a plan adds, changes or removes.
+    pub(super) fn check_changed_services(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
+        let Some(planned) = &records.stack else { return Ok(()) };
+        let revision = |service: &Service| {
+            &**records.revisions.get(&service.revision).unwrap_or_else(|| state.revision(service.revision))
+        };
+        let present = state.stacks.get(&planned.name).map(|stack| &stack.services);
+        for (name, service) in &planned.services {
+            let former = present.and_then(|all| all.get(name)).map(|it| (it, &**state.revision(it.revision)));
+            let is_same = |(old, its): (&Service, &Revision)| {
+                (old.image_id == service.image_id || service.image_id.is_empty())
+                    && is_same_version(its, revision(service))
+            };
+            if former.is_some_and(|it| is_same(it) && it.0.replicas == service.replicas)
+                && !starts_stopped(state, records, name)
+            {
+                continue;
+            }
+            let rest = without_granted(state, revision(service), former.map(|(_, its)| its));
+            self.check_revision(state, name, &rest)?;
+            self.check_joined(state, (planned, records), name, &rest.spec)?;
+            let mut others =
+                planned.services.iter().map(|(other, it)| (other, revision(it))).filter(|(other, _)| *other != name);
+            let is_exposed = |(other, its): &(&String, &Revision)| {
+                writes_to(revision(service), its) && self.check_released(state, other, its).is_err()
+            };
+            if let Some((other, _)) = others.find(is_exposed) {
+                return Err(self.setting(format!("service {name}"), format!("writing to a mount of service {other}")));
+            }
+        }
+        let removed = present.into_iter().flatten().filter(|(name, _)| !planned.services.contains_key(*name));
+        removed
+            .into_iter()
+            .try_for_each(|(name, service)| self.check_released(state, name, state.revision(service.revision)))
+    }
+
+    /// Refuses a service that is as good as root.
+    fn check_released(&self, state: &State, name: &str, revision: &Revision) -> Result<(), Forbidden> {
+        self.check_revision(state, name, &without_granted(state, revision, Some(revision)))
+    }
+
+    /// Refuses to share namespaces or mounts with a service that reaches the host, also through others, or with a former container of one.
+    fn check_joined(
+        &self,
+        state: &State,
+        (stack, records): (&Stack, &Records),
+        name: &str,
+        spec: &ServiceSpec,
+    ) -> Result<(), Forbidden> {
+        let (mut queue, mut seen) = (Vec::from_iter(joined(spec).cloned()), BTreeSet::new());
+        while let Some(other) = queue.pop() {
+            let of_tasks = state.service_tasks(&stack.name, &other).map(|task| task.revision);
+            for id in of_tasks.chain(stack.services.get(&other).map(|it| it.revision)).filter(|id| seen.insert(*id)) {
+                let revision = records.revisions.get(&id).unwrap_or_else(|| state.revision(id));
+                if self.check_revision(state, &other, revision).is_err() {
+                    return Err(self.setting(format!("service {name}"), format!("joining service {other}")));
+                }
+                queue.extend(joined(&revision.spec).cloned());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a service can change files that another one mounts, and may run.
+fn writes_to(writer: &Revision, other: &Revision) -> bool {
+    let is_shared = |own: &MountSpec, its: &MountSpec| match (&own.source, &its.source) {
+        (MountSource::Bind { path: own, .. }, MountSource::Bind { path: its, .. }) => {
+            Path::new(its).starts_with(own) || Path::new(own).starts_with(its) && its != "/"
+        }
+        (MountSource::Volume { name: Some(own), .. }, MountSource::Volume { name: Some(its), .. }) => {
+            writer.volumes.get(own) == other.volumes.get(its)
+        }
+        _ => false,
+    };
+    let mut written = writer.spec.volumes.iter().filter(|it| !it.read_only);
+    written.any(|own| other.spec.volumes.iter().any(|its| is_shared(own, its)))
+}
+
+/// Whether a plan starts a container of a service that a user has stopped.
+fn starts_stopped(state: &State, records: &Records, service: &str) -> bool {
+    let mut wanted = records.tasks.values().filter(|it| it.service == service && it.desired == DesiredTask::Running);
+    wanted.any(|new| state.slot_tasks(&new.stack, service, new.slot).any(|old| !old.one_off && old.is_kept_stopped()))
+}
+
+/// The services whose namespaces or mounts a service shares.
+fn joined(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+    let namespaces = [&spec.pid, &spec.ipc, &spec.uts, &spec.cgroup].into_iter();
+    let namespaces =
+        namespaces.filter_map(|mode| if let NamespaceMode::Service(name) = mode { Some(name) } else { None });
+    let network = if let NetworkMode::Service(name) = &spec.network_mode { Some(name) } else { None };
+    namespaces.chain(network).chain(spec.volumes_from.iter().map(|from| &from.source))
+}
+
+/// Whether two revisions differ only in the folders of their authors' sources.
+fn is_same_version(old: &Revision, new: &Revision) -> bool {
+    let with_old_sources = || {
+        let spec =
+            ServiceSpec { build: old.spec.build.clone(), develop: old.spec.develop.clone(), ..(*new.spec).clone() };
+        Revision { spec: Arc::new(spec), ..new.clone() }
+    };
+    std::ptr::eq(old, new) || *old == with_old_sources()
+}
+
+/// A revision without the settings that it may keep from the former one.
+fn without_granted(state: &State, new: &Revision, former: Option<&Revision>) -> Revision {
+    let mut rest = new.clone();
+    let Some(old) = former.map(|it| &it.spec) else { return rest };
+    let spec = Arc::make_mut(&mut rest.spec);
+    spec.volumes.retain(|mount| !(old.volumes.contains(mount) && is_data(state, mount)));
+    spec.logging.take_if(|logging| old.logging.as_ref() == Some(logging));
+    // A sidecar such as a VPN: its network gives no access to its processes or files.
+    if matches!(spec.network_mode, NetworkMode::Service(_)) && spec.network_mode == old.network_mode {
+        spec.network_mode = NetworkMode::None;
+    }
+    rest
+}
+
+/// Whether a mount is a bind of plain data, by which a container gains nothing else of its host.
+fn is_data(state: &State, mount: &MountSpec) -> bool {
+    let MountSource::Bind { path, .. } = &mount.source else { return false };
+    if mount.read_only && PUBLIC_FILES.contains(&path.as_str()) {
+        return true;
+    }
+    let path = Path::new(path);
+    let data_dirs =
+        state.nodes.values().filter_map(|node| node.facts.labels.get(NodeFacts::DATA_DIR).map(String::as_str));
+    let is_system = |folder: &str| path.starts_with(folder) || Path::new(folder).starts_with(path);
+    let is_home = ["/home", "/root"].map(Path::new).contains(&path) || path.parent() == Some(Path::new("/home"));
+    let is_hidden = |part: Component<'_>| part.as_os_str().as_encoded_bytes().starts_with(b".");
+    // The container could put a link to any path in the place of a mount below its own.
+    let is_below = |other: &MountSpec| matches!(&other.source, MountSource::Bind { path: other, .. } if Path::new(other) != path && Path::new(other).starts_with(path));
+    let has_mount_below = || state.revisions.values().flat_map(|it| &it.spec.volumes).any(is_below);
+    !data_dirs.chain(SYSTEM_FOLDERS).any(is_system)
+        && !is_home
+        && !path.components().any(is_hidden)
+        && path.extension().is_none_or(|it| it != "sock")
+        && (mount.read_only || !has_mount_below())
+}
+
+/// The repository of an image: its name without tag, digest and default registry.
+fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
+    let name = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/")).unwrap_or(name);
+    name.strip_prefix("library/").unwrap_or(name)
+}
+
+impl State {
+    /// Checks that a client may give an image this name: it begins with one of its stacks, and nothing runs it that the client may not change.
+    ///
+    /// # Errors
+    /// For a bound client and any other name.
+    pub fn check_image_name(&self, client: &str, image: &str) -> Result<(), Refusal> {
+        let Some(bound) = self.bound(Some(&Initiator::Client(client.to_owned())))? else { return Ok(()) };
+        let name = repository(image);
+        let has_registry = name.split_once('/').is_some_and(|(first, _)| first.contains(['.', ':']));
+        let fits = |stack: &&String| {
+            name.strip_prefix(*stack).is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '_', '/']))
+        };
+        // `shop-eu-web` is of the stack `shop-eu`, not of `shop`.
+        let owner = bound
+            .stacks
+            .iter()
+            .chain(self.stacks.keys())
+            .chain(self.releases.keys())
+            .filter(fits)
+            .max_by_key(|it| it.len());
+        let is_protected = |stack: &Stack, service: &String, record: &Service| {
+            let revision = self.revision(record.revision);
+            let runs_it = revision.spec.further_images().chain([&revision.spec.image]).any(|it| repository(it) == name);
+            runs_it && (!bound.stacks.contains(&stack.name) || bound.check_released(self, service, revision).is_err())
+        };
+        let is_used =
+            self.stacks.values().any(|stack| stack.services.iter().any(|(name, it)| is_protected(stack, name, it)));
+        if has_registry || is_used || !owner.is_some_and(|owner| bound.stacks.contains(owner)) {
+            let (client, stacks) = (bound.client, bound.stacks.into_iter().collect());
+            return Err(Forbidden::Image { name: image.to_owned(), client, stacks }.into());
+        }
+        Ok(())
+    }
+}

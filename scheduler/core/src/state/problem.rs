@@ -1,0 +1,105 @@
+//! A problem, as listings show it and notifications keep it.
+
+use serde::{Deserialize, Serialize};
+
+/// The kinds of [`Problem`], the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemKind {
+    /// The managers have no leader, or cannot lose another one.
+    QuorumAtRisk,
+    /// A node does not answer.
+    NodeDown,
+    /// The kernel has killed a container for lack of memory.
+    OutOfMemory,
+    /// A container keeps failing.
+    CrashLoop,
+    /// Fewer replicas are ready than wanted, or clients cannot reach them.
+    ServiceUnavailable,
+    /// The last release has failed.
+    ReleaseFailed,
+    /// The last run of a job has failed.
+    JobFailed,
+    /// The disk of a node is nearly full.
+    DiskLow,
+    /// A backup has failed, is late, or is incomplete.
+    Backup,
+    /// A volume has no usable replica.
+    Replica,
+    /// A certificate is not issued, or expires soon.
+    Certificate,
+}
+
+impl ProblemKind {
+    /// Its name in JSON and tables.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::QuorumAtRisk => "quorum-at-risk",
+            Self::NodeDown => "node-down",
+            Self::OutOfMemory => "out-of-memory",
+            Self::CrashLoop => "crash-loop",
+            Self::ServiceUnavailable => "service-unavailable",
+            Self::ReleaseFailed => "release-failed",
+            Self::JobFailed => "job-failed",
+            Self::DiskLow => "disk-low",
+            Self::Backup => "backup",
+            Self::Replica => "replica",
+            Self::Certificate => "certificate",
+        }
+    }
+}
+
+/// One problem. Its texts have no log lines and no output of health checks, which may have secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// What is wrong.
+    pub kind: ProblemKind,
+    /// Empty for a problem of a node or of the cluster.
+    pub stack: String,
+    /// The name of the service, stack, node, volume or host.
+    pub object: String,
+    /// The services of the stack that it concerns.
+    pub services: Vec<String>,
+    /// When it began, milliseconds since the epoch; `None` if the state does not say.
+    pub since: Option<u64>,
+    /// One sentence.
+    pub message: String,
+    /// The next command to type.
+    pub hint: String,
+    /// The host name of the node whose loss has caused it.
+    pub lost_node: Option<String>,
+}
+
+impl Problem {
+    /// A problem without a known beginning or cause.
+    pub fn new(kind: ProblemKind, (stack, object): (&str, &str), message: String, hint: String) -> Self {
+        let (stack, object) = (stack.to_owned(), object.to_owned());
+        Self { kind, stack, object, services: Vec::new(), since: None, message, hint, lost_node: None }
+    }
+
+    /// A problem of a service, about which `why` knows more.
+    pub fn of_service(kind: ProblemKind, stack: &str, service: &str, what: &str) -> Self {
+        let (message, hint) = (format!("service {service} of stack {stack} {what}"), why(stack, service));
+        Self { services: vec![service.to_owned()], ..Self::new(kind, (stack, service), message, hint) }
+    }
+
+    /// What stays the same for as long as it lasts.
+    pub fn key(&self) -> String {
+        // Each failed release is news, also right after another one.
+        let release = self.since.filter(|_| self.kind == ProblemKind::ReleaseFailed).map(|since| format!("/{since}"));
+        format!("{}/{}/{}{}", self.kind.as_str(), self.stack, self.object, release.unwrap_or_default())
+    }
+
+    /// Whether its trouble goes on as another problem: a service that has stopped crashing by staying down is not well.
+    pub fn goes_on_as(&self, other: &Self) -> bool {
+        use ProblemKind::{CrashLoop, OutOfMemory, ServiceUnavailable};
+        let is_of_replicas = |it: &Self| matches!(it.kind, CrashLoop | OutOfMemory | ServiceUnavailable);
+        (self.kind == other.kind || is_of_replicas(self) && is_of_replicas(other))
+            && (&self.stack, &self.object) == (&other.stack, &other.object)
+    }
+}
+
+/// The command that explains a service.
+pub(crate) fn why(stack: &str, service: &str) -> String {
+    format!("orch -p {stack} why {service}")
+}

@@ -1,0 +1,126 @@
+//! Decides which bind mounts a client must send, because only its machine has their files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State as Inject};
+use futures_util::future::join_all;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::host_paths::{LocalBind, PathsQuery};
+use orch_api::routes;
+use orch_core::{Availability, Initiator, NodeState, State};
+use orch_spec::assignment::NodeId;
+use orch_spec::model::MountSource;
+use orch_spec::role::Role;
+
+use super::{Body, Injected, Reply};
+use crate::peer::volumes::Nodes;
+use crate::request;
+
+/// A node that takes longer is about to count as down, and has no say.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Paths in one question: a URL has at most 64 KiB.
+const PATHS_PER_CALL: usize = 5;
+/// Far more than a stack has. Each costs every node a look at its disk.
+const MAX_BINDS: usize = 5000;
+
+/// What decides about one mount.
+#[derive(Debug, PartialEq, Eq)]
+enum Rule {
+    Send,
+    SendAgain,
+    Keep,
+    /// It is sent if one of these nodes lacks the path.
+    AllMustHave(BTreeSet<NodeId>),
+    /// It is sent if all of these nodes lack it.
+    OneMustHave(BTreeSet<NodeId>),
+}
+
+/// `sees_hosts`: the client may learn which paths the hosts have.
+fn rule(state: &State, stack: &str, bind: &LocalBind, sees_hosts: bool) -> Rule {
+    let service = state.stacks.get(stack).and_then(|it| it.services.get(&bind.service));
+    let mounts = service.into_iter().flat_map(|it| &state.revision(it.revision).spec.volumes);
+    let deployed = mounts.into_iter().find(|it| it.target == bind.target).map(|it| &it.source);
+    let is_bind = matches!(deployed, Some(MountSource::Bind { path, .. }) if *path == bind.path);
+    let running: BTreeSet<NodeId> =
+        state.service_tasks(stack, &bind.service).filter_map(|it| it.node.clone()).collect();
+    let ready = || {
+        state
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.state == NodeState::Ready && node.availability == Availability::Active)
+            .map(|(id, _)| id.clone())
+            .collect()
+    };
+    match deployed {
+        // Otherwise a file that appears on a host would silently replace the one that was sent.
+        Some(MountSource::Image { image, .. }) if orch_spec::sent_files::is_image(image) => Rule::SendAgain,
+        _ if !sees_hosts && is_bind => Rule::Keep,
+        _ if !sees_hosts => Rule::Send,
+        _ if is_bind && !running.is_empty() => Rule::AllMustHave(running),
+        _ if is_bind || bind.is_constrained => Rule::OneMustHave(ready()),
+        _ => Rule::AllMustHave(ready()),
+    }
+}
+
+/// The paths that a node lacks; `None` if it does not answer, or runs an older version.
+async fn lacking(nodes: &Nodes, node: &NodeId, paths: &[String]) -> Option<BTreeSet<String>> {
+    let mut all = BTreeSet::new();
+    for some in paths.chunks(PATHS_PER_CALL) {
+        let call = routes::EMPTY_PATHS.with([], &PathsQuery { path: some.to_vec() }).into_raw();
+        let answer = tokio::time::timeout(NODE_TIMEOUT, nodes.ask(node.as_str(), call)).await.ok()?.ok()?;
+        all.extend(serde_json::from_value::<Vec<String>>(answer).ok()?);
+    }
+    Some(all)
+}
+
+pub(super) async fn plan(
+    Inject(server): Injected,
+    Path(stack): Path<String>,
+    body: Body<Vec<LocalBind>>,
+) -> Reply<Vec<LocalBind>> {
+    let Json(binds) = body?;
+    if binds.len() > MAX_BINDS {
+        return Err(ErrorDetail::new(ErrorCode::Invalid, format!("a stack has at most {MAX_BINDS} bind mounts")).into());
+    }
+    super::wait_until_plannable(&server.control, &stack).await;
+    let rules: Vec<Rule> = server.control.read(|state| {
+        let sees_hosts = match request::initiator() {
+            Some(Initiator::Client(name)) => {
+                state.security.clients.get(&name).is_some_and(|it| it.stacks.is_empty() && it.role != Role::Read)
+            }
+            _ => true,
+        };
+        binds.iter().map(|bind| rule(state, &stack, bind, sees_hosts)).collect()
+    });
+    let mut questions: BTreeMap<&NodeId, BTreeSet<String>> = BTreeMap::new();
+    for (bind, rule) in binds.iter().zip(&rules) {
+        if let Rule::AllMustHave(nodes) | Rule::OneMustHave(nodes) = rule {
+            for node in nodes {
+                questions.entry(node).or_default().insert(bind.path.clone());
+            }
+        }
+    }
+    let ask = async |(node, paths): (&NodeId, BTreeSet<String>)| {
+        Some((node.clone(), lacking(server.nodes.as_ref()?, node, &Vec::from_iter(paths)).await?))
+    };
+    let mut asking = Vec::new();
+    for question in questions {
+        asking.push(ask(question));
+    }
+    let answers: BTreeMap<NodeId, BTreeSet<String>> = join_all(asking).await.into_iter().flatten().collect();
+    let is_sent = |(bind, rule): &(LocalBind, &Rule)| {
+        let lacks = |nodes: &BTreeSet<NodeId>| {
+            Vec::from_iter(nodes.iter().filter_map(|it| Some(answers.get(it)?.contains(&bind.path))))
+        };
+        match rule {
+            Rule::Send | Rule::SendAgain => true,
+            Rule::Keep => false,
+            Rule::AllMustHave(nodes) => lacks(nodes).contains(&true),
+            Rule::OneMustHave(nodes) => lacks(nodes).contains(&true) && !lacks(nodes).contains(&false),
+        }
+    };
+    let sent = binds.into_iter().zip(&rules).filter(is_sent);
+    Ok(Json(sent.map(|(bind, rule)| LocalBind { was_sent: *rule == Rule::SendAgain, ..bind }).collect()))
+}

@@ -1,0 +1,132 @@
+//! The routes of problems and notifications.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State as Inject};
+use axum::{Json, Router};
+use orch_api::control::IndexResponse;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::router::Serve;
+use orch_api::routes;
+use orch_api::status::{NotificationRequest, NotificationView, ProblemView};
+use orch_core::{Command, NotificationCommand, NotificationSettings, ProblemKind, State};
+use orch_spec::model::ContentBytes;
+
+use super::{Body, Injected, Refused, Reply, Server, not_found, propose};
+use crate::notifier::body::{self, Event, Sender};
+use crate::notifier::call;
+use crate::problems;
+use crate::snapshot_view::time;
+
+/// Each has a queue in the state, and a task on the leader.
+const MAX_NOTIFICATIONS: usize = 32;
+/// URL, headers and template together.
+const MAX_SETTINGS_BYTES: usize = 64 << 10;
+/// A day: the services that alarm on silence offer no longer period that would be of use.
+const MAX_HEARTBEAT_SECONDS: u64 = 86_400;
+
+pub(super) fn routes() -> Router<Arc<Server>> {
+    Router::new()
+        .serve(&routes::PROBLEMS, problems)
+        .serve(&routes::NOTIFICATIONS, list)
+        .serve(&routes::ADD_NOTIFICATION, add)
+        .serve(&routes::REMOVE_NOTIFICATION, remove)
+        .serve(&routes::TEST_NOTIFICATION, test)
+}
+
+async fn problems(Inject(server): Injected) -> Json<Vec<ProblemView>> {
+    let (now, has_leader) = (server.control.now(), server.control.leadership().borrow().leader.is_some());
+    let (mut all, is_cluster) = server.control.read(|state| (problems::all(state, now), state.is_cluster()));
+    if is_cluster && !has_leader {
+        all.retain(|problem| problem.kind != ProblemKind::QuorumAtRisk);
+        all.insert(0, problems::no_leader());
+    }
+    Json(all.iter().map(problems::view).collect())
+}
+
+async fn list(Inject(server): Injected) -> Json<Vec<NotificationView>> {
+    Json(server.control.read(|state| {
+        let view = |(name, it): (&String, &orch_core::Notification)| NotificationView {
+            name: name.clone(),
+            stacks: it.settings.stacks.clone(),
+            heartbeat: it.settings.heartbeat_ms.map(|ms| ms / 1000),
+            waiting: it.queue.len(),
+            dropped: it.dropped,
+            delivered_at: it.delivered_at.map(time),
+            failing_since: it.failure.as_ref().map(|(since, _)| time(*since)),
+            error: it.failure.as_ref().map(|(_, why)| why.clone()),
+        };
+        state.notifications.iter().map(view).collect()
+    }))
+}
+
+/// The settings that a request asks for.
+fn settings(request: NotificationRequest) -> Result<NotificationSettings, String> {
+    let NotificationRequest { name, url, headers, template, stacks, heartbeat, replace: _ } = request;
+    if let Some(name) = stacks.iter().chain([&name]).find(|name| !orch_spec::name::is_plain(name) || name.len() > 255) {
+        return Err(format!("invalid name {name:?}: use letters, digits, `.`, `-` and `_`"));
+    }
+    if headers.iter().chain(&template).chain(&stacks).chain([&url]).map(String::len).sum::<usize>() > MAX_SETTINGS_BYTES
+    {
+        return Err(format!("URL, headers and template together have at most {} KiB", MAX_SETTINGS_BYTES >> 10));
+    }
+    if heartbeat.is_some_and(|seconds| !(1..=MAX_HEARTBEAT_SECONDS).contains(&seconds)) {
+        return Err("the interval of a heartbeat is from 1s to 24h".to_owned());
+    }
+    if heartbeat.is_some() && !stacks.is_empty() {
+        return Err("a heartbeat is of the whole cluster, and has no stacks".to_owned());
+    }
+    let secret = |text: &str| ContentBytes(text.trim().into());
+    let header = |text: &String| {
+        text.split_once(':').map_or((String::new(), secret("")), |(name, it)| (name.to_owned(), secret(it)))
+    };
+    let settings = NotificationSettings {
+        url: secret(&url),
+        headers: headers.iter().map(header).collect(),
+        template: template.map(|text| ContentBytes(text.into())),
+        stacks,
+        heartbeat_ms: heartbeat.map(|seconds| seconds * 1000),
+    };
+    call::address(&settings)?;
+    body::render(&settings, &Event::Test, "", &Sender::default()).map_err(|why| format!("the template: {why}"))?;
+    Ok(settings)
+}
+
+async fn change(server: &Server, name: String, command: NotificationCommand) -> Reply<IndexResponse> {
+    Ok(Json(IndexResponse { index: propose(server, Command::Notification { name, command }).await?.0 }))
+}
+
+async fn add(Inject(server): Injected, body: Body<NotificationRequest>) -> Reply<IndexResponse> {
+    let Json(request) = body?;
+    let (name, replaces) = (request.name.clone(), request.replace);
+    let settings = settings(request).map_err(|text| ErrorDetail::new(ErrorCode::Invalid, text))?;
+    super::rules::require(&server.control, State::keeps_notifications, "no notifications").await?;
+    server.control.read(|state| match state.notifications.get(&name) {
+        Some(present) if present.settings != settings && !replaces => {
+            Err(ErrorDetail::new(ErrorCode::Conflict, format!("notification {name} exists with other settings"))
+                .with_hint("`--replace` changes it, and keeps its waiting messages"))
+        }
+        None if state.notifications.len() >= MAX_NOTIFICATIONS => Err(ErrorDetail::new(
+            ErrorCode::Invalid,
+            format!("a cluster has at most {MAX_NOTIFICATIONS} notifications"),
+        )),
+        _ => Ok(()),
+    })?;
+    change(&server, name, NotificationCommand::Set(settings)).await
+}
+
+fn find(server: &Server, name: &str) -> Result<NotificationSettings, Refused> {
+    let found = server.control.read(|state| state.notifications.get(name).map(|it| it.settings.clone()));
+    found.ok_or_else(|| not_found("notification", name))
+}
+
+async fn remove(Inject(server): Injected, Path(name): Path<String>) -> Reply<IndexResponse> {
+    find(&server, &name)?;
+    change(&server, name, NotificationCommand::Remove).await
+}
+
+async fn test(Inject(server): Injected, Path(name): Path<String>) -> Reply<()> {
+    let sent = call::send(&server.control, &find(&server, &name)?, &Event::Test, &Event::Test.id()).await;
+    let hint = format!("`orch notify add --replace {name} …` corrects its URL or template");
+    sent.map(Json).map_err(|error| ErrorDetail::new(ErrorCode::Failed, error.text).with_hint(hint).into())
+}

@@ -1,0 +1,70 @@
+//! Compares the problems that `status` lists with what the hosts have.
+
+use serde_json::Value;
+
+use super::observation::{Observation, text};
+
+/// Whether a task belongs to a service, or to a run of it.
+fn is_of(task: &Value, stack: &str, service: &str) -> bool {
+    task["stack"] == stack && task["one_off"] != true && text(task, "service").starts_with(service)
+}
+
+/// Whether a task that is to run does its work and has never failed, by its container on the host.
+fn is_well(hosts: &Observation, task: &Value) -> bool {
+    let container = hosts.containers.iter().find(|it| it.view["id"] == task["status"]["container"]);
+    let works = container.is_some_and(|it| match it.get("state") {
+        "running" => matches!(it.get("health"), "healthy" | "none" | "") && task["status"]["restarts"] == 0,
+        state => state == "exited" && it.view["exit_code"] == 0,
+    });
+    task["desired"] != "running" || works
+}
+
+/// `status` names no service that answers, and is not silent about one that has failed for good or about a backup that is not current.
+pub(super) fn check(hosts: &Observation) -> Result<(), String> {
+    // A released executable has no list.
+    let Some(problems) = &hosts.problems else { return Ok(()) };
+    for problem in problems.iter().filter(|it| !text(it, "message").contains("cannot be reached")) {
+        let stack = text(problem, "stack");
+        let has_failed = |service: &str| {
+            let is_paused = |it: &Value| {
+                it["stack"] == stack && it["name"] == service && text(it, "update_status").ends_with("paused")
+            };
+            let has_failed_run = |it: &Value| {
+                it["stack"] == stack && it["job"]["run"]["job"] == service && it["job"]["run"]["exit_code"] != 0
+            };
+            hosts.services.iter().any(|it| is_paused(it) || has_failed_run(it))
+                || hosts.tasks.iter().any(|task| is_of(task, stack, service) && !is_well(hosts, task))
+        };
+        let services = Vec::from_iter(problem["services"].as_array().into_iter().flatten().filter_map(Value::as_str));
+        if problem["kind"] != "certificate" && !services.is_empty() && !services.into_iter().any(has_failed) {
+            return Err(format!("the service is well, and status says: {}", problem["message"]));
+        }
+    }
+    let is_named =
+        |stack: &Value, wanted: &dyn Fn(&Value) -> bool| problems.iter().any(|it| it["stack"] == *stack && wanted(it));
+    for task in
+        hosts.tasks.iter().filter(|it| it["desired"] == "running" && it["one_off"] != true && it["again"] != true)
+    {
+        let is_server = matches!(text(task, "service"), "web" | "db");
+        let has_exited = task["status"]["state"] == "exited" && task["status"]["exit_code"] != 0;
+        let is_replaced = hosts.has_waiting_replacement(text(task, "stack"), text(task, "service"));
+        let names_it = |it: &Value| it["services"].as_array().is_some_and(|all| all.contains(&task["service"]));
+        if is_server
+            && has_exited
+            && !is_replaced
+            && !hosts.expires(text(task, "stack"))
+            && !is_named(&task["stack"], &names_it)
+        {
+            return Err(format!("{} has failed, and status does not name its service", task["container_name"]));
+        }
+    }
+    let is_held =
+        |stack: &&Value| stack["backup"]["missing"].to_string().contains('/') && stack["expires_at"].is_null();
+    match hosts.stacks.iter().filter(is_held).find(|stack| !is_named(&stack["name"], &|it| it["kind"] == "backup")) {
+        // The next backup may have come between the two reads.
+        Some(stack) if stack["backup"]["problems"].to_string().contains("bind mount") => {
+            Err(format!("the backups of {} lack a folder, and status is silent", stack["name"]))
+        }
+        _ => Ok(()),
+    }
+}
