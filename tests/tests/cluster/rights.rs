@@ -158,6 +158,8 @@ fn no_route_opens_another_stack_to_a_bound_client() {
         let id = match rule.path.split('/').nth(2) {
             Some("containers") => text("id"),
             Some("services") => "blog_db".to_owned(),
+            // A client chooses the id of its build context; it names no object of a stack.
+            Some("build") => "own".to_owned(),
             _ => text("task"),
         };
         let name = match rule.path.split('/').nth(2) {
