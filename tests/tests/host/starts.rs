@@ -73,7 +73,6 @@ volumes: {out: {name: out}}",
                 stopping.is_finished()
                     || !host
                         .orch(&["ps", "-a", "app"])
-                        .ok()
                         .text()
                         .to_lowercase()
                         .lines()
