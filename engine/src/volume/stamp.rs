@@ -115,7 +115,15 @@ impl VolumeStore {
     /// # Errors
     /// A full disk.
     pub fn stamp_if_filled(&self, volume: &mut VolumeInfo) -> Result<(), VolumeError> {
-        if volume.stamp.is_some() || !volume.takes_stamp() || volume.is_empty() {
+        if volume.stamp.is_some() || volume.is_empty() { Ok(()) } else { self.stamp_if_blank(volume) }
+    }
+
+    /// Stamps a volume that has no stamp, even without files.
+    ///
+    /// # Errors
+    /// A full disk.
+    pub fn stamp_if_blank(&self, volume: &mut VolumeInfo) -> Result<(), VolumeError> {
+        if volume.stamp.is_some() || !volume.takes_stamp() {
             return Ok(());
         }
         let _changing = self.changing.lock();

@@ -39,6 +39,18 @@ pub(crate) fn refresh(shared: &Shared, name: &str) {
     shared.touch();
 }
 
+/// Makes a volume count as data before a standalone container can write to it. Its files would be noticed only later, and until then a
+/// cluster would start a service of that volume on another node, with an empty one.
+pub(crate) fn claim_for_writer(shared: &Shared, name: &str) -> Result<(), VolumeError> {
+    if shared.lock().assignment.mesh.is_none() {
+        return Ok(());
+    }
+    let volumes = shared.engine.volumes();
+    volumes.stamp_if_blank(&mut volumes.inspect(name)?)?;
+    refresh(shared, name);
+    Ok(())
+}
+
 fn read(shared: &Shared, mut volume: VolumeInfo) -> Option<(String, LocalCopy)> {
     if let Err(error) = shared.engine.volumes().stamp_if_filled(&mut volume) {
         tracing::warn!(volume = volume.name, error = chain(&error), "cannot stamp a volume, will retry");

@@ -201,6 +201,10 @@ async fn assemble(
         let file_system = file_system.map_err(|why| ErrorDetail::new(ErrorCode::Invalid, why).with_exit_code(125))?;
         if let Some(name) = name {
             ensure_volume(shared, name, labels, file_system)?;
+            if !mount.read_only {
+                crate::copies::claim_for_writer(shared, name)
+                    .map_err(|e| ErrorDetail::new(ErrorCode::Failed, chain(&e)).with_exit_code(125))?;
+            }
         }
     }
     let names: Vec<String> = match &spec.network_mode {
