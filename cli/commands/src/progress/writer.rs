@@ -141,6 +141,16 @@ impl ProgressWriter {
         }
     }
 
+    /// Prints the removals of containers that were over before the stack was watched.
+    pub(crate) fn show_removed(&mut self, plan: &PlanView) {
+        for op in plan.operations.iter().filter(|op| op.action == "remove" && !op.task.is_empty()) {
+            if !self.last.contains_key(&op.resource) {
+                let (resource, word) = (op.resource.clone(), "Removed".to_owned());
+                self.show(&Step { resource, word, settled: true, ..Step::default() });
+            }
+        }
+    }
+
     /// The state of a resource for people: a container that the command leaves alone was not started by it. Those of an update that are not
     /// in the plan are seen in other states before.
     fn word<'s>(&self, step: &'s Step) -> &'s str {

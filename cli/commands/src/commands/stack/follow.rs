@@ -109,6 +109,9 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) 
             last_lines.update(&observed);
         }
     };
+    if *goal == Goal::Removed && matches!(result, RequestResult::Reached { .. }) {
+        progress.show_removed(&applied.plan);
+    }
     progress.finish();
     let Some(faults) = faults(result) else {
         report_routes(client, what, reachability).await?;
