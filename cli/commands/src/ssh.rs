@@ -19,9 +19,13 @@ use crate::exit::Failure;
 const MAX_SHARED_SESSIONS: usize = 8;
 /// The path of a unix socket has at most 107 bytes, and ssh appends 17 while it creates the socket.
 const MAX_SOCKET_PATH_BYTES: usize = 88;
-/// Unless the user has set them: a lost host is given up within seconds, not after the minutes of TCP.
-const TIMEOUTS: [(&str, &str); 2] =
-    [("connecttimeout none", "ConnectTimeout=8"), ("serveraliveinterval 0", "ServerAliveInterval=10")];
+/// Unless the user has set them: a lost host is given up within seconds, not after the minutes of TCP. With `BatchMode`, Debian's default
+/// is 300.
+const TIMEOUTS: [(&str, &str); 3] = [
+    ("connecttimeout none", "ConnectTimeout=8"),
+    ("serveraliveinterval 0", "ServerAliveInterval=10"),
+    ("serveraliveinterval 300", "ServerAliveInterval=10"),
+];
 
 /// A host that is reached by ssh.
 #[derive(Debug)]

@@ -183,7 +183,7 @@ fn build(
         },
         settings: Settings {
             group: LOCAL_GROUP.into(),
-            cache_scope: request.cache_scope,
+            cache_scope: request.bound_stacks.join(", "),
             rights,
             network: if request.network == "default" { String::new() } else { request.network },
             extra_hosts: request.extra_hosts,

@@ -59,6 +59,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::UNENFORCED, system::unenforced_limits)
         .serve(&routes::MISSING_PATHS, system::missing_paths)
         .serve(&routes::EMPTY_PATHS, system::empty_paths)
+        .serve(&routes::PROBE_TUNNEL, system::probe_tunnel)
         .serve(&routes::DISK_USE, system::disk_use)
         .serve(&routes::PRUNE, system::prune)
         .serve(&routes::CONTAINERS, container::list)

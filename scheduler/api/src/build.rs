@@ -81,9 +81,9 @@ pub struct BuildRequest {
     /// With `check`: tell whether the sources of this image have changed since it was built ([`BuildEvent::Changed`]).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub compare: String,
-    /// Set by a manager for a client that is bound to stacks. The build then shares no cache with others, and downloads nothing.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub cache_scope: String,
+    /// The stacks that the client is bound to, set by a manager. The build then shares no cache with others, and downloads nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bound_stacks: Vec<String>,
 }
 
 /// Where a shell is wanted. If an earlier step fails, there.

@@ -423,6 +423,9 @@ pub struct ServiceView {
     /// A replica has exited with code 0, and stays stopped because the service has no restart policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_restart_policy: bool,
+    /// The images with files of the project that it mounts, by mount point.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sent_files: BTreeMap<String, String>,
 }
 
 /// A rolling update.

@@ -1,15 +1,18 @@
 //! What an agent requests from the control plane beside its assignment: addresses for standalone containers, and images that other
 //! nodes have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 use orch_spec::assignment;
 
 use crate::control::{AddressRequest, AddressResponse};
 use crate::error::ErrorDetail;
-use crate::image::{BlobStream, Holder, Holders, ImageOffer};
+use crate::image::{BlobStream, Holder, Holders, ImageOffer, NamedImage};
 use crate::node::ImageView;
+
+/// Images by id or name, each with the name by which a registry may have it.
+pub type SpareImages = BTreeMap<String, Option<String>>;
 
 /// All rules for signatures.
 pub type TrustRules = std::sync::Arc<BTreeSet<orch_spec::trust::TrustRule>>;
@@ -26,14 +29,14 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Releases the addresses of this holder.
     fn release_address(&self, network: String, holder: String) -> BoxFuture<'_, Result<(), ErrorDetail>>;
 
-    /// The id of the image that got this name last on another node; `None` where there is none, or this node has no access.
-    fn image_named(&self, name: String) -> BoxFuture<'_, Option<String>>;
+    /// The image that got this name last on another node; `None` where there is none, or this node has no access.
+    fn image_named(&self, name: String) -> BoxFuture<'_, Option<NamedImage>>;
 
     /// Ids and names of the images that services may need later, each with its holder. A worker asks a manager.
     fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, assignment::Holder)>, ErrorDetail>>;
 
-    /// Ids and names of the images that this node keeps in case another one is lost. Returns when they differ from `known`: never on a worker.
-    fn spare_images(&self, known: BTreeSet<String>) -> BoxFuture<'_, BTreeSet<String>>;
+    /// The images that this node keeps in case another one is lost. Returns when they differ from `known`: never on a worker.
+    fn spare_images(&self, known: SpareImages) -> BoxFuture<'_, SpareImages>;
 
     /// Removes a volume of this node with its record, or returns what holds it. A worker removes none.
     fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<assignment::Holder>, ErrorDetail>>;

@@ -78,6 +78,14 @@ pub enum Refusal {
         /// The volumes.
         volumes: Vec<String>,
     },
+    /// The same for a node that is down, from which nothing can be moved.
+    #[error("node {node} holds the only copy of volume {}, and is down", list(volumes))]
+    LostCopy {
+        /// The node as the user has named it.
+        node: String,
+        /// The volumes.
+        volumes: Vec<String>,
+    },
     /// Only nodes that are down can be removed without `force`.
     #[error("node {node} is still up")]
     Alive {
@@ -550,7 +558,11 @@ impl Hint for Refusal {
             Self::Superseded { .. } => "superseded",
             Self::Member(MemberRefusal::Unknown(_)) => "not_found",
             Self::Member(_) => "conflict",
-            Self::InUse { .. } | Self::Alive { .. } | Self::MayRun { .. } | Self::OnlyCopy { .. } => "in_use",
+            Self::InUse { .. }
+            | Self::Alive { .. }
+            | Self::MayRun { .. }
+            | Self::OnlyCopy { .. }
+            | Self::LostCopy { .. } => "in_use",
         }
     }
 
@@ -570,7 +582,8 @@ impl Hint for Refusal {
             Self::Busy { stack } => Some(format!("try again when `orch ls` no longer lists {stack}")),
             Self::Superseded { .. } => None,
             Self::Alive { node } => Some(format!(
-                "run `orch cluster leave` on {node}, or drain and stop it first; --force removes it anyway"
+                "run `orch cluster leave` on {node}, from another machine with `--host ssh://USER@HOST`; or drain and stop it first; \
+                 --force removes it anyway"
             )),
             Self::MayRun { .. } => {
                 Some("wait until `orch ps` shows it on another node, or switch the host off and use --force".to_owned())
@@ -580,6 +593,10 @@ impl Hint for Refusal {
                  `node rm --force` starts them on other nodes with an empty volume"
                     .to_owned(),
             ),
+            Self::LostCopy { node, .. } => Some(format!(
+                "if it is lost for good, `orch node rm --force {node}` starts its containers on other nodes with an empty volume; \
+                 `orch snapshot restore latest` then brings back a stack's last backup"
+            )),
             Self::InUse { kind, .. } => Some(format!("remove the containers or services that use the {kind} first")),
             Self::Member(MemberRefusal::Last { .. }) => Some(
                 "add another manager and wait until it votes, or dissolve the cluster by removing its last node"

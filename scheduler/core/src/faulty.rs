@@ -96,7 +96,13 @@ impl State {
             key.split_once('/')
                 .is_some_and(|(stack, name)| self.stacks.get(stack).is_some_and(|it| it.services.contains_key(name)))
         };
-        node.faulty.keys().filter(move |service| exists(service) && is_faulty(self, node, service))
+        // After a rollback or a fix, other tasks run there.
+        let is_replaced = move |key: &str| {
+            let tasks = node.tasks.iter().filter_map(|id| self.tasks.get(id));
+            let mut own = tasks.filter(|task| endpoint::service_key(&task.stack, &task.service) == key).peekable();
+            own.peek().is_some() && own.all(|task| task.failures.is_empty() && availability::is_available(self, task))
+        };
+        node.faulty.keys().filter(move |it| exists(it) && is_faulty(self, node, it) && !is_replaced(it))
     }
 
     /// Whether a node gets a task like this one only when no other node accepts it.

@@ -147,13 +147,20 @@ impl State {
         needed
     }
 
-    /// Ids and names of the images that every manager keeps, because no registry has them: built ones and sent files.
-    pub fn spare_images(&self) -> BTreeSet<String> {
-        let mut images = BTreeSet::new();
+    /// The images that every manager keeps unless a registry has them, by id or name, each with the name that a registry would know.
+    ///
+    /// These are built ones and sent files; and all images of services where the managers can lose any one node.
+    pub fn spare_images(&self) -> BTreeMap<String, Option<String>> {
+        let (mut images, keeps_all) = (BTreeMap::new(), self.members.managers.len() >= 3);
         for service in self.stacks.values().filter(|_| self.nodes.len() > 1).flat_map(|it| it.services.values()) {
             let spec = &self.revision(service.revision).spec;
-            images.extend(spec.further_images().filter(|it| orch_spec::sent_files::is_image(it)).cloned());
-            images.extend(spec.build.as_ref().map(|_| service.image_id.clone()).filter(|id| !id.is_empty()));
+            for name in spec.further_images() {
+                let is_sent = orch_spec::sent_files::is_image(name);
+                images.extend((is_sent || keeps_all).then(|| (name.clone(), (!is_sent).then(|| name.clone()))));
+            }
+            if !service.image_id.is_empty() && (keeps_all || spec.build.is_some()) {
+                images.insert(service.image_id.clone(), spec.build.is_none().then(|| spec.image.clone()));
+            }
         }
         images
     }

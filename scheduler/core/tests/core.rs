@@ -24,6 +24,8 @@ mod fleet;
 mod leases;
 #[path = "core/oracle.rs"]
 mod oracle;
+#[path = "core/problems.rs"]
+mod problems;
 #[path = "core/properties.rs"]
 mod properties;
 #[path = "core/protection.rs"]

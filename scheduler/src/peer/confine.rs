@@ -72,7 +72,13 @@ pub(super) async fn run(
             }
         }
         Confinement::Stack if client.stacks.contains(&named) => next.run(request).await,
-        Confinement::Stack | Confinement::Closed => elsewhere(),
+        // The name of a checkout's folder is often not that of its stack.
+        Confinement::Stack => {
+            let text = format!("client {} may only see and change the stacks {stacks}, not {named}", client.name);
+            let hint = "`name:` in the stack file or `-p` chooses the stack";
+            Refused::from(ErrorDetail::new(ErrorCode::Forbidden, text).with_hint(hint)).into_response()
+        }
+        Confinement::Closed => elsewhere(),
         Confinement::Listed(place) => match next.run(request).await {
             // That answer lists the candidates of all stacks.
             answer if answer.status() == axum::http::StatusCode::CONFLICT => {
@@ -87,7 +93,7 @@ pub(super) async fn run(
             keep(next.run(request).await, is_shared).await
         }
         Confinement::ImageOffer | Confinement::ImageImport | Confinement::Build => {
-            match image::check(control, (client.name, &stacks), confinement, request).await {
+            match image::check(control, client, confinement, request).await {
                 Ok(request) => next.run(request).await,
                 Err(refused) => refused.into_response(),
             }

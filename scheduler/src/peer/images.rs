@@ -117,7 +117,9 @@ async fn resolve_for(leader: &Leader, references: &[String], asker: &NodeId) -> 
     let mut found: BTreeMap<String, NamedImage> = BTreeMap::new();
     for (reference, named) in ask(leader, &sources, references).await.into_iter().flatten().flatten() {
         let Some(named) = named else { continue };
-        if found.get(&reference).is_none_or(|known| known.since < named.since) {
+        // Of the nodes with the same image, only the one that has pulled it knows that.
+        let order = |it: &NamedImage| (it.since, it.is_pulled);
+        if found.get(&reference).is_none_or(|known| order(known) < order(&named)) {
             found.insert(reference, named);
         }
     }

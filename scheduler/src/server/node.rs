@@ -107,7 +107,10 @@ pub(super) async fn remove(
         let volumes = if query.force { Vec::new() } else { state.only_copies(&node) };
         let hostname = record.map(|record| record.facts.hostname.clone()).unwrap_or_default();
         // Also for a node that answers: `--force` would give these volumes up.
-        let only = (!volumes.is_empty()).then_some(Refusal::OnlyCopy { node: hostname, volumes });
+        let only = (!volumes.is_empty()).then(|| match record.map(|record| record.state) {
+            Some(NodeState::Down) => Refusal::LostCopy { node: name.clone(), volumes },
+            _ => Refusal::OnlyCopy { node: hostname, volumes },
+        });
         let votes = state.members.managers.len() > 1 && state.members.id_of(&node).is_some();
         Ok::<_, Refused>((node, votes, answers || last, only))
     })?;

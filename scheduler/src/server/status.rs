@@ -127,6 +127,11 @@ async fn remove(Inject(server): Injected, Path(name): Path<String>) -> Reply<Ind
 
 async fn test(Inject(server): Injected, Path(name): Path<String>) -> Reply<()> {
     let sent = call::send(&server.control, &find(&server, &name)?, &Event::Test, &Event::Test.id()).await;
+    let result = match &sent {
+        Ok(()) => NotificationCommand::Delivered(Event::Test.id()),
+        Err(error) => NotificationCommand::Failed(error.text.clone()),
+    };
+    propose(&server, Command::Notification { name: name.clone(), command: result }).await?;
     let hint = format!("`orch notify add --replace {name} …` corrects its URL or template");
     sent.map(Json).map_err(|error| ErrorDetail::new(ErrorCode::Failed, error.text).with_hint(hint).into())
 }

@@ -111,6 +111,12 @@ pub(crate) fn replicas_of_global(state: &State, stack: &str) -> BTreeMap<String,
     global.map(|(name, _)| (name.clone(), replicas(name))).collect()
 }
 
+/// The mount point and the image of a mount of sent files.
+fn sent_files(mount: &orch_spec::model::MountSpec) -> Option<(String, String)> {
+    let orch_spec::model::MountSource::Image { image, .. } = &mount.source else { return None };
+    orch_spec::sent_files::is_image(image).then(|| (mount.target.clone(), image.clone()))
+}
+
 /// A service of a stack.
 pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) -> Option<ServiceView> {
     let service = state.stacks.get(stack)?.services.get(name)?;
@@ -144,6 +150,7 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
         orphan: service.orphan,
         profiles: spec.profiles.clone(),
         lacks_restart_policy: tasks.iter().any(|task| state.lacks_restart_policy(task)),
+        sent_files: spec.volumes.iter().filter_map(sent_files).collect(),
         auto_update: revision.updates_itself,
         auto_update_error: service.auto_update_failure().filter(|_| revision.updates_itself),
         health_check: spec

@@ -104,6 +104,11 @@ impl Data {
         let copied: BTreeSet<String> = plan.map_err(refused)?.exchanges.into_iter().map(|it| it.key).collect();
         let unused = snapshot.parts.iter().filter(|part| !copied.contains(&part.key));
         result.warnings.extend(unused.map(|part| format!("volume {} is read, but no service starts on it", part.key)));
+        if snapshot.content.sent_files().next().is_some() {
+            let text = "the files that were sent from the project are not in the backup: on new hosts, run `orch up` in the \
+                        project's folder before the restore";
+            result.warnings.push(text.to_owned());
+        }
         if how.dry_run {
             return Ok(result);
         }

@@ -328,3 +328,15 @@ fn worker_keeps_the_only_copy_of_an_image_that_a_rollback_or_a_stopped_service_n
     assert_eq!(names(), ["later", "new", "old"].map(String::from).into());
     worker.orch(&["image", "rm", "later"]).fails().says(&["a deployed service"]);
 }
+
+#[test]
+fn image_without_a_registry_outlives_its_node_beside_three_managers() {
+    let hosts = Hosts::managers(3);
+    let host = hosts.host(1);
+    import(hosts.host(3), "own", 0);
+    let place = "placement: {constraints: [node.hostname != host1]}";
+    host.stack(&format!("services: {{a: {{image: own, command: sleep infinity, init: true, deploy: {{{place}}}}}}}"));
+    host.up();
+    let has_it = |number| hosts.host(number).orch(&["image", "ls", "-q"]).ok().lines().len() == 1;
+    orch_tests::wait::until(WAIT_TIMEOUT, "all managers have it", || has_it(1) && has_it(2));
+}

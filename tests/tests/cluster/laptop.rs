@@ -88,13 +88,20 @@ fn files_of_the_project_are_sent_and_a_rollback_takes_an_edit_back() {
     );
     assert_eq!(team.in_both("find /www/a/index.html -mmin -60"), ["/www/a/index.html"; 2], "browsers need the time");
     let mounted = team.by("ann", &["service", "inspect", "web"]).run().ok().stdout;
-    assert_eq!(mounted.matches("shop-files:").count(), 2, "the hosts have the other paths: {mounted}");
+    let sent = &serde_json::from_str::<serde_json::Value>(&mounted).unwrap()[0]["service"]["sent_files"];
+    assert!(sent.as_object().unwrap().keys().eq(["/etc/app.conf", "/www"]), "the hosts have the other paths: {sent}");
     for client in ["ann", "rea"] {
         team.by(client, &["plan"]).run().ok().prints(&["nothing to do"]);
     }
     team.by("ann", &["run", "--rm", "-T", "web", "cat", "/etc/app.conf"]).run().ok().prints(&["one"]);
 
+    team.write("dump.sql", "rows");
+    team.by("ann", &["run", "--rm", "-T", "-v", "./dump.sql:/in:ro", "web", "cat", "/in"]).run().ok().prints(&["rows"]);
+    team.by("ann", &["run", "--rm", "-T", "-v", "./dump.sql:/in", "web", "true"]).run().ok().says(&["add `:ro`"]);
+
+    assert!(!team.by("ann", &["restart"]).run().ok().stderr.contains("warning"));
     team.write("app.conf", "two");
+    team.by("ann", &["restart", "web"]).run().ok().says(&["keep their former ./app.conf; `orch up` sends"]);
     team.by("ann", &["up", "-d", "--wait"]).run().ok();
     assert_eq!(team.in_both("cat /etc/app.conf"), ["two"; 2]);
     for number in [1, 2] {

@@ -36,6 +36,13 @@ fn guide_of_servers_runs_as_shown_and_its_context_outlives_the_first_manager() {
     let project = servers.private_folder("shop");
     guide::run(laptop, "docs/guides/servers.md");
 
+    laptop
+        .invoke(&["up", "-d"])
+        .folder(&project)
+        .run()
+        .ok()
+        .says(&["edits of the sources of web need `orch up --build`"]);
+
     // One replica, whose image and file the other managers fetch in case its node is lost.
     laptop.write("shop/index.html", "second");
     laptop.write("shop/httpd.conf", "# second");
@@ -55,6 +62,12 @@ fn guide_of_servers_runs_as_shown_and_its_context_outlives_the_first_manager() {
     servers.hosts.host(1).orch(&["cluster", "leave", "--force"]).ok();
     servers.hosts.segment.reconnect(1).unwrap();
     laptop.orch(&["system", "prune", "-af"]).fails().says(&["has left the cluster of this context"]);
+
+    // It stands for a new server at the former address.
+    let refused = add(&servers, &[1], &[]).fails().says(&["a former node with its address"]).stderr;
+    let hint = refused.split('`').find_map(|it| it.strip_prefix("orch node rm ")).expect("the hint is a command");
+    laptop.orch(&["node", "rm", hint]).ok();
+    add(&servers, &[1], &[]).ok().says(&["manager at", "context prod has 3 nodes"]);
 }
 
 #[test]
@@ -89,6 +102,11 @@ fn each_bad_host_gets_its_sentence_and_the_command_can_be_repeated() {
     add(&servers, &[1, 2, 3], &[]).fails().says(&["do not reach host3", "UDP", "orch changes no firewall"]);
     assert_eq!(roles(&servers), ["host1 manager", "host2 manager", "host3 manager"]);
     assert!(!host(1).folder().join(".orch-upload").exists());
+
+    servers.laptop().orch(&["node", "rm", "host3"]).fails().says(&["cluster leave", "--host ssh://"]);
+    servers.laptop().orch(&["--host", &format!("ssh://{}", Servers::login(3)), "cluster", "leave"]).ok();
+    assert_eq!(roles(&servers), ["host1 manager", "host2 manager"]);
+    servers.laptop().orch(&["status"]).fails().prints(&["needs both of its 2 managers"]);
 }
 
 /// Each request resolves a name, and fails if that takes as long as a lost query would.

@@ -238,6 +238,7 @@ fn heartbeat_template_and_headers_reach_the_receiver() {
     host.orch(&add).ok();
     host.orch(&add).ok();
     host.orch(&["notify", "test", "ntfy"]).ok();
+    host.orch(&["notify", "ls"]).ok().prints(&["last message"]);
     let (head, body) = ntfy.requests().remove(0);
     assert!(head.contains("authorization: Bearer abc") && head.contains("content-type: text/plain"), "{head}");
     assert!(body.starts_with("orch on ") && body.contains("this is a test"), "{body}");

@@ -120,7 +120,7 @@ pub(crate) fn request(
         check: options.check,
         shell_at: None,
         compare: String::new(),
-        cache_scope: String::new(),
+        bound_stacks: Vec::new(),
         logins: Vec::new(),
     }
 }

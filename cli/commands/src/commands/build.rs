@@ -126,6 +126,8 @@ pub(super) struct StackBuilds<'a> {
     pub when: BuildWhen,
     policy: Option<PullPolicy>,
     quiet: bool,
+    /// The services whose images this command has built.
+    fresh: std::cell::RefCell<BTreeSet<String>>,
 }
 
 impl<'a> StackBuilds<'a> {
@@ -144,7 +146,7 @@ impl<'a> StackBuilds<'a> {
             let builders = all.iter().filter(|(_, service)| used.contains(&untagged(&service.image)));
             services.extend(builders.map(|(name, _)| name.clone()));
         }
-        Self { loaded, services, when, policy: None, quiet: options.quiet_build }
+        Self { loaded, services, when, policy: None, quiet: options.quiet_build, fresh: Default::default() }
     }
 
     /// The same with the pull policy of the command line.
@@ -177,6 +179,7 @@ impl<'a> StackBuilds<'a> {
     /// # Errors
     /// As [`build`].
     pub(super) async fn build(&self, settings: &Settings, client: &Client, services: &BTreeSet<String>) -> Result<()> {
+        self.fresh.borrow_mut().extend(services.iter().cloned());
         let quiet = Settings { progress: Progress::Quiet, ..settings.clone() };
         let settings = if self.quiet { &quiet } else { settings };
         build(settings, client, self.loaded, services, &BuildOptions::default()).await.map(drop)

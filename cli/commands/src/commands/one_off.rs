@@ -139,6 +139,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).into());
     };
     let stack = loaded.spec.name.clone();
+    let mounts = super::stack::local_files::mounts(settings, &client, &loaded, (name, &args.volume)).await?;
     let services = loaded.chosen(&chosen, !args.no_deps)?;
     let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), args.pull.as_deref(), args.quiet_pull);
     let images = images.with_builds(StackBuilds::new(&loaded, services, &args.building), args.pull.as_deref());
@@ -168,8 +169,10 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let stdin = !args.detach && args.interactive;
     // Compose keeps the input of a detached container open.
     let stdin_open = stdin || args.interactive && settings.dialect.is_compose();
-    let spec =
-        super::stack::copy::confine(overridden(service, &args, loaded.environment(), tty, stdin_open)?, &loaded.spec)?;
+    let spec = super::stack::copy::confine(
+        overridden(service, (&args, mounts), loaded.environment(), tty, stdin_open)?,
+        &loaded.spec,
+    )?;
     let goal = if args.detach { Goal::Started } else { Goal::Created };
     let request = RunRequest {
         service: name.to_owned(),
@@ -306,7 +309,7 @@ impl OneOff<'_> {
 /// The service with the overrides of the command line.
 fn overridden(
     service: &ServiceSpec,
-    args: &Run,
+    (args, mounts): (&Run, Vec<orch_spec::model::MountSpec>),
     variables: &std::collections::BTreeMap<String, String>,
     tty: bool,
     stdin: bool,
@@ -343,7 +346,7 @@ fn overridden(
         spec.ports.clear();
     }
     spec.ports.extend(ports);
-    spec.volumes.extend(stack_file::mounts(&args.volume)?);
+    spec.volumes.extend(mounts);
     spec.tty = tty;
     spec.stdin_open = stdin;
     spec.container_name = None;

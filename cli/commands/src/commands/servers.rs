@@ -5,5 +5,6 @@
 
 pub(super) mod add;
 mod executable;
+mod network;
 mod server;
 pub(super) mod upgrade;

@@ -8,6 +8,7 @@ use orch_api::docker::{DockerSocket, DockerTcp};
 use orch_api::node::{Finding, Info, PruneRequest};
 use orch_api::routes;
 
+use super::stack::reconnect::AGENT_RESTART_TIMEOUT;
 use super::volume::prune;
 use crate::args::SystemCommand;
 use crate::connect::connect;
@@ -16,9 +17,6 @@ use crate::settings::Settings;
 use crate::terminal::confirmed;
 use crate::units::size;
 use crate::{grammar, printer};
-
-/// How long `dial-stdio` waits for an agent that restarts.
-const AGENT_RESTART_TIME: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// `explain`.
 pub(super) fn explain(code: &str) -> Result<Exit> {
@@ -229,7 +227,7 @@ async fn docker_socket(settings: &Settings, state: Option<&str>, tcp: Option<Doc
 /// response may still be in transfer.
 async fn dial_stdio(settings: &Settings) -> Result<Exit> {
     // An agent that changes its role or version is back in a moment. No other one must start meanwhile, and only root could start one.
-    let deadline = std::time::Instant::now() + AGENT_RESTART_TIME;
+    let deadline = std::time::Instant::now() + AGENT_RESTART_TIMEOUT;
     let may_return = || {
         orch_launch::folders::is_closed_default(&settings.run_dir)
             || orch_launch::data_lock::is_held(&settings.data_dir)
@@ -239,7 +237,7 @@ async fn dial_stdio(settings: &Settings) -> Result<Exit> {
         && may_return()
         && std::time::Instant::now() < deadline
     {
-        tokio::time::sleep(AGENT_RESTART_TIME / 200).await;
+        tokio::time::sleep(AGENT_RESTART_TIMEOUT / 600).await;
     }
     let endpoint = connect(settings)?.endpoint().clone();
     let (mut reader, mut writer) = tokio::io::split(endpoint.connect().await.context("connect to the agent")?);

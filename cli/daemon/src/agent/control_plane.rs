@@ -1,6 +1,6 @@
 //! Requests between the control plane and this node, wherever the leader is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -10,7 +10,7 @@ use orch_api::control::{AddressRequest, AddressResponse, ImageResolver};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::image::{self, BlobStream, Holder, Holders, ImageOffer, NamedImage};
 use orch_api::node::ImageView;
-use orch_api::plane::ControlPlane;
+use orch_api::plane::{ControlPlane, SpareImages};
 use orch_api::query::{BlobQuery, HolderQuery, ImageQuery, SourceQuery};
 use orch_api::routes;
 use orch_api::tls::{MANAGER_NAME, node_name};
@@ -173,7 +173,7 @@ impl ControlPlane for ControlPlaneClient {
         })
     }
 
-    fn spare_images(&self, known: BTreeSet<String>) -> BoxFuture<'_, BTreeSet<String>> {
+    fn spare_images(&self, known: SpareImages) -> BoxFuture<'_, SpareImages> {
         Box::pin(async move {
             if let Some(leader) = &self.leader {
                 let mut applied = leader.control.watch();
@@ -260,17 +260,16 @@ impl ControlPlane for ControlPlaneClient {
         })
     }
 
-    fn image_named(&self, name: String) -> BoxFuture<'_, Option<String>> {
+    fn image_named(&self, name: String) -> BoxFuture<'_, Option<NamedImage>> {
         Box::pin(async move {
             if let Some(leader) = &self.leader {
-                let found = images::resolve(leader, std::slice::from_ref(&name)).await;
-                return found.get(&name).map(|named| named.id.clone());
+                return images::resolve(leader, std::slice::from_ref(&name)).await.remove(&name);
             }
             let query = &ImageQuery { name };
             let asking = self.ask_managers(is_behind, move |manager: Client| async move {
                 manager.call(&routes::PEER_RESOLVE_IMAGE, [], query).await
             });
-            asking.await.ok()?.map(|named| named.id)
+            asking.await.ok()?
         })
     }
 

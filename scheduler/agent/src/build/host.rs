@@ -58,7 +58,7 @@ impl BuildHost {
             pull: request.pull,
             built_images: request.built_images.iter().map(|it| canonical(it)).collect(),
             is_silent: false,
-            stacks: request.cache_scope.split_terminator(", ").map(str::to_owned).collect(),
+            stacks: request.bound_stacks.clone(),
             logins: Arc::new(crate::image::logins::logins(logins)),
             cancel,
         }

@@ -126,7 +126,7 @@ pub(crate) async fn fetch(shared: Arc<Shared>, image: String) {
 pub(crate) async fn fetch_named(shared: &Arc<Shared>, name: &str) -> Result<bool, String> {
     let Some(image) = shared.control.image_named(name.to_owned()).await else { return Ok(false) };
     let Ok(_turn) = shared.images.fetches.acquire().await else { return Ok(false) };
-    attempt(shared, &image).await.map(|()| true).map_err(|error| error.text)
+    attempt(shared, &image.id).await.map(|()| true).map_err(|error| error.text)
 }
 
 /// Fetches the images that a task uses beside its own, and that this node lacks: mounted ones and those of `pre_start` steps. Must run on a

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use orch_netd::UnderlayVerdict;
 use orch_spec::assignment::{Assignment, NodeId, UNPUBLISHED_SEPARATOR};
 
 use crate::shared::Path;
@@ -62,19 +63,32 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     }
 }
 
+/// Probes the path to a node now, and returns what its operator must change. A node that answers no probe may only drop ICMP, and the agent
+/// itself corrects wrong checksums.
+///
+/// # Errors
+/// When there is no tunnel to that node yet.
+pub(crate) async fn fault(shared: &Arc<Shared>, node: &NodeId) -> Result<Option<String>, String> {
+    let path = paths(&shared.lock().assignment.clone()).remove(node);
+    let (_, peer) = path.ok_or_else(|| format!("this node has no tunnel to node {node} yet"))?;
+    if shared.config.translated.load(Relaxed) || !peer.is_ipv4() {
+        return Ok(None);
+    }
+    Ok(match verdict(shared, peer).await? {
+        UnderlayVerdict::Carries { .. } | UnderlayVerdict::Unreachable | UnderlayVerdict::Checksums => None,
+        fault => Some(fault.to_string()),
+    })
+}
+
+async fn verdict(shared: &Arc<Shared>, peer: IpAddr) -> Result<UnderlayVerdict, String> {
+    let netd = shared.netd.clone();
+    let probed = tokio::task::spawn_blocking(move || netd.probe_underlay(peer)).await;
+    probed.map_err(|panic| panic.to_string())?.map_err(|error| chain(&error))
+}
+
 async fn probe(shared: &Arc<Shared>, node: &NodeId, path: Path) {
-    let (netd, (_, peer)) = (shared.netd.clone(), path);
-    let verdict = match tokio::task::spawn_blocking(move || netd.probe_underlay(peer)).await {
-        Ok(Ok(verdict)) => Some(verdict),
-        Ok(Err(e)) => {
-            tracing::debug!(node = %node.0, error = chain(&e), "failed to probe the network path to a node");
-            None
-        }
-        Err(e) => {
-            tracing::error!(error = %e, "probing the network path to a node panicked");
-            None
-        }
-    };
+    let log = |error: &String| tracing::debug!(node = %node.0, error, "failed to probe the network path to a node");
+    let verdict = verdict(shared, path.1).await.inspect_err(log).ok();
     if shared.network.underlays.lock().store(node, path, verdict, Instant::now()) {
         shared.network.applying.notify();
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -13,10 +13,11 @@ use orch_api::{routes, unenforced};
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
 use orch_engine::privilege::Privilege;
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::assignment::{DesiredTask, NodeId, TaskId, TaskState};
 
 use super::{Answer, blocking};
 use crate::image::needs;
+use crate::network::underlay;
 use crate::task::ContainerState;
 use crate::{Shared, facts, local, view, volume_removal};
 
@@ -78,6 +79,14 @@ pub(super) async fn empty_paths(axum::extract::RawQuery(query): axum::extract::R
     let is_empty = |path: &String| lacks_files(path.as_ref(), &mut { MAX_FOLDERS });
     let paths = super::image::repeated(query.as_deref(), "path");
     blocking(move || Ok(Json(paths.into_iter().filter(is_empty).collect()))).await
+}
+
+pub(super) async fn probe_tunnel(
+    State(shared): State<Arc<Shared>>,
+    Path(node): Path<String>,
+) -> Answer<Option<String>> {
+    let fault = underlay::fault(&shared, &NodeId(node)).await;
+    Ok(Json(fault.map_err(|why| ErrorDetail::new(ErrorCode::Unavailable, why))?))
 }
 
 pub(super) async fn missing_paths(

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
+use orch_spec::schedule::Overlap;
 
 use super::{Now, Problem, ProblemKind, node};
 use crate::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP};
@@ -13,6 +14,8 @@ use crate::state::{Crash, Stack, State, Task};
 const GRACE_MS: u64 = 60_000;
 /// The same in a release, and while it waits for other containers: as long as an update gives a replica.
 const LONG_GRACE_MS: u64 = 600_000;
+/// How long a run may keep its job's schedule from starting others, milliseconds. Frequent jobs often take longer than their interval.
+const SKIPPING_GRACE_MS: u64 = 3_600_000;
 
 pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
     let of_file = stack.services.iter().filter(|(name, service)| service.job(name).is_none());
@@ -34,8 +37,10 @@ fn is_wanted(task: &Task) -> bool {
     task.desired == DesiredTask::Running
 }
 
-/// A run of a job that will not end by itself: it gets no node, or its container fails again and again.
+/// A run of a job that will not end by itself: it gets no node, its container fails again and again, or it hangs.
 fn stuck_run(state: &State, stack: &Stack, job: &str, now: Now) -> Option<Problem> {
+    let record = stack.services.get(job)?;
+    let skips = state.revision(record.revision).spec.overlap() == Overlap::Skip;
     stack.runs(job).filter(|(_, run)| run.is_active()).find_map(|(service, run)| {
         let tasks: Vec<&Task> = state.service_tasks(&stack.name, service).filter(|task| is_wanted(task)).collect();
         let is_homeless = |task: &&&Task| task.node.is_none() && !task.unplaced.is_empty();
@@ -44,6 +49,9 @@ fn stuck_run(state: &State, stack: &Stack, job: &str, now: Now) -> Option<Proble
         let why = match (homeless, crashes(&tasks, now)) {
             (Some(task), _) if tasks.iter().all(|it| !it.has_process()) => reason(state, task),
             (_, Some(_)) => "its container fails again and again".to_owned(),
+            _ if skips && record.scheduled_until >= run.started_at.saturating_add(SKIPPING_GRACE_MS) => {
+                "the later runs of its schedule are skipped".to_owned()
+            }
             _ => return None,
         };
         let message = format!("run {} of job {job} of stack {} does not end: {why}", run.number, stack.name);

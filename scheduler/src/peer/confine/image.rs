@@ -12,10 +12,10 @@ use crate::refused::Refused;
 /// As much as a node takes for an offer; enough for a Dockerfile with its secrets.
 const MAX_BODY_BYTES: usize = 16 << 20;
 
-/// Checks a request of `client`, who is bound to `stacks`.
+/// Checks a request of a client that is bound to stacks.
 pub(super) async fn check(
     control: &Control,
-    (client, stacks): (&str, &str),
+    super::Client { name: client, stacks }: &super::Client<'_>,
     confinement: Confinement,
     request: Request,
 ) -> Result<Request, Refused> {
@@ -42,7 +42,7 @@ pub(super) async fn check(
         }
         Confinement::Build => {
             let check = |build: &mut BuildRequest| {
-                stacks.clone_into(&mut build.cache_scope);
+                build.bound_stacks = stacks.iter().cloned().collect();
                 beyond_build(build).map_or(Ok(()), |setting| Err(not_allowed(setting)))?;
                 build.tags.iter().try_for_each(check_name)
             };
@@ -88,7 +88,7 @@ fn beyond_build(build: &BuildRequest) -> Option<&'static str> {
         logins: _,
         shell_at: _,
         compare: _,
-        cache_scope: _,
+        bound_stacks: _,
     } = build;
     let settings = [
         (contexts.values().chain([context]).any(|it| matches!(it, BuildContext::Url(_))), "a URL as build context"),

@@ -15,13 +15,20 @@ use crate::settings::{Progress, Settings};
 impl StackBuilds<'_> {
     /// Prints a hint if the sources of some services have changed since their images were built.
     pub(in super::super) async fn report_stale(&self, settings: &Settings, client: &Client) {
-        // The files of this host would have to be sent.
-        if settings.remote.is_some() || settings.quiet || settings.progress == Progress::Quiet {
+        if settings.quiet || settings.progress == Progress::Quiet {
             return;
         }
-        let first = self.first();
+        let first = &self.first() | &self.fresh.borrow();
         let services: BTreeSet<String> =
             self.built().map(|(name, _)| name.clone()).filter(|name| !first.contains(name)).collect();
+        // To compare them, the files of this machine would have to be sent.
+        if settings.remote.is_some() {
+            let names = Vec::from_iter(services.iter().map(String::as_str)).join(", ");
+            if !names.is_empty() {
+                printer::message(&format!("note: edits of the sources of {names} need `orch up --build`"));
+            }
+            return;
+        }
         let stale = join_all(services.iter().map(|name| self.is_stale(client, name))).await;
         let names: Vec<&str> = services
             .iter()

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use orch_api::client::{Client, ClientError};
-use orch_api::cluster::{ClusterView, InitRequest, JoinRequest, PORT, TokenRequest};
+use orch_api::cluster::{ClusterView, InitRequest, JoinRequest, TokenRequest};
 use orch_api::control::NodeView;
 use orch_api::error::ErrorCode;
 use orch_api::routes;
 use orch_api::service::NodeUpdate;
 use orch_spec::role::Role;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use super::executable::Executables;
+use super::network::{FIREWALL_HINT, broken_tunnels, check_reach, port_of, reaches};
 use super::server::{Purpose, Server, report};
 use crate::args::{NodeAdd, RoleArg};
 use crate::commands::cluster::wait_for_membership;
@@ -30,13 +31,8 @@ use crate::ssh::Ssh;
 const DEFAULT_MANAGERS: usize = 3;
 /// The token is used at once.
 const TOKEN_LIFE_SECONDS: u64 = 300;
-/// A port that does not accept a connection within this time is closed.
-const REACH_TIMEOUT: Duration = Duration::from_secs(6);
-/// Nodes probe their tunnels three seconds after a join, and report a failure after a second probe five seconds later.
-const TUNNEL_PROBE_TIME: Duration = Duration::from_secs(13);
 /// A small, busy server needs most of a minute to restart and to fetch the state.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The cluster that hosts are added to.
 struct Cluster {
@@ -49,7 +45,8 @@ struct Cluster {
     managers: usize,
     /// The managers among the hosts of this command.
     added_managers: Vec<(String, Client)>,
-    has_new_node: bool,
+    /// The IDs of the hosts of this command that the managers reach.
+    added_nodes: Vec<String>,
 }
 
 /// `node add`.
@@ -92,7 +89,7 @@ impl Cluster {
             id: String::new(),
             managers: 0,
             added_managers: Vec::new(),
-            has_new_node: false,
+            added_nodes: Vec::new(),
         };
         if args.name.is_some() && settings.target_variable.is_some() && args.name != settings.context {
             return Err(Failure::usage("--name cannot be combined with --host or another --context").into());
@@ -209,7 +206,6 @@ impl Cluster {
             Some(manager) => {
                 if !view.open {
                     view = join(&manager, &client).await?;
-                    self.has_new_node = true;
                 }
                 self.remember(&server, &view.node)?;
                 check_reach(&manager, &view).await?;
@@ -221,6 +217,7 @@ impl Cluster {
             }
         }
         say(&server, &format!("{} at {}", view.role, view.address));
+        self.added_nodes.push(view.node.clone());
         self.added_managers.extend((view.role == "manager").then(|| (host.host().to_owned(), client)));
         Ok(())
     }
@@ -312,8 +309,8 @@ impl Cluster {
     /// Names the ports that nodes cannot reach on each other. Returns whether there are any.
     async fn report_closed_ports(&self) -> Result<bool> {
         let Some(manager) = &self.manager else { return Ok(false) };
-        let (begun, view) = (Instant::now(), manager.call(&routes::CLUSTER, [], &()).await?);
-        let mut nodes = manager.call(&routes::NODES, [], &()).await?;
+        let view = manager.call(&routes::CLUSTER, [], &()).await?;
+        let nodes = manager.call(&routes::NODES, [], &()).await?;
         let is_replaced = |old: &&NodeView| nodes.iter().any(|it| it.hostname == old.hostname && it.id != old.id);
         for old in nodes.iter().filter(|it| it.state.as_str() == "down").filter(is_replaced) {
             printer::message(&format!(
@@ -334,31 +331,18 @@ impl Cluster {
                 }
             }
         }
-        if self.has_new_node {
+        // The managers stand for the former nodes, which may be hundreds.
+        let is_probed =
+            |it: &&NodeView| self.added_nodes.contains(&it.id) || it.role == "manager" && it.state.as_str() == "ready";
+        let probed = Vec::from_iter(nodes.iter().filter(is_probed));
+        if probed.len() > 1 && !self.added_nodes.is_empty() {
             printer::message("checking the network between the hosts");
-        }
-        while self.has_new_node && begun.elapsed() < TUNNEL_PROBE_TIME {
-            sleep(POLL_INTERVAL).await;
-            nodes = manager.call(&routes::NODES, [], &()).await?;
-        }
-        for node in &nodes {
-            closed.extend(
-                node.underlay
-                    .iter()
-                    .map(|(other, why)| format!("containers of {} do not reach {other}: {why}", node.hostname)),
-            );
+            closed.extend(broken_tunnels(manager, &probed).await);
         }
         printer::warnings(&closed);
         Ok(!closed.is_empty())
     }
 }
-
-/// `7373 of 192.0.2.1`.
-fn port_of(address: &str) -> String {
-    address.rsplit_once(':').map_or(format!("{PORT} of {address}"), |(host, port)| format!("{port} of {host}"))
-}
-
-const FIREWALL_HINT: &str = "open that port between all hosts, and run this command again; orch changes no firewall";
 
 /// Joins as a worker. Returns the view of the new node.
 async fn join(manager: &Client, client: &Client) -> Result<ClusterView> {
@@ -412,24 +396,4 @@ async fn restarted(client: &Client, is_there: impl Fn(&ClusterView) -> bool) -> 
         }
     }
     Ok(client.call(&routes::CLUSTER, [], &()).await?)
-}
-
-/// Whether a manager can open a connection to a node.
-async fn reaches(manager: &Client, node: &str) -> bool {
-    let asking = async {
-        // A node that has just joined may not be listed yet, or not listen yet.
-        while manager.send(routes::NODE_VOLUMES.with([], &()).on_node(node)).await.is_err() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    timeout(REACH_TIMEOUT, asking).await.is_ok()
-}
-
-async fn check_reach(manager: &Client, node: &ClusterView) -> Result<(), Failure> {
-    if reaches(manager, &node.node).await {
-        return Ok(());
-    }
-    let text =
-        format!("it has joined as a {}, but the managers cannot reach TCP port {}", node.role, port_of(&node.address));
-    Err(Failure::new(Exit::Failed, text).hint(FIREWALL_HINT))
 }

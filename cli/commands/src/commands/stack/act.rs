@@ -77,6 +77,7 @@ pub(crate) async fn stop(settings: &Settings, args: Stop) -> Result<Exit> {
 pub(crate) async fn restart(settings: &Settings, args: Restart) -> Result<Exit> {
     let options = ActOptions { timeout: args.timeout, no_deps: args.no_deps, ..ActOptions::default() };
     let act = Act::new(settings, Services::of(&args.services), Action::Restart, options).await?;
+    super::local_files::warn_of_edits(settings, &act.client, &act.stack, &args.services).await;
     act.run(start_goal(args.wait), args.wait_timeout).await
 }
 
