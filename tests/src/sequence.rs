@@ -53,8 +53,10 @@ pub enum Invariant {
     SiteStaysUp,
     /// A schedule makes backups or reports an error, and `keep` never deletes the newest backup of any data.
     BackupsStay,
-    /// `status` names no service that answers, and is not silent about one that has failed or about an incomplete backup.
+    /// `status` is silent exactly when the services answer and the backups are current, but for its time of grace and for recent crashes.
     StatusIsTrue,
+    /// A container has the files that were sent with its version, also after a rollback, a restore or a prune.
+    FilesMatchRelease,
     /// After everything is removed, nothing is left.
     NothingIsLeft,
 }

@@ -411,6 +411,7 @@ impl Generator {
                     Step::Both(prune, delay, command)
                 });
             }
+            18 | 19 => self.steps.push(Step::Ask),
             _ => self.add_any(),
         }
         if self.below(3) == 0 {
@@ -475,6 +476,7 @@ impl Generator {
             self.edit("version");
             self.add_template("orch up <--wait|--wait|-d|--rollback>");
         }
+        self.steps.push(Step::Ask);
         match self.below(4) {
             0 => self.add_any(),
             1 => ["orch stop", "orch start"].into_iter().for_each(|it| self.add_template(it)),

@@ -8,7 +8,7 @@ use super::backups::Saved;
 use super::intent::{End, Outcome};
 use super::observation::{Container, MARKER, Mount, Observation, markers_in, text};
 use super::permission::{Case, Fate, Kind, Store, may_run};
-use super::stack_file::FOLDERS;
+use super::stack_file::{CONFIGURATION, FOLDERS};
 use super::world::{Done, SECRET};
 use super::{Finding, Invariant, goal};
 
@@ -144,6 +144,7 @@ impl Model {
         check_site(done, before, after).map_err(|text| Invariant::SiteStaysUp.broken(text))?;
         self.check_data(done, before, after).map_err(|text| Invariant::DataStays.broken(text))?;
         super::status::check(after).map_err(|text| Invariant::StatusIsTrue.broken(text))?;
+        check_sent_files(after).map_err(|text| Invariant::FilesMatchRelease.broken(text))?;
         self.check_jobs(done, after).map_err(|text| Invariant::JobsRunOnRequest.broken(text))?;
         check_protections(done, before, after).map_err(|text| Invariant::ProtectionsStay.broken(text))?;
         for (outcome, other) in done.with_others() {
@@ -405,6 +406,16 @@ fn check_site(done: &Done, before: &Observation, after: &Observation) -> Result<
     let may_end = before.is_updating() || after.is_updating() && !is_bad_release || before.expires(&intent.stack);
     if (is_bad_release || is_harmless) && serves(before) && !serves(after) && !may_end {
         return Err(format!("`{command}` has taken the site down"));
+    }
+    Ok(())
+}
+
+fn check_sent_files(after: &Observation) -> Result<(), String> {
+    for container in &after.containers {
+        let own = text(&container.view["labels"], CONFIGURATION);
+        if let Some(sent) = container.sent_version.as_ref().filter(|sent| *sent != own) {
+            return Err(format!("{} of version {own} has the files of version {sent}", container.get("name")));
+        }
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::stack_file::{BINDS, FOLDERS};
+use super::stack_file::{BINDS, CONFIGURATION, FOLDERS};
 use crate::host::{Host, RUN};
 use crate::http::call_at_socket;
 
@@ -77,6 +77,8 @@ pub(super) struct Container {
     /// Its files, while it has a process.
     pub(super) root: Option<PathBuf>,
     pub(super) mounts: Vec<Mount>,
+    /// The version of the files that were sent for it; `None` without such a mount.
+    pub(super) sent_version: Option<String>,
 }
 
 impl Container {
@@ -96,7 +98,12 @@ impl Container {
                 is_writable: fields.next()?.starts_with("rw"),
             })
         };
-        Self { mounts: table.lines().filter_map(mount).collect(), root: process.map(|it| it.join("root")), view }
+        let (root, point) = (process.map(|it| it.join("root")), format!("/{CONFIGURATION}"));
+        let is_sent = |line: &str| line.split(' ').skip(3).take(2).eq(["/content", &point]);
+        let sent = root.as_ref().filter(|_| table.lines().any(is_sent));
+        // Its process may have exited.
+        let sent_version = sent.and_then(|root| std::fs::read_to_string(root.join(CONFIGURATION).join("version")).ok());
+        Self { mounts: table.lines().filter_map(mount).collect(), root, sent_version, view }
     }
 
     pub(super) fn get(&self, field: &str) -> &str {

@@ -20,11 +20,15 @@ pub(super) const SETTINGS: &[&str] = &[
     "shares",
     "replicated",
     "migrated",
+    "configured",
+    "configured",
 ];
 /// Features of a version that fails.
 pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration"];
 /// Writable bind mounts: `./files`, which snapshots include, and `./loose`, which they do not.
 pub(super) const BINDS: [(&str, &str); 2] = [("included", "files"), ("bound", "loose")];
+/// The folder that `configured` mounts read-only. Its file `version` changes with the stack file.
+pub(super) const CONFIGURATION: &str = "conf";
 /// That of all repositories.
 pub(super) const PASSPHRASE: &str = "passphrase";
 /// Other edits.
@@ -41,7 +45,7 @@ pub(super) const FOLDERS: [(&str, &str, &str); 3] =
 #[derive(Debug, Clone)]
 pub(super) struct StackFile {
     pub(super) name: &'static str,
-    version: u32,
+    pub(super) version: u32,
     features: BTreeSet<String>,
 }
 
@@ -115,6 +119,10 @@ impl StackFile {
     fn web(&self, anonymous: &[String]) -> Value {
         let command = if self.has("crash") { json!(["false"]) } else { json!(["httpd", "-f"]) };
         let mut web = self.service(&command, anonymous);
+        if self.has("configured") {
+            web["volumes"] = json!([anonymous, &[format!("./{CONFIGURATION}:/{CONFIGURATION}:ro")]].concat());
+            web["labels"] = json!({CONFIGURATION: self.version.to_string()});
+        }
         let condition = if self.has("slow") || self.has("unhealthy") { "service_healthy" } else { "service_started" };
         web["depends_on"] = json!({"db": {"condition": condition}});
         if self.has_migration() {

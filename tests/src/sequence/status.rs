@@ -1,8 +1,16 @@
 //! Compares the problems that `status` lists with what the hosts have.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use super::observation::{Observation, text};
+use crate::host::Host;
+use crate::machine::Place;
+use crate::wait::{WAIT_TIMEOUT, until};
+
+/// How long `status` may be silent about a service that does not answer.
+pub(super) const GRACE: Duration = Duration::from_secs(60);
 
 /// Whether a task belongs to a service, or to a run of it.
 fn is_of(task: &Value, stack: &str, service: &str) -> bool {
@@ -67,4 +75,52 @@ pub(super) fn check(hosts: &Observation) -> Result<(), String> {
         }
         _ => Ok(()),
     }
+}
+
+/// Whether the web service of a stack serves a page through `port-forward`.
+fn serves(host: &Host, stack: &str) -> bool {
+    let mut forward = host.start(&["port-forward", &format!("{stack}/web"), "0:80"]);
+    until(WAIT_TIMEOUT, "port-forward listens or ends", || forward.ended() || forward.stdout().contains(" -> "));
+    let address = forward.stdout().split(' ').next().and_then(|it| it.parse().ok());
+    address.is_some_and(|address| host.inside(Place::Host, || crate::http::get(address, "/etc/passwd")).is_ok())
+}
+
+/// Requests the pages, runs `status`, and compares the two. They may disagree for the time of [`GRACE`].
+pub(super) fn ask(host: &Host, hosts: &Observation) -> Result<(), String> {
+    let Some(problems) = &hosts.problems else { return Ok(()) };
+    let mut lacking = Vec::new();
+    for stack in hosts.stacks.iter().map(|it| text(it, "name")).filter(|name| !hosts.expires(name)) {
+        let is_wanted = |service: &str| {
+            let mut tasks = hosts.tasks.iter().filter(|it| is_of(it, stack, service));
+            // One that waits for other containers has ten minutes.
+            tasks.any(|it| it["desired"] == "running" && it["waiting_on"].as_array().is_none_or(Vec::is_empty))
+        };
+        let runs = |service| {
+            hosts.replicas(stack, service).any(|it| it.get("state") == "running" && it.get("health") != "unhealthy")
+        };
+        let has_page = serves(host, stack);
+        if has_page != runs("web") {
+            return Err(format!("web of {stack} runs: {}; port-forward gets its page: {has_page}", runs("web")));
+        }
+        // So has a release.
+        let present = hosts.releases.get(stack).and_then(|all| all.first());
+        let is_deploying = hosts.is_updating() || present.is_some_and(|it| it["result"] == "deploying");
+        let silent =
+            [("web", has_page), ("db", runs("db"))].into_iter().filter(|(name, answers)| !answers && is_wanted(name));
+        lacking.extend(silent.filter(|_| !is_deploying).map(|(name, _)| (stack, name)));
+    }
+    let status = host.orch(&["status"]);
+    if (status.code == 0) != problems.is_empty() {
+        return Err(format!("the API has {} problems, and {}", problems.len(), status.transcript()));
+    }
+    if let Some((stack, service)) = lacking.iter().find(|(stack, _)| problems.iter().all(|it| it["stack"] != *stack)) {
+        return Err(format!("{service} of {stack} does not answer, and status is silent about that stack"));
+    }
+    // `check` judges the problems of services. All hosts are up, and no route has a certificate.
+    let is_true = |it: &&Value| match text(it, "kind") {
+        "node-down" | "quorum-at-risk" | "certificate" => false,
+        "backup" => hosts.stacks.iter().any(|stack| stack["name"] == it["stack"] && stack["backup"].is_object()),
+        _ => true,
+    };
+    problems.iter().find(|it| !is_true(it)).map_or(Ok(()), |it| Err(format!("status says: {}", it["message"])))
 }

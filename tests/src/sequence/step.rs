@@ -48,6 +48,8 @@ pub(super) enum Step {
     Lose,
     /// `backup`: the operator waits for the next scheduled backup of `shop`.
     Backup,
+    /// `ask`: the operator requests the pages through `port-forward`, and runs `status`.
+    Ask,
     /// `hint`: the command that the last failure has advised.
     Hint,
 }
@@ -77,6 +79,7 @@ impl fmt::Display for Step {
             Self::Crash(delay, command) => write!(f, "crash {delay} {command}"),
             Self::Lose => f.write_str("lose"),
             Self::Backup => f.write_str("backup"),
+            Self::Ask => f.write_str("ask"),
             Self::Hint => f.write_str("hint"),
         }
     }
@@ -128,6 +131,7 @@ impl Step {
             }
             ("lose", "") => Self::Lose,
             ("backup", "") => Self::Backup,
+            ("ask", "") => Self::Ask,
             ("hint", "") => Self::Hint,
             _ => Self::Run(Command::parse(line)?),
         })

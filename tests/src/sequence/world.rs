@@ -11,13 +11,14 @@ use super::backups::{Awaited, time_of};
 use super::die_events::Watcher;
 use super::intent::{End, Intent, Outcome};
 use super::observation::{Observation, get, text};
-use super::stack_file::{FOLDERS, PASSPHRASE, StackFile};
+use super::stack_file::{CONFIGURATION, FOLDERS, PASSPHRASE, StackFile};
 use super::step::{Command, Setup, Step};
-use super::{Finding, Invariant, generated};
+use super::{Finding, Invariant, generated, status};
 use crate::cluster::Hosts;
 use crate::host::{Host, RUN};
 use crate::http::call_at_socket;
 use crate::image;
+use crate::machine::Place;
 use crate::segment::address;
 
 /// The password in the administrator's secret, and the beginning of its content in base64.
@@ -95,6 +96,11 @@ impl World {
         for stack in ["shop", "blog"] {
             world.edit(stack, if setup == Setup::Single { "-cluster" } else { "+cluster" });
         }
+        // The files that one host lacks are sent.
+        for (_, folder, _) in FOLDERS.iter().filter(|_| setup == Setup::Three) {
+            let hidden = world.path(&format!("{folder}/{CONFIGURATION}"));
+            world.hosts.host(3).sh(Place::Host, &format!("mount -t tmpfs tmpfs {hidden}"));
+        }
         world
     }
 
@@ -114,6 +120,7 @@ impl World {
         self.files.get_mut(stack).into_iter().for_each(|file| file.edit(change));
         for (name, folder, _) in FOLDERS {
             self.first().write(&format!("{folder}/stack.yaml"), &self.file(name).text(&self.path("repository")));
+            self.first().write(&format!("{folder}/{CONFIGURATION}/version"), &self.file(name).version.to_string());
         }
     }
 
@@ -143,6 +150,10 @@ impl World {
             Step::Hint => return self.hint.take().map_or(Ok(None), |hint| self.take(&Step::Run(hint), before)),
             Step::Lose => {
                 done.has_lost_host = self.lose_host(before)?;
+                Vec::new()
+            }
+            Step::Ask => {
+                self.ask()?;
                 Vec::new()
             }
             Step::Backup => {
@@ -333,6 +344,21 @@ impl World {
         stale.map_or(Ok(()), |name| {
             Err(Invariant::EventsFollowState.broken(format!("{name} runs after its event `die`")))
         })
+    }
+
+    /// Asks until `status` agrees with the answers of the services.
+    fn ask(&self) -> Result<(), Finding> {
+        let begun = Instant::now();
+        loop {
+            let now = Observation::of_api(&self.hosts.hosts).and_then(|it| it.complete(&self.hosts.hosts, self.index));
+            match now.and_then(|now| status::ask(self.first(), &now)) {
+                Err(text) if begun.elapsed() > status::GRACE + LIMIT / 2 => {
+                    return Err(Invariant::StatusIsTrue.broken(text));
+                }
+                Err(_) => std::thread::sleep(40 * POLL_INTERVAL),
+                Ok(()) => return Ok(()),
+            }
+        }
     }
 
     /// Waits for a scheduled backup of `shop` that begins from now on. `None` = it has no schedule, or its status has an error.
