@@ -9,7 +9,7 @@ HERE = Path(__file__).resolve().parent
 REPO = HERE.parents[1]
 # The machines have this host's architecture.
 PROCESSOR = os.uname().machine
-ARCHITECTURE, BOARD, CPU, CONSOLE = {"x86_64": ("amd64", "q35", "max", "ttyS0"), "aarch64": ("arm64", "virt", "cortex-a72", "ttyAMA0")}[PROCESSOR]
+ARCHITECTURE, BOARD, CPU, CONSOLE = {"x86_64": ("amd64", "q35", "qemu64", "ttyS0"), "aarch64": ("arm64", "virt", "cortex-a72", "ttyAMA0")}[PROCESSOR]
 PACKAGES = f"systemd-sysv,dbus,dbus-user-session,uidmap,udev,iproute2,iputils-ping,procps,openssh-server,sudo,python3,cloud-init,curl,linux-image-cloud-{ARCHITECTURE}"
 # Seconds to boot: slow under emulation on a busy host.
 BOOT = int(os.environ.get("VM_TIMEOUT", "300"))
@@ -121,9 +121,12 @@ class Machine:
         self.port = free_port()
         self.console = fleet.work / f"{self.name}.console"
         kernel = f"root=/dev/vda rw console={CONSOLE} quiet net.ifnames=0 host={number} mitigations=off random.trust_cpu=on"
+        # The kernel would choose the HPET, which makes each look at the clock an emulated read of a device.
+        kernel += " clocksource=tsc tsc=reliable" if ARCHITECTURE == "amd64" else ""
         kernel += "" if seed else f" cloud-init=disabled systemd.hostname={self.name}"
         command = [
-            f"qemu-system-{PROCESSOR}", "-machine", BOARD, "-accel", ACCEL, "-cpu", CPU, "-smp", "2", "-m", os.environ.get("VM_MEMORY", "768"),
+            # One CPU: with two, the emulator can keep a breakpoint that the kernel has set only while it patched itself, and then hangs on it.
+            f"qemu-system-{PROCESSOR}", "-machine", BOARD, "-accel", ACCEL, "-cpu", CPU, "-smp", "1", "-m", os.environ.get("VM_MEMORY", "768"),
             "-kernel", fleet.cache / "vmlinuz", "-initrd", fleet.cache / "initrd", "-append", kernel,
             "-drive", f"file={fleet.cache}/disk,format=raw,if=virtio,cache=unsafe,snapshot=on", "-device", "virtio-rng-pci",
             "-netdev", f"user,id=outer,restrict=on,hostfwd=tcp:127.0.0.1:{self.port}-:22{fleet.forward}", "-device", "virtio-net-pci,netdev=outer",
