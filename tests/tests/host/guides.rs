@@ -55,6 +55,11 @@ fn guides_of_backups_and_of_a_lost_host_run_as_shown() {
 }
 
 #[test]
+fn troubleshooting_runs_as_shown() {
+    guide::run(&host_with_low_ports(), "docs/troubleshooting.md");
+}
+
+#[test]
 fn guide_of_ci_runs_as_shown() {
     guide::run(&Host::with_busybox(), "docs/guides/ci.md");
 }
