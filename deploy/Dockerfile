@@ -9,7 +9,8 @@ ARG BASE=busybox:latest
 # Runs on the builder's processor, so that an image for the other one needs no emulator.
 FROM --platform=$BUILDPLATFORM $BASE AS installed
 ARG TARGETARCH
-RUN --mount=type=bind,target=/release sh /release/install.sh --prefix /opt/orch --architecture "$TARGETARCH" /release
+# busybox has no openssl, and a key from the same folder would prove nothing.
+RUN --mount=type=bind,target=/release sh /release/install.sh --no-key --prefix /opt/orch --architecture "$TARGETARCH" /release
 
 FROM $BASE
 COPY --from=installed /opt/orch/bin/orch /usr/bin/orch

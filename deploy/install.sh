@@ -1,27 +1,35 @@
 #!/bin/sh
-# Installs orch from a release. It checks the archive against the release's SHA256SUMS before it changes anything.
+# Installs orch from a release. It checks the signature of SHA256SUMS, and the archive against these, before it changes anything.
 set -eu
+
+# The public key of signed releases, in base64. deploy/sign fills it in.
+RELEASE_KEY=''
 
 usage() {
 	cat <<-END
-		usage: install.sh [--prefix FOLDER] [--architecture amd64|arm64] RELEASE
+		usage: install.sh [--prefix FOLDER] [--architecture amd64|arm64] [--key FILE | --no-key] RELEASE
 
 		RELEASE          the folder or the address (http, https) with SHA256SUMS and the archives
 		--prefix         default: /usr/local for root, else ~/.local
 		--architecture   default: that of this machine
+		--key            the public key, as PEM, that the release must be signed with; default: the one in this script
+		--no-key         check only the sums, for example on a host without openssl
 	END
 }
 say() { echo "install.sh: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
 read_arguments() {
-	prefix='' architecture='' release=''
+	prefix='' architecture='' key='' release=''
 	while [ $# -gt 0 ]; do
 		case $#:$1 in
 			*:-h | *:--help) usage; exit ;;
+			*:--no-key) RELEASE_KEY='' ;;
 			1:-*) usage >&2; exit 2 ;;
 			*:--prefix) prefix=$2; shift ;;
 			*:--architecture) architecture=$2; shift ;;
+			*:--key) key=$2; shift ;;
+			*:--key=*) key=${1#*=} ;;
 			*:--prefix=*) prefix=${1#*=} ;;
 			*:--architecture=*) architecture=${1#*=} ;;
 			*:-*) usage >&2; exit 2 ;;
@@ -64,9 +72,26 @@ fetch() {
 	esac || fail "cannot get $1 from $release; nothing was installed"
 }
 
+check_signature() {
+	if [ -z "$key" ] && [ -z "$RELEASE_KEY" ]; then
+		say 'without a key, no signature is checked; --key names one'
+		return
+	fi
+	command -v openssl >/dev/null || fail 'the check of the signature needs openssl, and --no-key skips it; nothing was installed'
+	if [ -z "$key" ]; then
+		key=$work/key
+		printf '%s\n' '-----BEGIN PUBLIC KEY-----' "$(echo "$RELEASE_KEY" | fold -w 64)" '-----END PUBLIC KEY-----' >"$key"
+	fi
+	openssl pkey -pubin -in "$key" -noout 2>/dev/null || fail "cannot read the key $key; nothing was installed"
+	fetch SHA256SUMS.sig
+	openssl dgst -sha256 -verify "$key" -signature "$work/SHA256SUMS.sig" "$work/SHA256SUMS" >/dev/null 2>&1 ||
+		fail "SHA256SUMS of $release is not signed with the expected key; nothing was installed"
+}
+
 # Leaves the checked archive's files in $tree.
 unpack() {
 	fetch SHA256SUMS
+	check_signature
 	line=$(tr -d '\r' <"$work/SHA256SUMS" | grep -E "^[0-9a-f]{64} [ *]orch-[0-9A-Za-z.+~]+-linux-$architecture\.tar\.gz\$") ||
 		fail "SHA256SUMS of $release has no checksum of an archive for $architecture; nothing was installed"
 	[ "$(echo "$line" | wc -l)" -eq 1 ] || fail "SHA256SUMS of $release names several archives for $architecture; nothing was installed"
