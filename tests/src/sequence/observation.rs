@@ -99,7 +99,10 @@ impl Container {
             })
         };
         let (root, point) = (process.map(|it| it.join("root")), format!("/{CONFIGURATION}"));
-        let is_sent = |line: &str| line.split(' ').skip(3).take(2).eq(["/content", &point]);
+        let is_sent = |line: &str| {
+            let mut fields = line.split(' ').skip(3);
+            fields.next().is_some_and(|source| source.ends_with("/content")) && fields.next() == Some(&point)
+        };
         let sent = root.as_ref().filter(|_| table.lines().any(is_sent));
         // Its process may have exited.
         let sent_version = sent.and_then(|root| std::fs::read_to_string(root.join(CONFIGURATION).join("version")).ok());

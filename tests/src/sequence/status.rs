@@ -102,7 +102,7 @@ pub(super) fn ask(host: &Host, hosts: &Observation) -> Result<(), String> {
         if has_page != runs("web") {
             return Err(format!("web of {stack} runs: {}; port-forward gets its page: {has_page}", runs("web")));
         }
-        // So has a release.
+        // A release in progress has ten minutes, too.
         let present = hosts.releases.get(stack).and_then(|all| all.first());
         let is_deploying = hosts.is_updating() || present.is_some_and(|it| it["result"] == "deploying");
         let silent =
