@@ -20,11 +20,12 @@ say() { echo "install.sh: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
 read_arguments() {
-	prefix='' architecture='' key='' release=''
+	prefix='' architecture='' has_no_key='' release=''
+	unset key
 	while [ $# -gt 0 ]; do
 		case $#:$1 in
 			*:-h | *:--help) usage; exit ;;
-			*:--no-key) RELEASE_KEY='' ;;
+			*:--no-key) RELEASE_KEY='' has_no_key=yes ;;
 			1:-*) usage >&2; exit 2 ;;
 			*:--prefix) prefix=$2; shift ;;
 			*:--architecture) architecture=$2; shift ;;
@@ -38,6 +39,10 @@ read_arguments() {
 		shift
 	done
 	[ -n "$release" ] || { usage >&2; exit 2; }
+	# An unset variable after --key must not turn the check off.
+	[ "${key-none}" != '' ] || fail '--key needs a file'
+	[ -z "${key:-}" ] || [ -z "$has_no_key" ] || fail '--key and --no-key exclude each other'
+	key=${key:-}
 
 	[ "$(uname -s)" = Linux ] || fail "orch needs Linux; on a Mac, use its template for Lima"
 	case ${architecture:=$(uname -m)} in
