@@ -18,9 +18,8 @@ impl StackBuilds<'_> {
         if settings.quiet || settings.progress == Progress::Quiet {
             return;
         }
-        let first = &self.first() | &self.fresh.borrow();
         let services: BTreeSet<String> =
-            self.built().map(|(name, _)| name.clone()).filter(|name| !first.contains(name)).collect();
+            self.built().map(|(name, _)| name.clone()).filter(|name| !self.fresh.borrow().contains(name)).collect();
         // To compare them, the files of this machine would have to be sent.
         if settings.remote.is_some() {
             let names = Vec::from_iter(services.iter().map(String::as_str)).join(", ");
