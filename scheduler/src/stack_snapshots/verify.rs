@@ -105,8 +105,8 @@ impl Data {
         let unused = snapshot.parts.iter().filter(|part| !copied.contains(&part.key));
         result.warnings.extend(unused.map(|part| format!("volume {} is read, but no service starts on it", part.key)));
         if snapshot.content.sent_files().next().is_some() {
-            let text = "the files that were sent from the project are not in the backup: on new hosts, run `orch up` in the \
-                        project's folder before the restore";
+            let text = "the files that were sent from the project are not in the backup: on new hosts, run `orch snapshot pull NAME` \
+                        and then `orch up --from NAME` in the project's folder";
             result.warnings.push(text.to_owned());
         }
         if how.dry_run {
