@@ -115,12 +115,13 @@ impl Control {
     /// # Errors
     /// See [`StartError`].
     pub async fn start_with(disk: Box<dyn Disk>, config: ControlConfig) -> Result<Self, StartError> {
-        let ControlConfig { data_dir: _, node, address, transport, bootstrap } = config;
+        let ControlConfig { data_dir, node, address, transport, bootstrap } = config;
         let (messages, inbox) = channel();
         let (ready, started) = oneshot::channel();
         let received = Arc::new(AtomicUsize::new(0));
         let inbox = (messages.clone(), inbox);
-        let start = Start { disk, bootstrap, node, address, transport, inbox, received: received.clone() };
+        let start =
+            Start { disk, folder: data_dir, bootstrap, node, address, transport, inbox, received: received.clone() };
         spawn("raft", move || driver::run(start, ready))?;
         let shared = started.await.map_err(|_| StartError::Raft("the thread ended".to_owned()))??;
         let admission = Arc::new(Semaphore::new(MAX_PENDING_PROPOSALS));

@@ -10,6 +10,7 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -25,7 +26,7 @@ use tokio::sync::{oneshot, watch};
 use crate::applier::{self, ApplyTask};
 use crate::disk::Disk;
 use crate::error::{ProposeError, StartError};
-use crate::log_writer;
+use crate::log::LogError;
 use crate::random::random;
 use crate::replica::{
     ELECTION_TICKS, Leadership, Replica, Settings, Standing, TICK_MS, Task, VOTER_TIMEOUT_TICKS, Work, Write,
@@ -34,6 +35,7 @@ use crate::start::{self, Bootstrap, Invitation};
 use crate::stopwatch::Stopwatch;
 use crate::threads::{Counters, Message, Reply, Shared, gone, panic_text, spawn};
 use crate::transport::Transport;
+use crate::{before_upgrade, log_writer};
 
 /// Messages that are handled in one batch.
 const MAX_INBOX_BATCH: usize = 512;
@@ -49,6 +51,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The arguments of the driver.
 pub(crate) struct Start {
     pub(crate) disk: Box<dyn Disk>,
+    /// The folder of the disk.
+    pub(crate) folder: PathBuf,
     pub(crate) bootstrap: Bootstrap,
     pub(crate) node: NodeId,
     pub(crate) address: String,
@@ -120,7 +124,7 @@ struct Driver {
 
 impl Driver {
     fn open(start: Start) -> Result<(Self, Receiver<Message>), StartError> {
-        let Start { disk, bootstrap, node, address, transport, inbox: (events, inbox), received } = start;
+        let Start { disk, folder, bootstrap, node, address, transport, inbox: (events, inbox), received } = start;
         let election = (ELECTION_TICKS, 2 * ELECTION_TICKS);
         let settings = Settings {
             node,
@@ -133,6 +137,10 @@ impl Driver {
             rules: orch_core::rules::NEWEST,
         };
         let opened = start::open(disk, &bootstrap, settings)?;
+        // Before the replica's first write. The disks of tests have no folder.
+        if opened.replica.has_opened_former_log() && folder.is_dir() {
+            before_upgrade::save(&folder).map_err(LogError::Io)?;
+        }
         if opened.dropped > 0 {
             tracing::warn!(
                 bytes = opened.dropped,

@@ -8,6 +8,7 @@
 mod applier;
 pub mod arrival;
 pub mod auto_update;
+mod before_upgrade;
 pub mod certificates;
 pub mod control;
 pub mod disk;

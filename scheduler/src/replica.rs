@@ -259,6 +259,7 @@ impl Replica {
         settings: Settings,
     ) -> Result<(Self, State), OpenError> {
         let found = record::read(recovered, identity, settings.rules)?;
+        let agreement = rules::Agreement::new(found.predates(settings.rules));
         let record::Found { identity, before, state, entries, hard_state, is_stale } = found;
         let conf = record::conf_state(identity.id, &state.members);
         let config = Config {
@@ -299,7 +300,7 @@ impl Replica {
             senders: BTreeMap::new(),
             removed: false,
             departure: members::Departure::default(),
-            agreement: rules::Agreement::default(),
+            agreement,
             audit: Audit::default(),
             contradiction: None,
             ticks: 0,

@@ -121,8 +121,7 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
     let node = host.peers.node().clone();
     // An earlier attempt may have been interrupted after this step.
     if !control.read(|state| state.security.is_open()) {
-        let authority =
-            Authority::make(&cluster, clock::now()).map_err(|e| failed("make the certificate authority", &e))?;
+        let authority = Authority::make(&cluster, clock::now()).map_err(|e| failed("make the CA", &e))?;
         let key = host.peers.identity().key_digest().map_err(|e| failed("make this node's key", &e))?;
         let open = SecurityCommand::Open {
             authority: authority.certificate().to_vec(),
@@ -461,6 +460,7 @@ pub fn finish_leaving(data_dir: &Path) -> std::io::Result<()> {
     };
     gone(std::fs::remove_dir_all(data_dir.join("identity")))?;
     gone(std::fs::remove_dir_all(data_dir.join("control")))?;
+    gone(std::fs::remove_dir_all(crate::before_upgrade::folder(&data_dir.join("control"))))?;
     gone(std::fs::remove_file(data_dir.join("node-id")))?;
     backups::forget(data_dir)?;
     gone(std::fs::remove_file(data_dir.join(LEFT_MARKER_FILE)))

@@ -130,7 +130,11 @@ fn objection(view: &RecoveryView) -> Option<ErrorDetail> {
     }
     if view.quorum.is_there() {
         let (answering, voters) = (view.quorum.answering, view.quorum.managers.iter().filter(|m| m.votes).count());
-        let text = format!("{answering} of {voters} voters answer, which is enough to elect a leader");
+        // A manager counts as answering for some seconds after this one's start, and after its last message.
+        let text = match view.others.iter().filter(|other| other.position.is_some()).count() + 1 < answering {
+            true => "the other managers have been silent for only a few seconds, and may come back".to_owned(),
+            false => format!("{answering} of {voters} voters answer, which is enough to elect a leader"),
+        };
         return conflict(text, "wait a moment; `--force` recovers anyway".to_owned());
     }
     None

@@ -36,16 +36,26 @@ pub(crate) struct Found {
 /// Refuses a log in which a committed entry has put a rule in force that this version does not know. Without this check, a replica of an
 /// older version would take part until it applies that entry.
 fn check_entries(entries: &[Entry], commit: u64, known: u32) -> Result<(), Unreadable> {
-    let committed = entries.iter().filter(|entry| entry.index <= commit && entry.data.starts_with(OWN_PROPOSAL));
-    for entry in committed {
-        // An older version cannot read every command of a newer one, nor does it have to here.
-        if let Ok(CoreEntry { command: Command::Member(MemberChange::Rules { newest }), .. }) =
-            decode_command(entry.index, &entry.data)
-        {
-            check_known(format!("entry {}", entry.index), newest, known)?;
-        }
+    let mut committed = rules_of(entries).filter(|(index, _)| *index <= commit);
+    committed.try_for_each(|(index, newest)| check_known(format!("entry {index}"), newest, known))
+}
+
+/// The entries that put rules in force: their indexes, each with its newest rule.
+fn rules_of(entries: &[Entry]) -> impl Iterator<Item = (u64, u32)> {
+    let own = entries.iter().filter(|entry| entry.data.starts_with(OWN_PROPOSAL));
+    // An older version cannot read every command of a newer one, nor does it have to here.
+    own.filter_map(|entry| match decode_command(entry.index, &entry.data).ok()?.command {
+        Command::Member(MemberChange::Rules { newest }) => Some((entry.index, newest)),
+        _ => None,
+    })
+}
+
+impl Found {
+    /// Whether the log has content, and none of it has put the rule `newest` in force.
+    pub(crate) fn predates(&self, newest: u32) -> bool {
+        let is_empty = self.before.0 == 0 && self.entries.is_empty();
+        !is_empty && self.state.members.rules < newest && rules_of(&self.entries).all(|(_, rule)| rule < newest)
     }
-    Ok(())
 }
 
 /// How the commands begin that replicas propose by themselves: they have neither a time nor a number.

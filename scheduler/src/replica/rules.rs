@@ -20,9 +20,22 @@ pub(super) struct Agreement {
     announced: BTreeMap<u64, (u32, u64)>,
     /// The term and the rule of the last proposal.
     proposed: (u64, u32),
+    /// The log lacked the newest rule when it was opened.
+    was_outdated: bool,
+}
+
+impl Agreement {
+    pub(super) fn new(was_outdated: bool) -> Self {
+        Self { was_outdated, ..Self::default() }
+    }
 }
 
 impl Replica {
+    /// Whether a former version could read the log when it was opened.
+    pub(crate) fn has_opened_former_log(&self) -> bool {
+        self.agreement.was_outdated
+    }
+
     /// Reports the newest rule that this manager knows, until it is in force.
     pub(super) fn report_rules(&mut self) {
         if self.members.rules >= self.settings.rules || !self.ticks.is_multiple_of(RULES_INTERVAL) {

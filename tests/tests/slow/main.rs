@@ -3,6 +3,7 @@
 mod consistency;
 mod crash;
 mod database;
+mod downgrade;
 mod faults;
 mod histories;
 mod interrupted_snapshots;
