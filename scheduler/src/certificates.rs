@@ -216,7 +216,7 @@ pub(crate) async fn local_authority(control: &Control) -> Result<KeyedChain, Str
         let made = local::authority(&control.read(|state| state.cluster.clone()), SystemTime::now());
         propose(control, IngressCommand::Authority(made.map_err(|error| error.to_string())?)).await?;
     }
-    known().ok_or_else(|| "the local authority was not stored".to_owned())
+    known().ok_or_else(|| "the local CA was not stored".to_owned())
 }
 
 /// Waits until all reachable nodes serve the present routes and certificates. Returns the names of those that do not.

@@ -59,7 +59,7 @@ fn route(state: &State, served: &ServedRoute<'_>, mut problems: Vec<String>) -> 
         && let (stack, service) = auth.target(served.stack)
         && state.login_backends((stack, service), auth.port) == (false, Vec::new())
     {
-        problems.push(format!("`forward_auth` of {} refuses all requests: {stack}/{service} does not run", route.host));
+        problems.push(format!("`forward_auth` of {} refuses all requests: {stack}_{service} does not run", route.host));
     }
     let mut known_users = assigned.users.iter().flat_map(|secret| users(&secret.0).unwrap_or_default());
     let has_hashes = known_users.any(|it| !matches!(it.password, Password::Plain(_)));

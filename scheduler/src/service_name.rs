@@ -7,7 +7,9 @@ use orch_core::State;
 pub(crate) fn find(state: &State, name: &str) -> Result<Option<(String, String)>, ErrorDetail> {
     let all =
         || state.stacks.values().flat_map(|stack| stack.services.keys().map(move |service| (&stack.name, service)));
-    let full = all().find(|(stack, service)| format!("{stack}_{service}") == name);
+    let full = all().find(|(stack, service)| {
+        [format!("{stack}_{service}"), format!("{stack}/{service}")].iter().any(|it| it == name)
+    });
     // A copy does not make the names of its original ambiguous.
     let mut alone = all().filter(|(stack, service)| *service == name && state.original_of(stack) == *stack);
     match (full, alone.next(), alone.next()) {

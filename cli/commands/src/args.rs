@@ -49,7 +49,7 @@ pub(crate) use registry::{
 };
 pub(crate) use release::{ReleaseCommand, Rollback};
 pub(crate) use run::{ContainerRun, name_and_command};
-pub(crate) use servers::{ClusterUpgrade, NodeAdd, RoleArg};
+pub(crate) use servers::{ClusterUpgrade, NodeAdd, ReleaseSource, RoleArg};
 pub(crate) use service::{
     AvailabilityArg, NodeCommand, NodeUpdateArgs, ServiceCommand, ServiceUpdateArgs, TaskCommand,
 };
@@ -75,6 +75,9 @@ pub(crate) struct Cli {
     pub global: Global,
     #[command(subcommand)]
     pub command: Command,
+    /// The words of the command, such as `node drain`.
+    #[arg(skip)]
+    pub name: String,
 }
 
 /// Heading of the options that select the stack.
@@ -90,8 +93,7 @@ pub(crate) struct Global {
     /// Stack name; default: `name` in the stack file, else the name of its folder
     #[arg(short = 'p', long, value_name = "NAME", help_heading = STACK_OPTIONS)]
     pub project_name: Option<String>,
-    /// Act on this copy of the stack, which has containers, volumes and an address of its own; `auto` = one for this folder; default:
-    /// $ORCH_COPY
+    /// Act on this copy of the stack; `auto` names it after this folder; default: $ORCH_COPY
     #[arg(long = "copy", id = "stack-copy", global = true, value_name = "NAME", help_heading = STACK_OPTIONS)]
     pub copy: Option<String>,
     /// Base folder of relative paths; default: the folder of the first stack file
@@ -100,18 +102,16 @@ pub(crate) struct Global {
     /// Enable a profile; repeatable, `*` enables all
     #[arg(long = "profile", global = true, value_name = "NAME", help_heading = STACK_OPTIONS)]
     pub profiles: Vec<String>,
-    /// File with variables for interpolation, instead of `.env`; with `container run` and `container exec`: the container's environment;
-    /// repeatable
+    /// File with variables for interpolation, instead of `.env`; repeatable
     #[arg(long = "env-file", global = true, value_name = "FILE", help_heading = STACK_OPTIONS)]
     pub env_files: Vec<String>,
     /// Accepted for Compose compatibility, no effect: each node runs at most 16 operations at once
     #[arg(long, global = true, value_name = "N", allow_negative_numbers = true, help_heading = COMMON_OPTIONS)]
     pub parallel: Option<i32>,
-    /// Agent to connect to: unix://PATH, tcp://HOST:PORT with the client certificate in $ORCH_CERT_PATH, or ssh://[USER@]HOST[:PORT];
-    /// default: $ORCH_HOST, else the context
+    /// Host to connect to: ssh://[USER@]HOST[:PORT], tcp://HOST[:PORT] or unix://PATH; default: $ORCH_HOST
     #[arg(long, global = true, value_name = "URL", help_heading = COMMON_OPTIONS)]
     pub host: Option<String>,
-    /// Context to use, from `orch context create`; default: $ORCH_CONTEXT, else the one set by `orch context use`
+    /// Context to use; default: $ORCH_CONTEXT, else that of `orch context use`
     #[arg(long, global = true, value_name = "NAME", help_heading = COMMON_OPTIONS)]
     pub context: Option<String>,
     /// Progress output
@@ -250,7 +250,7 @@ pub(crate) enum Command {
     Lock(Lock),
     /// Print the stack's dependency graph
     Graph(Graph),
-    /// Show stacks, logs, updates and nodes in a browser
+    /// Open the web UI: stacks, logs, updates and nodes
     Ui(Ui),
     /// Manage snapshots and backups of the stack's data
     Snapshot {
@@ -328,12 +328,18 @@ pub(crate) enum Command {
     Completion {
         /// Shell
         shell: clap_complete::Shell,
+        /// Print the services that complete this command line instead
+        #[arg(last = true, hide = true)]
+        words: Vec<String>,
     },
-    /// Print the manual page, or write one page per command to a folder
+    /// Show the manual page of a command; into a pipe, print its roff source
     Man {
-        /// Folder to write to
-        #[arg(long, value_name = "DIR")]
+        /// Write the pages of all commands to this folder
+        #[arg(long, value_name = "DIR", conflicts_with = "words")]
         dir: Option<PathBuf>,
+        /// The command, such as `snapshot restore`; default: orch itself
+        #[arg(value_name = "COMMAND")]
+        words: Vec<String>,
     },
     /// Explain a stack file error code, such as ORCH0107
     Explain {
@@ -377,7 +383,7 @@ pub(crate) struct UpCommon {
     /// Seconds to wait for a container to stop before it is killed
     #[arg(short = 't', long, value_name = "SECONDS", allow_negative_numbers = true)]
     pub timeout: Option<i64>,
-    /// Pull policy: always, missing, never, build, or policy (default: `pull_policy` of the service)
+    /// When to pull: always, missing, never or build; default: `pull_policy` of the service
     #[arg(long, value_name = "POLICY", value_parser = PULL_POLICIES, hide_possible_values = true)]
     pub pull: Option<String>,
     /// Pull without showing progress

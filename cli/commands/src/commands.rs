@@ -24,6 +24,7 @@ mod job;
 mod login;
 mod logs;
 mod lookup;
+mod manual;
 mod named_service;
 mod network;
 mod node;
@@ -103,7 +104,8 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
         Ok(cli) => cli,
         Err(e) => {
             let arguments: Vec<String> = arguments.iter().map(|a| a.to_string_lossy().into_owned()).collect();
-            if let Some(failure) = unsupported::explain(&e, &arguments) {
+            let guess = || grammar::guess(&e, &arguments).filter(|_| dialect == Dialect::Orch);
+            if let Some(failure) = unsupported::explain(&e, &arguments).or_else(guess) {
                 return report(failure.into()).into();
             }
             let is_usage = e.use_stderr();
@@ -115,7 +117,7 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
         }
     };
     if cli.global.dry_run
-        && let Err(failure) = check_dry_run(&cli.command)
+        && let Err(failure) = grammar::check_dry_run(&cli.name)
     {
         return report(failure.into()).into();
     }
@@ -168,51 +170,6 @@ fn follow_dockers_target(cli: &mut Cli) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Rejects `--dry-run` for commands that would ignore it and make changes.
-fn check_dry_run(command: &Command) -> Result<(), Failure> {
-    match command {
-        Command::Up(_)
-        | Command::Create(_)
-        | Command::Down(_)
-        | Command::Start(_)
-        | Command::Stop(_)
-        | Command::Restart(_)
-        | Command::Kill(_)
-        | Command::Pause(_)
-        | Command::Unpause(_)
-        | Command::Rm(_)
-        | Command::Snapshot { .. }
-        | Command::Release { .. }
-        | Command::Rollback(_)
-        | Command::Undo(_)
-        | Command::Ci(_) | Command::Env
-        | Command::Plan(_)
-        | Command::Config(Config { command: None, .. })
-        | Command::Ps(_)
-        | Command::Status(_)
-        | Command::Why(_)
-        | Command::Ls(_)
-        | Command::Images(_)
-        | Command::Volumes(_)
-        | Command::Outdated(_)
-        | Command::Lock(_)
-        | Command::Port(_)
-        | Command::Logs(_)
-        | Command::Graph(_)
-        | Command::Top(_)
-        | Command::Stats(_)
-        | Command::Egress(_)
-        | Command::Events(_)
-        | Command::Node(NodeCommand::Drain { .. } | NodeCommand::Add(_))
-        | Command::Cluster(ClusterCommand::Rebalance { .. } | ClusterCommand::Restore(_) | ClusterCommand::Upgrade(_))
-        | Command::Version { .. } => Ok(()),
-        _ => Err(Failure::usage("this command does not support --dry-run; nothing was changed").hint(
-            "use it with up, create, down, start, stop, restart, kill, pause, unpause, rm, snapshot, rollback, undo, ci, node add, node drain, cluster rebalance, cluster restore or cluster upgrade; \
-             `orch plan` shows what `up` would change, also with `--scale`",
-        )),
-    }
-}
-
 fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     if cli.global.verbose && !matches!(&cli.command, Command::Watch(_) | Command::Up(Up { watch: true, .. })) {
         printer::message("warning: --verbose has no effect: only `watch` has more to say");
@@ -239,8 +196,8 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
             return Ok(Exit::Done);
         }
         Command::Explain { code } => return system::explain(&code),
-        Command::Completion { shell } => return system::completion(shell),
-        Command::Man { dir } => return system::man(dir.as_deref()),
+        Command::Completion { shell, words } => return manual::completion(shell, &words),
+        Command::Man { dir, words } => return manual::man(dir.as_deref(), &words),
         Command::Config(args) if args.command.is_none() && !args.resolve_image_digests && !args.lock_image_digests => {
             return config::run(settings, &args);
         }
@@ -275,7 +232,7 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
         && let Err(error) = runtime.block_on(authority::renew_certificate(folder, endpoint))
     {
         printer::message(&format!(
-            "warning: the cluster replaces its certificate authority, and the certificate in {} cannot be renewed: {error:#}; \
+            "warning: the cluster replaces its CA, and the certificate in {} cannot be renewed: {error:#}; \
              ask an administrator for a new one (`orch cluster client create`)",
             folder.display()
         ));

@@ -4,23 +4,74 @@
 //! after commands where Docker uses the letter for something else (`logs -f`, `rm -f`, `run -p`). clap's global arguments cannot be
 //! overridden per subcommand, so both are added here to every command that leaves the letter free.
 
+pub(crate) mod cursor;
+mod guesses;
+pub(crate) mod help;
 pub(crate) mod overview;
 #[cfg(test)]
 mod reference;
+mod shared_options;
 
 use std::ffi::OsString;
+use std::path::Path;
 
+use clap::error::ErrorKind;
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Subcommand};
 
 use crate::args::{Cli, ContainerCommand, Global, STACK_OPTIONS};
 use crate::flag_values;
 
+pub(crate) use guesses::guess;
+pub(crate) use shared_options::check_dry_run;
+
 /// Commands that work on a stack file.
-const STACK_COMMANDS: [&str; 43] = [
-    "up", "down", "plan", "config", "ps", "logs", "exec", "run", "create", "start", "stop", "restart", "kill", "pause",
-    "unpause", "rm", "attach", "port", "top", "stats", "events", "cp", "wait", "scale", "images", "graph", "ls",
-    "pull", "push", "outdated", "volumes", "build", "watch", "commit", "export", "snapshot", "undo", "ci", "env",
-    "report", "lock", "release", "rollback",
+const STACK_COMMANDS: [&str; 46] = [
+    "up",
+    "down",
+    "plan",
+    "config",
+    "ps",
+    "logs",
+    "exec",
+    "run",
+    "create",
+    "start",
+    "stop",
+    "restart",
+    "kill",
+    "pause",
+    "unpause",
+    "rm",
+    "attach",
+    "port",
+    "top",
+    "stats",
+    "events",
+    "cp",
+    "wait",
+    "scale",
+    "images",
+    "graph",
+    "ls",
+    "pull",
+    "push",
+    "outdated",
+    "volumes",
+    "build",
+    "watch",
+    "commit",
+    "export",
+    "snapshot",
+    "undo",
+    "ci",
+    "env",
+    "report",
+    "lock",
+    "release",
+    "rollback",
+    "why",
+    "port-forward",
+    "egress",
 ];
 
 /// Stack commands that use one of the two letters for something else.
@@ -72,6 +123,8 @@ fn with_stack_options(command: clap::Command) -> clap::Command {
     let project = clap::Arg::new(PROJECT_ARGUMENT)
         .short(free('p'))
         .long("project-name")
+        // Also after the second word, as in `snapshot ls -p shop`. There, `-f` is the format.
+        .global(matches!(command.get_name(), "snapshot" | "release" | "egress"))
         .value_name("NAME")
         .help_heading(STACK_OPTIONS)
         .help("Name of the stack");
@@ -97,16 +150,33 @@ where
         let short = short_command(&arguments).try_get_matches_from(&arguments);
         match short.or_else(|_| command().try_get_matches_from(&arguments)) {
             Ok(matches) => break matches,
+            Err(error) if is_help(&error) => return Err(help_for(&arguments).unwrap_or(error)),
             Err(error) => arguments = rewritten(&arguments, &error).ok_or(error)?,
         }
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
-    if let Some((name, sub)) = matches.subcommand()
-        && STACK_COMMANDS.contains(&name)
-    {
-        add_stack_options(&mut cli, sub);
-    }
+    cli.name = innermost(&matches).0;
+    add_stack_options(&mut cli.global, &matches);
     Ok(cli)
+}
+
+fn is_help(error: &clap::Error) -> bool {
+    matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
+}
+
+fn help_for(arguments: &[OsString]) -> Option<clap::Error> {
+    let executable = Path::new(arguments.first()?).file_name()?.to_string_lossy();
+    help::command(&executable).try_get_matches_from(arguments).err()
+}
+
+/// The words of the command, such as `node drain`, and its own arguments.
+fn innermost(mut matches: &ArgMatches) -> (String, &ArgMatches) {
+    let mut words = Vec::new();
+    while let Some((word, inner)) = matches.subcommand() {
+        words.push(word);
+        matches = inner;
+    }
+    (words.join(" "), matches)
 }
 
 /// A command line that clap has refused, in the form that it takes.
@@ -114,12 +184,13 @@ pub(crate) fn rewritten(arguments: &[OsString], error: &clap::Error) -> Option<V
     flag_values::without_value(arguments, error).or_else(|| crate::unsupported::without_option(arguments, error))
 }
 
-fn add_stack_options(cli: &mut Cli, sub: &ArgMatches) {
+fn add_stack_options(global: &mut Global, matches: &ArgMatches) {
+    let Some((_, sub)) = matches.subcommand().filter(|(name, _)| STACK_COMMANDS.contains(name)) else { return };
     if let Some(files) = sub.get_many::<String>(FILE_ARGUMENT) {
-        cli.global.files.extend(files.cloned());
+        global.files.extend(files.cloned());
     }
     if let Some(name) = sub.get_one::<String>(PROJECT_ARGUMENT) {
-        cli.global.project_name = Some(name.clone());
+        global.project_name = Some(name.clone());
     }
 }
 
@@ -139,6 +210,20 @@ mod tests {
         let after = parse(["orch", "up", "-d", "-f", "a.yaml"]).unwrap();
         assert_eq!(before.global.files, ["a.yaml"]);
         assert_eq!(after.global.files, ["a.yaml"]);
+    }
+
+    #[test]
+    fn stack_name_works_after_each_word_of_a_command() {
+        for line in [
+            "-p shop snapshot ls",
+            "snapshot -p shop ls",
+            "snapshot ls -p shop",
+            "release ls -p shop",
+            "why web -p shop",
+        ] {
+            let cli = parse(["orch"].into_iter().chain(line.split(' '))).unwrap();
+            assert_eq!(cli.global.project_name.as_deref(), Some("shop"), "{line}");
+        }
     }
 
     #[test]

@@ -79,7 +79,7 @@ mod tests {
         assert_eq!(explanation("orch stack x").as_deref(), Some("there is no `orch stack`"));
         assert_eq!(
             explanation("orch --host unix:///x image pull --disable-content-trust alpine").as_deref(),
-            Some("orch checks digests, not signatures")
+            Some("orch has no Docker Content Trust")
         );
         assert!(explanation("orch cluster init --autolock").is_some());
         assert_eq!(explanation("orch bulid"), None);

@@ -106,17 +106,17 @@ pub(crate) fn reason(host: &str, error: &rustls::Error) -> String {
     let why = match why {
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
-            "its authority signs with an unsupported algorithm, such as SHA-1, P-521 or ECDSA with SHA-512; have it signed \
+            "its CA signs with an unsupported algorithm, such as SHA-1, P-521 or ECDSA with SHA-512; have it signed \
              with another one, or put the server's own certificate into {trust}"
         ),
         _ if other("UnsupportedCertVersion") => {
             "it has X.509 version 1, which names no hosts; issue it again with a subjectAltName".to_owned()
         }
         _ if other("CaUsedAsEndEntity") => {
-            format!("it is the certificate of an authority; to trust it, put it into {trust}")
+            format!("it is the certificate of a CA; to trust it, put it into {trust}")
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            format!("its authority is unknown; put the authority's certificate into {trust}")
+            format!("its CA is unknown; put the CA's certificate into {trust}")
         }
         CertificateError::Expired => "it has expired".to_owned(),
         CertificateError::NotValidYet => "it is not valid yet; check the clock of this host".to_owned(),

@@ -174,7 +174,7 @@ impl Lowering<'_> {
         if let (Some(last), Some(wanted)) = (last_processor(&online), last_processor(set))
             && wanted > last
         {
-            return refuse("cpuset", format!("processor {wanted} does not exist; this host has {}", online.trim()));
+            return refuse("cpuset", format!("CPU {wanted} does not exist; this host has {}", online.trim()));
         }
         match self.version("a CPU set", "cpuset", "cpuset")? {
             Version::One => self.push("cpuset", "cpuset.cpus", set, false),

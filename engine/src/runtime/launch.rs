@@ -437,7 +437,7 @@ impl Compiled {
                     format!("cannot execute {argv0:?}: no such file in the container, or its interpreter is missing")
                 }
                 Errno::ENOEXEC => format!(
-                    "cannot execute {argv0:?}: exec format error (a script without #!, or built for another processor: the package `qemu-user-static` emulates those)"
+                    "cannot execute {argv0:?}: exec format error (a script without #!, or built for another CPU architecture: the package `qemu-user-static` emulates those)"
                 ),
                 _ => format!("cannot execute {argv0:?}"),
             },

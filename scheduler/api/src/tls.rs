@@ -18,7 +18,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStor
 /// Clocks may differ by so much, seconds: an hour is what a machine with the wrong daylight saving is off.
 pub const CLOCK_SKEW: u64 = 90 * 60;
 /// The error when a server's certificate is of an unknown CA.
-const UNKNOWN_AUTHORITY: &str = "its certificate is of an authority that is not trusted here; if the cluster's authority was replaced by \
+const UNKNOWN_AUTHORITY: &str = "its certificate is of a CA that is not trusted here; if the cluster's CA was replaced by \
                                  force, a node must leave the cluster and join again, and a client needs a new certificate";
 
 /// The name that every manager's certificate has.
@@ -56,7 +56,7 @@ pub enum TlsError {
     #[error("use the certificates")]
     Use(#[from] rustls::Error),
     /// What is in it.
-    #[error("trust the certificate of the authority")]
+    #[error("trust the certificate of the CA")]
     Trust(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 

@@ -109,15 +109,16 @@ fn identifier(pair: &KeyedChain) -> Option<CertificateIdentifier<'static>> {
 fn describe(error: Error) -> String {
     match error {
         _ if has_type(&error, "externalAccountRequired") => {
-            "the authority demands an external account; set --acme-eab-kid and --acme-eab-hmac-key with `orch ingress update`".to_owned()
+            "the CA demands an external account; set --acme-eab-kid and --acme-eab-hmac-key with `orch ingress update`"
+                .to_owned()
         }
         Error::Str(text) => text.to_owned(),
         Error::Api(problem) => problem.detail.clone().unwrap_or_else(|| problem.to_string()),
         Error::Other(error) => {
             let causes = std::iter::successors(Some(&*error as &dyn std::error::Error), |error| error.source());
-            format!("cannot reach the authority: {}", causes.last().unwrap_or(&*error))
+            format!("cannot reach the CA: {}", causes.last().unwrap_or(&*error))
         }
-        other => format!("the authority has sent no valid answer: {other}"),
+        other => format!("the CA has sent no valid answer: {other}"),
     }
 }
 
@@ -248,7 +249,7 @@ impl Account {
             && authorization.status == AuthorizationStatus::Pending
         {
             let mut challenge =
-                authorization.challenge(ChallengeType::Http01).ok_or("the authority does not offer HTTP-01")?;
+                authorization.challenge(ChallengeType::Http01).ok_or("the CA does not offer HTTP-01")?;
             publish(challenge.token.clone()).await;
             challenge.set_ready().await?;
         }
@@ -259,7 +260,7 @@ impl Account {
                 return Err(failed_challenge(&mut order)
                     .await
                     .or(other.err())
-                    .unwrap_or("the authority has refused the order".into()));
+                    .unwrap_or("the CA has refused the order".into()));
             }
         }
         let key = order.finalize().await?;

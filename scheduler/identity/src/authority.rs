@@ -25,10 +25,10 @@ pub const CLIENT_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     /// Its key or certificate could not be created.
-    #[error("create the certificate authority")]
+    #[error("create the CA")]
     Make(#[source] rcgen::Error),
     /// Its key or certificate could not be read.
-    #[error("read the certificate authority")]
+    #[error("read the CA")]
     Read(#[source] rcgen::Error),
     /// A certificate request is invalid.
     #[error("the certificate request is invalid, or not signed by its own key")]

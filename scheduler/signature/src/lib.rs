@@ -11,4 +11,4 @@ mod signer;
 
 pub use cosign::{Mismatch, verify};
 pub use orch_oci::Digest;
-pub use signer::{check, key_digest};
+pub use signer::{check, is_of_key, key_digest};

@@ -50,7 +50,9 @@ pub fn key_digest(pem: &str) -> Option<Digest> {
     Some(Digest::of(DerPublicKey::from_pem(pem).ok()?.as_bytes()))
 }
 
-pub(crate) fn is_of_key(pem: &str, message: &[u8], signature: &[u8]) -> bool {
+/// Whether the owner of a public key has signed a message.
+#[must_use]
+pub fn is_of_key(pem: &str, message: &[u8], signature: &[u8]) -> bool {
     let Some(key) = key(pem) else { return false };
     // cosign 2 takes SHA-256 for all curves. A scheme that is not the key's accepts nothing.
     let schemes = [key.scheme(), SigningScheme::EcdsaP384Sha256, SigningScheme::RsaPkcs1Sha256];

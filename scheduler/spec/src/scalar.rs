@@ -159,7 +159,7 @@ pub(crate) fn cpuset(text: &str) -> Canonical {
     if text.is_empty() || text.split(',').all(part) {
         return Ok(text.to_owned());
     }
-    Err(format!("`{text}` is no set of processors; write for example `0-3` or `0,2`"))
+    Err(format!("`{text}` is no set of CPUs; write for example `0-3` or `0,2`"))
 }
 
 pub(crate) fn cgroup_mode(text: &str) -> Canonical {

@@ -45,11 +45,11 @@ pub async fn follow(leader: Leader, wanted: watch::Sender<Option<AuthorityPhase>
         if can_drop && leadership.borrow_and_update().is_leader {
             let command = Command::Security(SecurityCommand::Authority(AuthorityCommand::Drop { force: false }));
             match leader.control.propose(command).await {
-                Ok(_) => tracing::info!(
-                    "all nodes and clients have certificates of the new authority: dropped the former one"
-                ),
+                Ok(_) => {
+                    tracing::info!("all nodes and clients have certificates of the new CA: dropped the former one")
+                }
                 Err(error) => {
-                    tracing::info!(error = chain(&error), "cannot drop the former certificate authority");
+                    tracing::info!(error = chain(&error), "cannot drop the former CA");
                     pause = DROP_RETRY_DELAY;
                 }
             }

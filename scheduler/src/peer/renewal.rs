@@ -40,7 +40,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
     /// The cluster is not open.
-    #[error("the cluster has no certificate authority yet")]
+    #[error("the cluster has no CA yet")]
     Closed,
     /// The CA.
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub enum RenewalError {
     #[error("the manager's answer is not understood")]
     Answer(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// A certificate of a former CA would replace one of a newer CA.
-    #[error("the manager does not know the cluster's new certificate authority yet")]
+    #[error("the manager does not know the cluster's new CA yet")]
     Outdated,
     /// The confirmation.
     #[error("confirm the new certificate")]

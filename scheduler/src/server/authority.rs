@@ -50,7 +50,7 @@ async fn replace(Inject(leader): Inject<Leader>) -> Reply<()> {
         return Ok(Json(()));
     }
     if !can_replace {
-        let text = "a manager runs an older orch that cannot replace the certificate authority";
+        let text = "a manager runs an older orch that cannot replace the CA";
         let hint = "all managers must run this version: `orch node ls` shows the versions";
         return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint).into());
     }
@@ -63,7 +63,7 @@ async fn replace(Inject(leader): Inject<Leader>) -> Reply<()> {
 
 async fn drop_former(Inject(leader): Inject<Leader>) -> Reply<()> {
     if !leader.control.read(|state| state.can_replace_authority()) {
-        return Err(ErrorDetail::new(ErrorCode::Conflict, "the certificate authority was never replaced").into());
+        return Err(ErrorDetail::new(ErrorCode::Conflict, "the CA was never replaced").into());
     }
     let command = SecurityCommand::Authority(AuthorityCommand::Drop { force: true });
     leader.control.propose(Command::Security(command)).await?;

@@ -75,6 +75,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-identity",
             "orch-launch",
             "orch-oci",
+            "orch-signature",
             "orch-spec",
             "orch-template",
         ],

@@ -37,7 +37,7 @@ fn lost_leader_loses_no_message_and_its_services_add_none() {
     receiver.answer(200);
     assert_eq!(receiver.gets("begin", "service-unavailable")["problem"]["stack"], "bad");
     let down = receiver.gets("begin", "node-down");
-    assert!(down["text"].as_str().unwrap().contains("replicas of shop/db, shop/web wait"), "{down}");
+    assert!(down["text"].as_str().unwrap().contains("replicas of shop_db, shop_web wait"), "{down}");
     receiver.gets("begin", "quorum-at-risk");
     let listed = other.orch(&["ps"]).ok().prints(&["Unknown (its node is down)"]);
     assert!(!listed.stdout.contains("healthy"), "{}", listed.stdout);

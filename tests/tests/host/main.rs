@@ -24,6 +24,7 @@ mod first_command;
 mod from_docker;
 mod guides;
 mod harness;
+mod help;
 mod host_networks;
 mod hosts;
 mod idle;

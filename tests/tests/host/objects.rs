@@ -234,10 +234,6 @@ volumes: {v: }",
     host.orch(&["graph"]).ok().prints(&["digraph", "a", "b"]);
     host.orch(&["graph", "-o", "mermaid"]).ok().prints(&["a", "b"]);
     host.orch(&["graph", "-o", "svg"]).ok().prints(&["<svg", "</svg>"]);
-    for shell in ["bash", "zsh", "fish"] {
-        host.orch(&["completion", shell]).ok().prints(&["orch"]);
-    }
-    host.orch(&["man"]).ok().prints(&["orch"]);
     host.orch(&["version"]).ok().prints(&[env!("CARGO_PKG_VERSION")]);
     assert_eq!(host.orch(&["version", "--short"]).ok().text(), env!("CARGO_PKG_VERSION"));
     host.orch(&["ps"]).ok();

@@ -325,7 +325,7 @@ fn error_for_an_unknown_name_lists_the_existing_ones() {
     host.orch(&["ps", "--format", "{{.Nope}}"]).code(2).says(&["Nope", "exit_code"]);
     host.orch(&["ps", "--status", "well"]).code(2).says(&["well", "restarting"]);
     let run = |rest: &[&str]| host.orch(&[&["container", "run", "--rm"], rest, &["busybox", "true"]].concat());
-    run(&["--cpuset-cpus", "4000"]).code(125).says(&["processor 4000 does not exist", "this host has 0"]);
+    run(&["--cpuset-cpus", "4000"]).code(125).says(&["CPU 4000 does not exist", "this host has 0"]);
     run(&["-v", "/etc/passwd:/etc"])
         .code(125)
         .says(&["cannot mount /etc", "the host has a file, and the image a folder"]);

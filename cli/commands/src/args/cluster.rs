@@ -40,7 +40,7 @@ pub(crate) enum ClusterCommand {
     /// List the nodes of the cluster
     #[command(alias = "list")]
     Ls(ListFormat),
-    /// Show the certificate authority and what still depends on a former one
+    /// Show the cluster's CA (certificate authority) and what still depends on a former one
     Ca(ClusterCa),
     /// Show or switch the encryption of the containers' traffic between nodes
     Encryption {
@@ -117,7 +117,7 @@ pub(crate) struct ClusterCa {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CaCommand {
-    /// Replace the certificate authority and all certificates; nothing is interrupted
+    /// Replace the CA and all certificates; nothing is interrupted
     Rotate {
         /// Drop the former CA now, for example because its key has leaked: nodes that are off must join again
         #[arg(long)]

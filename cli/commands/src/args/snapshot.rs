@@ -48,9 +48,9 @@ pub(crate) enum SnapshotCommand {
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Return to the data, specification, secrets and images of a snapshot; what it replaces becomes a snapshot
+    /// Bring back the data, settings, secrets and images of a snapshot; the replaced data is kept in a new snapshot
     Restore {
-        /// Keep the specification that is running
+        /// Bring back only the data, and keep the present settings and images
         #[arg(long)]
         data_only: bool,
         #[command(flatten)]
@@ -60,7 +60,7 @@ pub(crate) enum SnapshotCommand {
         /// NAME or STACK/NAME; `latest` = the newest backup of the stack's data. A backup is fetched first
         name: String,
     },
-    /// Send a snapshot to a repository: encrypted, and only the blocks that it lacks
+    /// Back up a snapshot: encrypt it and send it to a repository
     Push {
         /// Replace a snapshot of this name there
         #[arg(long)]
@@ -70,9 +70,9 @@ pub(crate) enum SnapshotCommand {
         /// NAME or STACK/NAME
         name: String,
     },
-    /// Prove a backup: start a temporary copy of the stack on it, without ports, routes or a way out
+    /// Test a backup: start a temporary copy of the stack on it, without ports, routes or internet access
     Verify(Verify),
-    /// Fetch a snapshot from a repository, unless it is here
+    /// Fetch a backup from a repository
     Pull {
         #[command(flatten)]
         repository: RepositoryOptions,

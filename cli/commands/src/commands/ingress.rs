@@ -120,7 +120,7 @@ fn cells(route: &RouteView) -> Vec<String> {
     let port = route.port.map(|port| format!(":{port}")).unwrap_or_default();
     let (target, ready) = match &route.redirect {
         Some(host) => (format!("redirect to {host}"), "-".to_owned()),
-        None => (format!("{}/{}{port}", route.stack, route.service), format!("{}/{}", route.ready, route.total)),
+        None => (format!("{}_{}{port}", route.stack, route.service), format!("{}/{}", route.ready, route.total)),
     };
     vec![route.host.clone(), route.path.clone(), target, ready, certificate(&route.certificate)]
 }

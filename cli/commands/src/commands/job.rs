@@ -146,7 +146,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
         let running = job.runs.iter().filter(|run| run.run.finished_at.is_none()).count().to_string();
         vec![job.id.clone(), text.unwrap_or_default(), last.unwrap_or_default(), next, running]
     };
-    let titles = ["ID", "SCHEDULE", "LAST RUN", "NEXT RUN", "RUNNING"];
+    let titles = ["NAME", "SCHEDULE", "LAST RUN", "NEXT RUN", "RUNNING"];
     printer::listing(&Format::parse(format)?, settings.quiet, &jobs, &titles, cells, |job| job.id.clone())
 }
 

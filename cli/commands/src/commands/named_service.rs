@@ -16,8 +16,15 @@ use crate::stack_file;
 pub(super) async fn find(settings: &Settings, client: &Client, name: &str) -> Result<(StackView, ServiceView)> {
     let has_stack =
         settings.project_name.is_some() || !settings.files.is_empty() || stack_file::outline::of(settings).is_some();
+    let is_of_file = stack_file::outline::of(settings).is_some_and(|file| file.services.contains_key(name));
+    let by_full_name = match has_stack && !is_of_file && name.contains('_') {
+        true => client.call(&routes::SERVICE, [name], &()).await.ok().map(|it| it.service).filter(|it| it.id == name),
+        false => None,
+    };
     let (stack, name) = if let Some((stack, name)) = name.split_once('/') {
         (stack.to_owned(), name.to_owned())
+    } else if let Some(found) = by_full_name {
+        (found.stack, found.name)
     } else if has_stack {
         (stack_file::name(settings)?, name.to_owned())
     } else {
@@ -33,7 +40,7 @@ pub(super) async fn find(settings: &Settings, client: &Client, name: &str) -> Re
     let Some(service) = view.services.iter().find(is_named).cloned() else {
         let known: Vec<&str> = view.services.iter().map(|it| it.name.as_str()).collect();
         return Err(Failure::new(Exit::Failed, format!("stack {stack} has no service {name}"))
-            .hint(format!("its services: {}; write STACK/SERVICE for another stack", known.join(", ")))
+            .hint(format!("its services: {}; write STACK_SERVICE for another stack", known.join(", ")))
             .into());
     };
     Ok((view, service))

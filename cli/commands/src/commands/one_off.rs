@@ -134,9 +134,16 @@ pub(super) async fn attach_to(
 pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let (name, _) = name_and_command(&args.words);
     let chosen = [name.to_owned()];
-    let (loaded, client) = super::stack::local_files::load(settings, &chosen).await?;
+    let as_image = format!("`orch run` takes a service; for an image, use `orch container run {name}`");
+    let loaded = super::stack::local_files::load(settings, &chosen).await;
+    if loaded.is_err() && stack_file::outline::of(settings).is_none() && !settings.dialect.is_compose() {
+        printer::message(&format!("hint: {as_image}"));
+    }
+    let (loaded, client) = loaded?;
     let Some(service) = loaded.spec.services.get(name) else {
-        return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).into());
+        let known: Vec<&str> = loaded.spec.services.keys().map(String::as_str).collect();
+        let hint = format!("services of the file: {}. {as_image}", known.join(", "));
+        return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).hint(hint).into());
     };
     let stack = loaded.spec.name.clone();
     let mounts = super::stack::local_files::mounts(settings, &client, &loaded, (name, &args.volume)).await?;

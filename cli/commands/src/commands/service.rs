@@ -161,7 +161,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
         let (ports, update) = (row.ports.join(", "), row.update_status.clone());
         vec![row.id.clone(), row.mode.clone(), replicas, row.image.clone(), ports, update]
     };
-    let titles = ["ID", "MODE", "REPLICAS", "IMAGE", "PORTS", "UPDATE"];
+    let titles = ["NAME", "MODE", "REPLICAS", "IMAGE", "PORTS", "UPDATE"];
     printer::listing(&Format::parse(format)?, settings.quiet, &rows, &titles, cells, |row| row.id.clone())?;
     if !settings.quiet {
         status::warn(status::problems(client).await.iter().filter(|problem| !problem.services.is_empty()));

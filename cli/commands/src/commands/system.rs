@@ -1,6 +1,6 @@
-//! `system …`, `completion`, `man`.
+//! `system …` and `explain`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use orch_api::cluster::ClusterView;
@@ -13,10 +13,10 @@ use super::volume::prune;
 use crate::args::SystemCommand;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
+use crate::printer;
 use crate::settings::Settings;
 use crate::terminal::confirmed;
-use crate::units::size;
-use crate::{grammar, printer};
+use crate::units::{memory_size, size};
 
 /// `explain`.
 pub(super) fn explain(code: &str) -> Result<Exit> {
@@ -24,30 +24,6 @@ pub(super) fn explain(code: &str) -> Result<Exit> {
         return Err(Failure::usage(format!("unknown error code: {code}")).hint("codes look like ORCH0107").into());
     };
     printer::line(&format!("{found}: {}", found.explanation().unwrap_or_default()));
-    Ok(Exit::Done)
-}
-
-/// `completion`.
-pub(super) fn completion(shell: clap_complete::Shell) -> Result<Exit> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut grammar::command(), "orch", &mut script);
-    printer::bytes(&script);
-    Ok(Exit::Done)
-}
-
-/// `man`.
-pub(super) fn man(dir: Option<&Path>) -> Result<Exit> {
-    match dir {
-        Some(dir) => {
-            std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-            clap_mangen::generate_to(grammar::command(), dir).with_context(|| format!("write to {}", dir.display()))?;
-        }
-        None => {
-            let mut page = Vec::new();
-            clap_mangen::Man::new(grammar::command()).render(&mut page)?;
-            printer::bytes(&page);
-        }
-    }
     Ok(Exit::Done)
 }
 
@@ -143,7 +119,7 @@ async fn info(settings: &Settings, as_json: bool) -> Result<Exit> {
     } else {
         let states: Vec<String> = info.containers.iter().map(|(state, n)| format!("{n} {state}")).collect();
         printer::line(&format!(
-            "orch {}\nnode {} ({})\nkernel {} {}\ncgroup {}\n{} processors, {} of memory\nagent pid {}, data in {}\n{}containers: {}\nimages: {}{}{}",
+            "orch {}\nnode {} ({})\nkernel {} {}\ncgroup {}\n{} CPUs, {} of memory\nagent pid {}, data in {}\n{}containers: {}\nimages: {}{}{}",
             info.version,
             info.hostname,
             info.node,
@@ -151,7 +127,7 @@ async fn info(settings: &Settings, as_json: bool) -> Result<Exit> {
             info.platform,
             info.cgroup,
             info.cpus,
-            size(info.memory),
+            memory_size(info.memory),
             info.agent_pid,
             info.data_dir,
             membership(&client.call(&routes::CLUSTER, [], &()).await?),

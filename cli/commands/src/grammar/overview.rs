@@ -12,7 +12,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Registries", "pull push outdated lock search login logout"),
     ("Objects of this host", "container image volume network secret system"),
     ("Cluster", "cluster node service task job ingress notify context port-forward"),
-    ("The program", "agent explain completion man version help"),
+    ("orch itself", "agent explain completion man version help"),
 ];
 
 /// The text. `orch help` has every command and option with its description.

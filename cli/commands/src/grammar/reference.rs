@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Arg, ArgAction, Command};
 
-use super::{FILE_ARGUMENT, PROJECT_ARGUMENT, command};
+use super::{command, help};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
 /// The line that ends the hand-written part of the page.
@@ -37,6 +37,12 @@ fn describe(command: &Command, parent: &str, first_users: &mut BTreeMap<String, 
     let usage = if usage.is_empty() { usage } else { format!("`{name}{usage}`: ") };
     let aliases: String = command.get_visible_aliases().map(|alias| format!(" Also `{parent} {alias}`.")).collect();
     page.push_str(&format!("\n{level} {name}\n\n{usage}{}.{aliases}\n", one_line(&about).trim_end_matches('.')));
+    let example =
+        |(line, comment): (&str, &str)| format!("{line}{}{comment}\n", if comment.is_empty() { "" } else { "   # " });
+    let examples: String = help::examples(command, name.trim_start_matches("orch ")).into_iter().map(example).collect();
+    if !examples.is_empty() {
+        page.push_str(&format!("\n```\n{examples}```\n"));
+    }
     // "`IMAGE`: Image" adds nothing to the usage.
     let explained = positional.into_iter().filter(|arg| meaning(arg).contains(' '));
     let arguments = list(explained) + &options_once(&name, &options, first_users);
@@ -69,8 +75,7 @@ fn options_once(name: &str, options: &[&Arg], first_users: &mut BTreeMap<String,
 
 /// Whether an argument is visible and not among the global options.
 fn is_own(arg: &Arg) -> bool {
-    let is_global = arg.is_global_set() || [FILE_ARGUMENT, PROJECT_ARGUMENT].contains(&arg.get_id().as_str());
-    !is_global && !arg.is_hide_set() && !matches!(arg.get_action(), ArgAction::Help)
+    !help::is_shared(arg) && !arg.is_hide_set() && !matches!(arg.get_action(), ArgAction::Help)
 }
 
 fn list<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {

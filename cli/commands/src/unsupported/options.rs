@@ -36,7 +36,7 @@ const OPTIONS: &[(&str, &str, Verdict)] = &[
     (
         "",
         "--disable-content-trust",
-        Refused("orch checks digests, not signatures", "omit the option; NAME@sha256:… pins an image"),
+        Refused("orch has no Docker Content Trust", "omit the option; `orch image trust` demands signatures of cosign"),
     ),
     ("", "--verbose", NoEffect("orch has one level of detail")),
     (

@@ -74,7 +74,7 @@ async fn server_may_present_the_configured_certificate_itself() {
     let host = with_tls(&server, &certificate, &key, &TLS13).await;
     assert_eq!(pull(&host, &[("ca.crt", &certificate)]).await, "");
     let (other, other_key) = own_authority("elsewhere.test", VALID);
-    assert_says(&pull(&host, &[("ca.crt", &other)]).await, &["certificate of an authority", "/ca.crt"]);
+    assert_says(&pull(&host, &[("ca.crt", &other)]).await, &["certificate of a CA", "/ca.crt"]);
     // The certificate alone is public.
     let host = with_tls(&server, &certificate, &other_key, &TLS13).await;
     assert_says(&pull(&host, &[("ca.crt", &certificate)]).await, &["not accepted"]);

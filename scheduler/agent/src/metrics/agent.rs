@@ -12,7 +12,7 @@ pub(super) fn write(out: &mut Exposition) {
     let limit = |resource| getrlimit(resource).ok().map(|(soft, _)| soft as f64);
     let stat = Stat::parse(&read("/proc/self/stat"));
     for (value, name, kind, help) in [
-        (stat.cpu_ticks.map(|t| t * SECONDS_PER_TICK), "process_cpu_seconds_total", Kind::Counter, "Processor time."),
+        (stat.cpu_ticks.map(|t| t * SECONDS_PER_TICK), "process_cpu_seconds_total", Kind::Counter, "CPU time."),
         (stat.pages.map(|pages| pages * page), "process_resident_memory_bytes", Kind::Gauge, "Memory in use."),
         (stat.virtual_bytes, "process_virtual_memory_bytes", Kind::Gauge, "Virtual memory."),
         (limit(Resource::RLIMIT_AS), "process_virtual_memory_max_bytes", Kind::Gauge, "Limit of virtual memory."),

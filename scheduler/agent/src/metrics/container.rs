@@ -110,11 +110,9 @@ fn waited(running: &Running, resource: &str, time: fn(&Pressure) -> u64) -> Opti
 const CONTAINERS: &[Column<Running>] = &[
     gauge("container_last_seen", "When the container was last seen, seconds since 1970.", |c| Some(c.now)),
     gauge("container_start_time_seconds", "When it was started, seconds since 1970.", |c| Some(c.started_at)),
-    counter("container_cpu_user_seconds_total", "Processor time in user mode.", |c| seconds(c.measures.cpu_user_ns)),
-    counter("container_cpu_system_seconds_total", "Processor time in the kernel.", |c| {
-        seconds(c.measures.cpu_system_ns)
-    }),
-    counter("container_cpu_cfs_periods_total", "Periods with a processor limit.", |c| number(c.measures.periods)),
+    counter("container_cpu_user_seconds_total", "CPU time in user mode.", |c| seconds(c.measures.cpu_user_ns)),
+    counter("container_cpu_system_seconds_total", "CPU time in the kernel.", |c| seconds(c.measures.cpu_system_ns)),
+    counter("container_cpu_cfs_periods_total", "Periods with a CPU limit.", |c| number(c.measures.periods)),
     counter("container_cpu_cfs_throttled_periods_total", "Periods in which the limit was reached.", |c| {
         number(c.measures.throttled_periods)
     }),
@@ -142,16 +140,12 @@ const CONTAINERS: &[Column<Running>] = &[
     gauge("container_threads_max", "Limit of processes and threads; 0 = none.", |c| {
         number(c.measures.threads_limit.unwrap_or(0))
     }),
-    counter(
-        "container_pressure_cpu_waiting_seconds_total",
-        "Time in which some process waited for a processor.",
-        |c| waited(c, "cpu", |p| p.waiting_us),
-    ),
-    counter(
-        "container_pressure_cpu_stalled_seconds_total",
-        "Time in which all processes waited for a processor.",
-        |c| waited(c, "cpu", |p| p.stalled_us),
-    ),
+    counter("container_pressure_cpu_waiting_seconds_total", "Time in which some process waited for a CPU.", |c| {
+        waited(c, "cpu", |p| p.waiting_us)
+    }),
+    counter("container_pressure_cpu_stalled_seconds_total", "Time in which all processes waited for a CPU.", |c| {
+        waited(c, "cpu", |p| p.stalled_us)
+    }),
     counter("container_pressure_memory_waiting_seconds_total", "Time in which some process waited for memory.", |c| {
         waited(c, "memory", |p| p.waiting_us)
     }),
@@ -164,13 +158,11 @@ const CONTAINERS: &[Column<Running>] = &[
     counter("container_pressure_io_stalled_seconds_total", "Time in which all processes waited for a disk.", |c| {
         waited(c, "io", |p| p.stalled_us)
     }),
-    gauge("container_spec_cpu_shares", "Processor weight.", |c| {
+    gauge("container_spec_cpu_shares", "CPU weight.", |c| {
         number(c.resources.cpu_shares.filter(|shares| *shares > 0).unwrap_or(DEFAULT_CPU_SHARES))
     }),
-    gauge("container_spec_cpu_period", "Period of the processor limit, microseconds.", |c| {
-        number(period(&c.resources))
-    }),
-    gauge("container_spec_cpu_quota", "Processor time in each period, microseconds.", |c| quota(&c.resources)),
+    gauge("container_spec_cpu_period", "Period of the CPU limit, microseconds.", |c| number(period(&c.resources))),
+    gauge("container_spec_cpu_quota", "CPU time in each period, microseconds.", |c| quota(&c.resources)),
     gauge("container_spec_memory_limit_bytes", "Memory limit; 0 = none.", |c| number(c.resources.memory.unwrap_or(0))),
     gauge("container_spec_memory_reservation_limit_bytes", "Memory reservation; 0 = none.", |c| {
         number(c.resources.memory_reservation.unwrap_or(0))
@@ -248,7 +240,7 @@ pub(super) fn write(shared: &Arc<Shared>, used_disks: &BTreeMap<String, u64>, ou
     }
     out.table(&known, KNOWN);
     out.table(&running, CONTAINERS);
-    let mut cpu = out.metric("container_cpu_usage_seconds_total", Kind::Counter, "Processor time.");
+    let mut cpu = out.metric("container_cpu_usage_seconds_total", Kind::Counter, "CPU time.");
     for (labels, container) in &running {
         cpu.sample(&labels.with("cpu", "total"), container.measures.cpu_ns as f64 * SECONDS_PER_NS);
     }

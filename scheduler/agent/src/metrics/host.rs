@@ -49,9 +49,8 @@ fn stat(text: &str, out: &mut Exposition) {
         (!name.is_empty()).then(|| (name.to_owned(), numbers(times)))
     };
     let cpus: Vec<(String, Vec<f64>)> = text.lines().filter_map(cpu).collect();
-    out.value("machine_cpu_cores", Kind::Gauge, "Processors.", cpus.len() as f64);
-    let mut used =
-        out.metric("node_cpu_seconds_total", Kind::Counter, "Seconds that each processor spent in each mode.");
+    out.value("machine_cpu_cores", Kind::Gauge, "CPUs.", cpus.len() as f64);
+    let mut used = out.metric("node_cpu_seconds_total", Kind::Counter, "Seconds that each CPU spent in each mode.");
     for (cpu, times) in &cpus {
         for (mode, ticks) in MODES.iter().zip(times) {
             used.sample(&Labels::new(&[("cpu", cpu), ("mode", mode)]), ticks * SECONDS_PER_TICK);
@@ -60,7 +59,7 @@ fn stat(text: &str, out: &mut Exposition) {
     let mut guests = out.metric(
         "node_cpu_guest_seconds_total",
         Kind::Counter,
-        "Seconds that each processor spent in virtual machines; also part of the modes user and nice.",
+        "Seconds that each CPU spent in virtual machines; also part of the modes user and nice.",
     );
     for (cpu, times) in &cpus {
         for (mode, ticks) in ["user", "nice"].iter().zip(times.iter().skip(MODES.len())) {
@@ -91,9 +90,9 @@ fn schedule(text: &str, out: &mut Exposition) {
     };
     let cpus: Vec<(Labels, Vec<f64>)> = text.lines().filter_map(cpu).collect();
     for (column, factor, name, help) in [
-        (6, 1e-9, "node_schedstat_running_seconds_total", "Seconds that a processor ran tasks."),
-        (7, 1e-9, "node_schedstat_waiting_seconds_total", "Seconds that tasks waited for a processor."),
-        (8, 1.0, "node_schedstat_timeslices_total", "Turns of tasks on a processor."),
+        (6, 1e-9, "node_schedstat_running_seconds_total", "Seconds that a CPU ran tasks."),
+        (7, 1e-9, "node_schedstat_waiting_seconds_total", "Seconds that tasks waited for a CPU."),
+        (8, 1.0, "node_schedstat_timeslices_total", "Turns of tasks on a CPU."),
     ] {
         let mut metric = out.metric(name, Kind::Counter, help);
         for (labels, values) in &cpus {
@@ -252,7 +251,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
         }
-        assert_eq!(text.matches("node_cpu_seconds_total").count(), 8, "not the sum of all processors");
+        assert_eq!(text.matches("node_cpu_seconds_total").count(), 8, "not the sum of all CPUs");
     }
 
     #[test]

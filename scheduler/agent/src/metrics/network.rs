@@ -110,9 +110,9 @@ pub(super) fn write(out: &mut Exposition) {
 /// Packets that each CPU received from interfaces: a line for each, with hexadecimal numbers.
 fn received(text: &str, out: &mut Exposition) {
     for (column, name, help) in [
-        (0, "node_softnet_processed_total", "Packets that a processor received."),
-        (1, "node_softnet_dropped_total", "Received packets that were dropped because a processor's queue was full."),
-        (2, "node_softnet_times_squeezed_total", "How often a processor had no time left for received packets."),
+        (0, "node_softnet_processed_total", "Packets that a CPU received."),
+        (1, "node_softnet_dropped_total", "Received packets that were dropped because a CPU's queue was full."),
+        (2, "node_softnet_times_squeezed_total", "How often a CPU had no time left for received packets."),
     ] {
         let mut metric = out.metric(name, Kind::Counter, help);
         for (cpu, line) in text.lines().enumerate() {

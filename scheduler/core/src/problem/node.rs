@@ -39,7 +39,7 @@ fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
             && !state.prospect(task).has_ended()
             && cause(state, task).as_ref() == Some(name)
     };
-    let waiting: BTreeSet<String> = tasks.filter(is_waiting).map(|it| format!("{}/{}", it.stack, it.service)).collect();
+    let waiting: BTreeSet<String> = tasks.filter(is_waiting).map(|it| format!("{}_{}", it.stack, it.service)).collect();
     // Its operator has emptied it, and may switch it off.
     if waiting.is_empty() && node.availability == Availability::Drain {
         return None;

@@ -218,7 +218,7 @@ pub enum SecurityFault {
     #[error("too many {0}")]
     TooMany(&'static str),
     /// The certificate authority was replaced, and its predecessor is still in use.
-    #[error("the certificate authority is being replaced: {0} nodes and clients have a certificate of the former one")]
+    #[error("the CA is being replaced: {0} nodes and clients have a certificate of the former one")]
     Replacing(usize),
 }
 

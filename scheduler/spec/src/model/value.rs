@@ -197,7 +197,7 @@ impl FromStr for NanoCpus {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let bad = || ValueError(format!("`{text}` is not a number of processors; write for example `0.5` or `2`"));
+        let bad = || ValueError(format!("`{text}` is not a number of CPUs; write for example `0.5` or `2`"));
         let number: f64 = text.trim().parse().map_err(|_| bad())?;
         to_i64(number * 1e9).and_then(|n| u64::try_from(n).ok()).map(Self).ok_or_else(bad)
     }

@@ -45,7 +45,7 @@ pub(crate) async fn run(settings: &Settings, args: ClusterCa) -> Result<()> {
             }
             if !view.open {
                 return Err(Failure::new(Exit::Failed, "this host is in no cluster")
-                    .hint("`orch cluster init` creates a cluster with a certificate authority")
+                    .hint("`orch cluster init` creates a cluster with a CA")
                     .into());
             }
             printer::line(&format!("authority sha256:{authority}"));
@@ -94,7 +94,7 @@ async fn rotate(client: &Client, force: bool) -> Result<()> {
         match view {
             Some(view) if is_renewed || Instant::now() > until => break (view, is_renewed),
             None if Instant::now() > until => {
-                return Err(Failure::new(Exit::Failed, "the cluster does not show the new certificate authority yet")
+                return Err(Failure::new(Exit::Failed, "the cluster does not show the new CA yet")
                     .hint("the replacement continues by itself: `orch cluster ca` shows its state")
                     .into());
             }
@@ -106,21 +106,19 @@ async fn rotate(client: &Client, force: bool) -> Result<()> {
         return drop_former(client, &view.former_authority.unwrap_or_default()).await;
     }
     let Some(former) = view.former_authority else {
-        printer::message("all nodes and clients have certificates of the new authority; the former one is dropped");
+        printer::message("all nodes and clients have certificates of the new CA; the former one is dropped");
         return Ok(());
     };
     let waits = if is_renewed { "all reachable nodes have new certificates; " } else { "" };
-    printer::message(&format!("{waits}the former authority stays trusted until it is replaced on"));
+    printer::message(&format!("{waits}the former CA stays trusted until it is replaced on"));
     dependents(&former).iter().for_each(|dependent| printer::message(&format!("  {dependent}")));
-    printer::message(
-        "`orch cluster ca` shows this list; `orch cluster ca rotate --force` drops the former authority now",
-    );
+    printer::message("`orch cluster ca` shows this list; `orch cluster ca rotate --force` drops the former CA now");
     Ok(())
 }
 
 async fn drop_former(client: &Client, former: &FormerAuthority) -> Result<()> {
     client.call(&routes::DROP_FORMER_AUTHORITY, [], &()).await?;
-    printer::message("the former authority is dropped; join tokens from before are invalid");
+    printer::message("the former CA is dropped; join tokens from before are invalid");
     printer::message(
         "connections that are open now stay open until the agents restart, which containers do not notice",
     );
@@ -145,7 +143,7 @@ pub(crate) async fn renew_certificate(folder: &Path, endpoint: &Endpoint) -> Res
         let client = Client::new(Endpoint::Tls { address: address.clone(), name: name.clone(), config });
         let request = CertificateRequest { request: BASE64.encode(stored.request()?), generation: Some(generation) };
         let answer = client.call(&routes::RENEW_CLIENT, [], &request).await?;
-        let mut authorities = Authorities::decode(&answer.authorities)?.context("the answer names no authority")?;
+        let mut authorities = Authorities::decode(&answer.authorities)?.context("the answer names no CA")?;
         if authorities.generation() <= generation {
             return Ok(());
         }

@@ -31,7 +31,7 @@ pub(super) fn effects(backup: &Backup, present: &ClusterView, stacks: &[String],
                 format!(", and {} must leave and join again", names(&known))
             };
             effects.push(format!(
-                "the certificate authority has been replaced since: the former one returns, clients must be created again{nodes}"
+                "the CA has been replaced since: the former one returns, clients must be created again{nodes}"
             ));
         }
     }

@@ -52,7 +52,7 @@ struct Cluster {
 /// `node add`.
 pub(in super::super) async fn run(settings: &Settings, args: &NodeAdd) -> Result<Exit> {
     let mut hosts = args.hosts.iter().map(|host| Ssh::parse(host)).collect::<Result<Vec<_>, _>>()?;
-    let mut executables = Executables::open(args.release.as_deref()).await?;
+    let mut executables = Executables::open(&args.source).await?;
     let mut cluster = Cluster::find(settings, args, &mut hosts).await?;
     let mut failed = 0;
     for host in &hosts {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use orch_oci::Digest;
 
+use crate::args::ReleaseSource;
 use crate::exit::{Exit, Failure};
 
 const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -34,12 +35,10 @@ pub(super) struct Executables {
 
 impl Executables {
     /// # Errors
-    /// When the release has no list of checksums.
-    pub(super) async fn open(release: Option<&str>) -> Result<Self> {
-        let release = match release {
-            Some(place) => {
-                Some((place.to_owned(), String::from_utf8_lossy(&fetch(place, "SHA256SUMS").await?).into_owned()))
-            }
+    /// When the release has no list of checksums, or that lacks the signature of the key.
+    pub(super) async fn open(source: &ReleaseSource) -> Result<Self> {
+        let release = match &source.release {
+            Some(place) => Some((place.clone(), checksums(place, source.key.as_deref()).await?)),
             None => None,
         };
         Ok(Self { release, read: BTreeMap::new() })
@@ -137,6 +136,20 @@ impl<'s> Archive<'s> {
     }
 }
 
+/// The `SHA256SUMS` of a release, as `deploy/sign` has signed it.
+async fn checksums(place: &str, key: Option<&Path>) -> Result<String> {
+    let sums = fetch(place, "SHA256SUMS").await?;
+    if let Some(key) = key {
+        let pem = std::fs::read_to_string(key).with_context(|| format!("read {}", key.display()))?;
+        ensure!(orch_signature::key_digest(&pem).is_some(), "{} is no public key in PEM", key.display());
+        let is_signed = orch_signature::is_of_key(&pem, &sums, &fetch(place, "SHA256SUMS.sig").await?);
+        ensure!(is_signed, "SHA256SUMS of {place} is not signed with {}; nothing was installed", key.display());
+    } else {
+        crate::printer::message("note: without --key, the signature of the release is not checked");
+    }
+    Ok(String::from_utf8_lossy(&sums).into_owned())
+}
+
 /// A file of a release.
 async fn fetch(place: &str, name: &str) -> Result<Vec<u8>> {
     let mut content = Vec::new();
@@ -179,6 +192,34 @@ pub(super) fn check_versions(present: &str, new: &str, is_cluster: bool) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn checksums_count_only_with_the_signature_of_the_key() {
+        orch_test_needs::program("openssl");
+        let folder = tempfile::tempdir().unwrap();
+        let script = concat!(
+            "for name in own other; do openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out $name.key; ",
+            "openssl pkey -in $name.key -pubout -out $name.pub; done; mkdir release; touch release/install.sh; '",
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../deploy/sign' own.key release"
+        );
+        assert!(
+            std::process::Command::new("sh").args(["-ec", script]).current_dir(&folder).status().unwrap().success()
+        );
+        let release = folder.path().join("release");
+        let read = async |key: &str| {
+            checksums(release.to_str().unwrap(), Some(&folder.path().join(key)))
+                .await
+                .map_err(|error| error.to_string())
+        };
+        assert!(read("own.pub").await.unwrap().contains("install.sh"));
+        assert!(read("other.pub").await.unwrap_err().contains("is not signed with"));
+        assert!(read("own.key").await.unwrap_err().contains("is no public key"));
+        std::fs::write(release.join("SHA256SUMS"), "changed").unwrap();
+        assert!(read("own.pub").await.unwrap_err().contains("is not signed with"));
+        std::fs::remove_file(release.join("SHA256SUMS.sig")).unwrap();
+        assert!(read("own.pub").await.unwrap_err().contains("cannot get SHA256SUMS.sig"));
+    }
 
     #[test]
     fn cluster_goes_to_the_same_or_the_next_version() {

@@ -50,7 +50,7 @@ pub(in super::super) async fn run(settings: &Settings, args: &ClusterUpgrade) ->
     // The leader is the last manager, so that there is only one election.
     nodes.sort_by_key(|node| (node.role != "manager", node.leader, node.hostname.clone()));
     let context = context(settings, args, &view, &nodes)?;
-    let mut executables = Executables::open(args.release.as_deref()).await?;
+    let mut executables = Executables::open(&args.source).await?;
     let (mut outdated, mut failed, count) = (Vec::new(), Vec::new(), nodes.len());
     for node in nodes {
         match check(&node, &view, &context, &mut executables).await {

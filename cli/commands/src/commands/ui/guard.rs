@@ -31,7 +31,7 @@ pub(super) fn check_host(headers: &HeaderMap) -> Result<(), ErrorDetail> {
     if headers.get(HOST).and_then(|host| host.to_str().ok()).is_some_and(is_own_host) {
         return Ok(());
     }
-    Err(ErrorDetail::new(ErrorCode::Forbidden, "the page answers only as 127.0.0.1, localhost or [::1]"))
+    Err(ErrorDetail::new(ErrorCode::Forbidden, "the web UI answers only as 127.0.0.1, localhost or [::1]"))
 }
 
 pub(super) fn check_token(headers: &HeaderMap, token: &str) -> Result<(), ErrorDetail> {

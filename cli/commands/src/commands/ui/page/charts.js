@@ -1,13 +1,13 @@
 // Small charts of processor and memory.
 
 import { h } from './dom.js';
-import { bytes, duration, percent } from './format.js';
+import { duration, memorySize, percent } from './format.js';
 import { state } from './state.js';
 
 // Lowest tops of the scales, so that the noise of an idle container stays flat.
 const KINDS = {
   cpu: { title: 'Processor', format: percent, floor: 5 },
-  memory: { title: 'Memory', format: bytes, floor: 4 << 20 },
+  memory: { title: 'Memory', format: memorySize, floor: 4 << 20 },
 };
 
 function plot(id, kind) {

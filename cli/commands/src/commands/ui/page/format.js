@@ -1,10 +1,13 @@
 // Numbers and times as text.
 
-export function bytes(count) {
-  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, count)) / 10));
-  const value = count / 1024 ** power;
-  return `${value.toFixed(power && value < 10 ? 1 : 0)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+function inUnits(count, step, units) {
+  const power = Math.min(4, Math.floor(Math.log(Math.max(1, count)) / Math.log(step) + 1e-9));
+  return `${(Math.floor(count / step ** power * 10) / 10).toFixed(power ? 1 : 0)}${units[power]}`;
 }
+
+// As the commands print them: memory in binary units, like its limits, and data in decimal ones.
+export const memorySize = count => inUnits(count, 1024, ['B', 'KiB', 'MiB', 'GiB', 'TiB']);
+export const size = count => inUnits(count, 1000, ['B', 'kB', 'MB', 'GB', 'TB']);
 
 export const percent = value => `${value.toFixed(value < 10 ? 1 : 0)} %`;
 

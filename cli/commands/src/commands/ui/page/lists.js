@@ -3,7 +3,7 @@
 import { optional } from './api.js';
 import { usageCells } from './charts.js';
 import { h } from './dom.js';
-import { bytes, plural } from './format.js';
+import { memorySize, plural, size } from './format.js';
 import { badge, card, empty, eventTable, serviceAddress, siteLink, square, stackLink, table, time } from './parts.js';
 import { readEvents, state } from './state.js';
 import { byTrouble } from './status.js';
@@ -30,7 +30,7 @@ function nodeCard(node) {
     'Processor of tasks': cpu,
     'Memory of tasks': memory,
     'Processors reserved': reserved(node.reserved_cpus / 1e9, node.cpus, String),
-    'Memory reserved': reserved(node.reserved_memory, node.memory, bytes),
+    'Memory reserved': reserved(node.reserved_memory, node.memory, memorySize),
   };
   return card([node.hostname, badge({ tone, text: isActive ? node.state : `${node.state}, ${node.availability}` })],
     problems.map(text => h('p.notice.warn', text)),
@@ -46,10 +46,10 @@ export const nodesView = {
 };
 
 export const routesCard = routes => card('Routes', table('routes', ['Address', 'Service', 'State', 'Certificate', 'Expires', 'Next order'],
-  routes.filter(route => state.matches(`${route.url} ${route.stack}/${route.service}`)).sort(byTrouble).map(route => {
+  routes.filter(route => state.matches(`${route.url} ${route.stack}_${route.service}`)).sort(byTrouble).map(route => {
     const { stack, service, certificate } = route;
     return [
-      route.url, siteLink(route), h('a', { href: serviceAddress({ stack, name: service }) }, `${stack}/${service}`), badge(route.summary),
+      route.url, siteLink(route), h('a', { href: serviceAddress({ stack, name: service }) }, `${stack}_${service}`), badge(route.summary),
       certificate.source === 'none' ? 'none' : `${certificate.source}, ${certificate.state}`,
       time(certificate.not_after), time(certificate.next_attempt),
     ];
@@ -61,7 +61,7 @@ export const problemNotices = problems => problems.map(({ message, hint }) => h(
 
 export const snapshotsCard = snapshots => card('Snapshots', table('snapshots', ['Name', 'Stack', 'Taken', 'Cause', 'Size', 'Volumes'],
   snapshots.filter(({ name, stack, cause }) => state.matches(`${stack}/${name} ${cause}`)).reverse().map(snapshot => [
-    `${snapshot.stack}/${snapshot.name}`, snapshot.name, stackLink(snapshot.stack), time(snapshot.created_at), snapshot.cause, bytes(snapshot.bytes),
+    `${snapshot.stack}/${snapshot.name}`, snapshot.name, stackLink(snapshot.stack), time(snapshot.created_at), snapshot.cause, size(snapshot.bytes),
     [
       snapshot.volumes.map(volume => `${volume.key} on ${volume.node}`).join(', '),
       snapshot.skipped.length > 0 && h('span.dim', ` (without ${plural(snapshot.skipped.length, 'mount')})`),

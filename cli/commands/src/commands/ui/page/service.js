@@ -4,7 +4,7 @@ import { restartButton, serviceButtons } from './actions.js';
 import { optional, url } from './api.js';
 import { usageCells, usageTiles } from './charts.js';
 import { h } from './dom.js';
-import { bytes, plural } from './format.js';
+import { memorySize, plural } from './format.js';
 import { problemNotices } from './lists.js';
 import { Log } from './logs.js';
 import { badge, card, empty, eventTable, serviceAddress, siteLink, square, squares, stackLink, table, tile, time } from './parts.js';
@@ -37,7 +37,7 @@ function containers({ tasks, runs, job }) {
     const limit = state.usage.at(-1)?.sums.get(task.id)?.limit;
     return [
       task.id, [task.container_name, !task.up_to_date && h('span.dim', ' old')], task.host, badge(task.summary), cpu,
-      [memory, limit > 0 && h('span.dim', ` of ${bytes(limit)}`)], time(task.status.started_at), task.status.restarts,
+      [memory, limit > 0 && h('span.dim', ` of ${memorySize(limit)}`)], time(task.status.started_at), task.status.restarts,
       !job && task.status.container && task.desired !== 'removed' && restartButton(task),
     ];
   };
@@ -55,7 +55,7 @@ function verdict({ node: id, hostname, fits, reason, text }, spec) {
   const needed = spec?.deploy?.resources.reservations;
   const lack = (free, need, format) => need > free && h('span.dim', ` (${format(free)} unreserved, it needs ${format(need)})`);
   return [h('dt', hostname), h('dd', badge({ tone: fits ? 'good' : 'warn', text: text || 'fits' }), reason === 'resources' && node && needed && [
-    lack(node.memory - node.reserved_memory, needed.memory, bytes),
+    lack(node.memory - node.reserved_memory, needed.memory, memorySize),
     lack(node.cpus * 1e9 - node.reserved_cpus, needed.cpus, nanos => plural(nanos / 1e9, 'processor')),
   ])];
 }
@@ -102,7 +102,7 @@ export function serviceView(stack, name) {
 
   function draw({ detail, events, why } = {}, tab = 'logs') {
     const service = find();
-    if (!service) return card('', h('p.empty', `There is no service ${stack}/${name}.`));
+    if (!service) return card('', h('p.empty', `There is no service ${stack}_${name}.`));
     const { job, tasks } = service;
     const address = serviceAddress(service);
     const content = {

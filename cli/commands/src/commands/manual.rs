@@ -1,0 +1,105 @@
+//! `completion` and `man`.
+
+use std::io::{ErrorKind, IsTerminal, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+use clap_complete::Shell;
+
+use crate::dialect::Dialect;
+use crate::exit::{Exit, Failure};
+use crate::settings::{Reach, Settings};
+use crate::{grammar, printer, stack_file};
+
+/// Where the function of the generated scripts for bash and zsh begins.
+const FUNCTION: &str = "_orch() {\n";
+const BASH_SERVICES: &str = r#"    mapfile -t COMPREPLY < <(orch completion bash -- "${COMP_WORDS[@]:0:COMP_CWORD+1}" 2>/dev/null </dev/null)
+    [ "${#COMPREPLY[@]}" = 0 ] || return 0
+"#;
+const ZSH_SERVICES: &str = r#"    local -a services=(${(f)"$(orch completion zsh -- "${(@Q)words[1,CURRENT]}" 2>/dev/null </dev/null)"})
+    if (( $#services )); then compadd -a services; return; fi
+"#;
+const FISH_SERVICES: &str = r#"function __fish_orch_services
+    set -l current (commandline -ct)
+    orch completion fish -- (commandline -opc) "$current" 2>/dev/null </dev/null | string match -r '.+'
+end
+complete -c orch -f -n '__fish_orch_services >/dev/null' -a '(__fish_orch_services)' -d service
+"#;
+
+/// Prints the completion script of a shell. With the `words` of a command line, prints the services that complete it: the script asks that.
+pub(super) fn completion(shell: Shell, words: &[String]) -> Result<Exit> {
+    if let Some(start) = words.last() {
+        services(words).iter().filter(|name| name.starts_with(start)).for_each(|name| printer::line(name));
+        return Ok(Exit::Done);
+    }
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut grammar::command(), "orch", &mut script);
+    let script = String::from_utf8(script)?;
+    printer::out(&match shell {
+        Shell::Bash => script.replacen(FUNCTION, &[FUNCTION, BASH_SERVICES].concat(), 1),
+        Shell::Zsh => script.replacen(FUNCTION, &[FUNCTION, ZSH_SERVICES].concat(), 1),
+        Shell::Fish => script + FISH_SERVICES,
+        _ => script,
+    });
+    Ok(Exit::Done)
+}
+
+/// Only from the stack file: a key press must neither start an agent nor wait for a server.
+fn services(words: &[String]) -> Vec<String> {
+    let outline = grammar::cursor::at_service(words).and_then(|mut global| {
+        (global.project_name, global.host, global.context) = (None, None, None);
+        stack_file::outline::of(&Settings::new(&global, Dialect::Orch, Reach::Local).ok()?)
+    });
+    outline.map(|outline| outline.services.into_keys().collect()).unwrap_or_default()
+}
+
+/// Shows the page of the command with these words, or writes all pages to `dir`.
+pub(super) fn man(dir: Option<&Path>, words: &[String]) -> Result<Exit> {
+    let root = grammar::help::command("orch");
+    if let Some(dir) = dir {
+        std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        write_pages(&root, dir).with_context(|| format!("write to {}", dir.display()))?;
+        return Ok(Exit::Done);
+    }
+    let found = words.iter().try_fold(&root, |group, word| group.find_subcommand(word));
+    let unknown =
+        || Failure::usage(format!("there is no `orch {}`", words.join(" "))).hint("`orch help` lists the commands");
+    let mut command = found.ok_or_else(unknown)?.clone();
+    let page = page(&command)?.1.into_bytes();
+    if !std::io::stdout().is_terminal() {
+        printer::bytes(&page);
+    } else if !is_shown_by_man(&page)? {
+        printer::out(&command.render_long_help().to_string());
+    }
+    Ok(Exit::Done)
+}
+
+/// The file name and the roff source of a command's page.
+fn page(command: &clap::Command) -> Result<(String, String)> {
+    let man = clap_mangen::Man::new(command.clone()).source(concat!("orch ", env!("CARGO_PKG_VERSION")));
+    let mut source = Vec::new();
+    man.render(&mut source)?;
+    let source = String::from_utf8(source)?;
+    let titled = ["Example:", "Examples:"]
+        .iter()
+        .fold(source, |text, title| text.replace(&format!(".SH EXTRA\n{title}"), ".SH EXAMPLES"));
+    Ok((man.get_filename(), titled))
+}
+
+fn write_pages(command: &clap::Command, dir: &Path) -> Result<()> {
+    let (name, source) = page(command)?;
+    std::fs::write(dir.join(name), source)?;
+    let mut shown = command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help");
+    shown.try_for_each(|inner| write_pages(inner, dir))
+}
+
+/// Passes a page to `man`. Small systems lack that, or have one that reads no standard input.
+fn is_shown_by_man(page: &[u8]) -> Result<bool> {
+    let mut man = match Command::new("man").args(["-l", "-"]).stdin(Stdio::piped()).stderr(Stdio::null()).spawn() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        started => started.context("run man")?,
+    };
+    let is_read = man.stdin.take().is_some_and(|mut input| input.write_all(page).is_ok());
+    Ok(man.wait().context("wait for man")?.success() && is_read)
+}
