@@ -82,10 +82,11 @@ impl<'a> Shell<'a> {
 
     fn run(&mut self, command: &str) -> Output {
         let (state, code) = (self.state.path().display(), self.code);
+        // With job control, a command with `&` outlives its terminal.
         let script = format!(
             r#"stty columns {TERMINAL_COLUMNS} -onlcr
             exec </dev/null
-            set -a
+            set -am
             if [ -e {state}/variables ]; then . {state}/variables; else PATH={state}:$PATH; fi
             trap 'export -p >{state}/variables; printf %s "$PWD" >{state}/folder' EXIT
             (exit {code})

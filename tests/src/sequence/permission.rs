@@ -1,4 +1,4 @@
-//! What each command may take away. Written from docs/volumes.md and docs/snapshots.md; where those allow more than a user means, the
+//! What each command may take away. Written from docs/volumes.md, snapshots.md and backups.md; where those allow more than a user means, the
 //! user counts.
 
 use super::intent::{End, Intent, Outcome};

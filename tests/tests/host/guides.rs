@@ -35,6 +35,16 @@ fn getting_started_runs_as_shown() {
 }
 
 #[test]
+fn guide_of_watch_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/watch.md");
+}
+
+#[test]
+fn guide_of_branches_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/branches.md");
+}
+
+#[test]
 fn guide_of_releases_runs_as_shown() {
     let host = Host::with_busybox();
     guide::run(&host, "docs/guides/releases.md");
