@@ -234,73 +234,73 @@ def compose(words: str, covers: Callable[[Difference, Scene], bool], is_passing:
 
 
 TABLE = (
-    compose("also removes containers of `orch run`, and of services that are no longer in the file", down_removes_more),
-    compose("work, unless they may hide the name of the stack",
+    compose("containers of `orch run`, and of services that are no longer in the file", down_removes_more),
+    compose("still runs commands on existing containers",
             lambda _, scene: scene.command.verb not in ("up", "create", "run", "scale") and scene.orch.exit_code is not None
             and "invalid compose project" in scene.compose.error),
-    compose("`-v` and `--rmi` apply to these services only with `--remove-orphans`",
+    compose("no longer in the file only if you add `--remove-orphans`",
             lambda difference, scene: scene.command.verb == "down" and {"-v", "--remove-orphans"} <= set(scene.command.options)
             and difference.sort == "anonymous volumes"
             and any(thing.get("service", "") not in ("", *scene.stack["services"]) for thing in scene.orch_before.values())),
-    compose("accepts a service that has ended with 0",
+    compose("accepts a service that has exited with 0",
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and "--wait" in scene.command.options
             and scene.compose.error.endswith("exited (0)")),
-    compose("`unpause` of running ones",
+    compose("`unpause` of a running container",
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and scene.command.verb in ("unpause", "start", "restart")),
-    compose("`up` leaves a paused container paused",
+    compose("leaves it paused in `up`",
             lambda _, scene: "cannot start a paused container" in scene.compose.error and scene.orch.exit_code is not None),
-    compose("keeps networks and named volumes, which other services may need",
+    compose("keeps networks and named volumes, because other services may need them",
             lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
             and difference.sort in ("network", "volume") and difference.compose == ABSENT),
-    compose("Compose also removes a service that B depends on", lies_between_named),
-    compose("also starts a stopped optional dependency of that profile", is_optional_dependency_of_other_profile),
-    compose("removes it too; Compose leaves it behind", is_network_without_service),
-    compose("keeps the networks and volumes of its deployed services", is_kept_for_profile),
-    compose("have no health check", lambda difference, _: difference.sort == "one-off" and difference.aspect == "health", True),
-    compose("are created for the services that a command deploys", is_unused_object, True),
-    compose("are copied at the first start of a container", is_not_filled_yet, True),
-    compose("the next container of the replica gets them back with their data", has_former_anonymous_volume),
-    compose("the container gets an empty one, and the named volume stays", keeps_named_volume),
-    compose("the lowest numbers stay", keeps_other_replicas),
-    compose("the dependent is restarted also when the command does not name it", follows_dependency),
-    compose("is recreated with all of its containers", has_changed_network),
-    compose("removes them; Compose at most kills them",
+    compose("also removes any service between them", lies_between_named),
+    compose("has an optional dependency in an inactive profile", is_optional_dependency_of_other_profile),
+    compose("a network that is no longer in the file", is_network_without_service),
+    compose("keeps their networks and volumes", is_kept_for_profile),
+    compose("gives them no health check", lambda difference, _: difference.sort == "one-off" and difference.aspect == "health", True),
+    compose("creates them only for the services that a command deploys", is_unused_object, True),
+    compose("when the container first starts", is_not_filled_yet, True),
+    compose("reuses them for the next container", has_former_anonymous_volume),
+    compose("gives the container an empty volume, and keeps the named one", keeps_named_volume),
+    compose("keeps the replicas with the lowest numbers", keeps_other_replicas),
+    compose("even if the command does not name the dependent", follows_dependency),
+    compose("recreates it with all its containers", has_changed_network),
+    compose("may kill the orphans, but does not remove them",
             lambda difference, scene: scene.command.verb == "kill" and "--remove-orphans" in scene.command.options
             and difference.sort != "command" and any(
                 "service" in thing and thing["service"] not in scene.stack["services"] for thing in scene.orch_before.values())),
-    compose("leaves services of profiles that are off alone",
+    compose("leaves services of inactive profiles alone",
             lambda difference, scene: scene.command.verb == "kill" and "--remove-orphans" in scene.command.options
             and is_of_other_profile(difference, scene) and scene.orch.things[difference.sort, difference.name][CHANGE] == "untouched"),
-    compose('removes the orphans; Compose fails with "no service selected"',
+    compose('fails with "no service selected"',
             lambda _, scene: scene.command.verb in ("up", "create") and bool(scene.orch_before)
             and "no service selected" in scene.compose.error and scene.orch.exit_code == 0),
-    compose("holds no other service back", follows_service_without_replicas),
-    compose("starts when a later command repairs the dependency", has_waited_for_dependency),
-    compose("start none of its dependencies", starts_service_without_containers),
-    compose("holds back only those that depend on it",
+    compose("Services that depend on it start without waiting", follows_service_without_replicas),
+    compose("starts it when a later command repairs the dependency", has_waited_for_dependency),
+    compose("starts none of its dependencies", starts_service_without_containers),
+    compose("holds back only its dependents",
             lambda difference, scene: bool(scene.compose.exit_code and scene.orch.exit_code) and difference.sort == "container"
             and scene.command.verb == "restart" and bool(scene.stack["services"].get(service_of(difference, scene), {}).get("depends_on"))),
-    compose("waits for no dependency, does not fail by one",
+    compose("ignores its dependencies",
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and bool(re.search("dependency|didn't complete", scene.compose.error))
             and any(keys.get("depends_on") and (keys.get("scale") == 0 or f"{name}=0" in str(scene.command))
                     for name, keys in scene.stack["services"].items())),
-    compose("stay with it also under `scale` and `run`",
+    compose("a container that `scale` or `run` recreates",
             lambda difference, scene: scene.command.verb in ("scale", "run") and difference.aspect in ("mounts", "data") and any(
                 thing[CHANGE] == "recreated" and "anonymous" in str(thing["mounts"]) for thing in containers(scene.compose))),
-    compose("go with `down -v` and `rm -v`",
+    compose("`down -v` or `rm -v` after a container was recreated",
             lambda difference, scene: scene.command.verb in ("down", "rm") and "-v" in scene.command.options
             and (difference.sort, difference.name) == UNUSED and difference.orch == scene.orch_before[UNUSED]["data"]),
-    compose("leaves the containers of `run` of other services",
+    compose("keeps the `run` containers of other services",
             lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
             and "--remove-orphans" in scene.command.options and difference.sort in ("one-off", UNUSED[0])
             and any(key[0] == "one-off" and key not in scene.compose.things for key in scene.orch.things)),
-    compose("fails when a dependency fails that it restarts too",
+    compose("when a restarted dependency fails",
             lambda _, scene: scene.command.verb == "restart" and "dependency failed to start" in scene.orch.error),
     compose("leaves its dependents running",
             lambda difference, scene: (scene.command.verb == "create" or "--no-start" in scene.command.options)
             and (difference.aspect, difference.compose, difference.orch) == ("state", "exited", "running")
             and has_restart(service_of(difference, scene), scene)),
-    compose("Compose stops halfway", compose_stops_halfway),
+    compose("stops halfway", compose_stops_halfway),
 )
 
 
@@ -312,7 +312,7 @@ def misquoted(repo: Path, table: tuple[Documented, ...] = TABLE) -> list[str]:
     """The entries whose words do not stand below their heading."""
     wrong = []
     for entry in table:
-        section = re.search(rf"^#+ {re.escape(entry.heading)}\n(.*?)(?=^#+ |\Z)", (repo / entry.page).read_text(), re.MULTILINE | re.DOTALL)
+        section = re.search(rf"^## {re.escape(entry.heading)}\n(.*?)(?=^## |\Z)", (repo / entry.page).read_text(), re.MULTILINE | re.DOTALL)
         if not section or entry.words not in " ".join(section[1].split()):
             wrong.append(f'{entry.page} does not say "{entry.words}" below "{entry.heading}"')
     return wrong
