@@ -257,7 +257,7 @@ TABLE = (
     compose("a network that is no longer in the file", is_network_without_service),
     compose("keeps their networks and volumes", is_kept_for_profile),
     compose("gives them no health check", lambda difference, _: difference.sort == "one-off" and difference.aspect == "health", True),
-    compose("creates them only for the services that a command deploys", is_unused_object, True),
+    compose("creates them only for the services that the command deploys", is_unused_object, True),
     compose("when the container first starts", is_not_filled_yet, True),
     compose("reuses them for the next container", has_former_anonymous_volume),
     compose("gives the container an empty volume, and keeps the named one", keeps_named_volume),
