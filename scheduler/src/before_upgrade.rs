@@ -4,23 +4,34 @@
 //! it is as recent as possible. No start after it touches the copy.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use crate::io_error::IoError;
+use jiff::Timestamp;
+use orch_api::quorum::LogPosition;
+
+use crate::error::StartError;
+
+/// The file in the copy from which people learn its age. A manager that was off before its upgrade has an older copy than the others.
+const DESCRIPTION_FILE: &str = "saved.txt";
 
 /// The copy of the folder `control`.
-pub(crate) fn folder(control: &Path) -> PathBuf {
+fn folder(control: &Path) -> PathBuf {
     control.with_extension("before-upgrade")
 }
 
 /// Copies the folder. Nothing may write to it meanwhile.
-pub(crate) fn save(control: &Path) -> Result<(), IoError> {
+pub(crate) fn save(control: &Path, position: LogPosition) -> Result<(), StartError> {
     let (path, part) = (folder(control), control.with_extension("part"));
     let replace = || {
         remove(&part)?;
         copy(control, &part)?;
+        let (version, now, index) = (env!("CARGO_PKG_VERSION"), Timestamp::now(), position.index);
+        let mut description = File::create(part.join(DESCRIPTION_FILE))?;
+        writeln!(description, "before the upgrade to {version}\nsaved at {now:.0}\nindex {index}")?;
+        description.sync_all()?;
+        File::open(&part)?.sync_all()?;
         // After a crash in between, the log is still not upgraded, and the next start makes the copy.
         remove(&path)?;
         fs::rename(&part, &path)?;
@@ -29,7 +40,7 @@ pub(crate) fn save(control: &Path) -> Result<(), IoError> {
     if let Err(source) = replace() {
         // On a full disk, the part would take the last free space.
         let _ = remove(&part);
-        return Err(IoError { doing: "save the state from before the upgrade as", path, source });
+        return Err(StartError::Unsaved { path, source });
     }
     tracing::info!(folder = %path.display(), "saved the state from before the upgrade");
     Ok(())
@@ -46,7 +57,12 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
             File::open(target)?.sync_all()?;
         }
     }
-    File::open(to)?.sync_all()
+    Ok(())
+}
+
+/// Removes the copy, when the host enters or leaves a cluster: the former state would not fit its identity, and has secrets.
+pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
+    remove(&folder(&data_dir.join("control")))
 }
 
 fn remove(folder: &Path) -> io::Result<()> {

@@ -26,7 +26,6 @@ use tokio::sync::{oneshot, watch};
 use crate::applier::{self, ApplyTask};
 use crate::disk::Disk;
 use crate::error::{ProposeError, StartError};
-use crate::log::LogError;
 use crate::random::random;
 use crate::replica::{
     ELECTION_TICKS, Leadership, Replica, Settings, Standing, TICK_MS, Task, VOTER_TIMEOUT_TICKS, Work, Write,
@@ -139,7 +138,7 @@ impl Driver {
         let opened = start::open(disk, &bootstrap, settings)?;
         // Before the replica's first write. The disks of tests have no folder.
         if opened.replica.has_opened_former_log() && folder.is_dir() {
-            before_upgrade::save(&folder).map_err(LogError::Io)?;
+            before_upgrade::save(&folder, opened.replica.position())?;
         }
         if opened.dropped > 0 {
             tracing::warn!(

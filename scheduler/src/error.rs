@@ -15,6 +15,17 @@ pub enum StartError {
     /// The log has content that this version cannot read.
     #[error("the control log has an entry that this version of orch cannot read: {0}")]
     Entry(String),
+    /// The copy from before an upgrade could not be made.
+    #[error(
+        "cannot copy the state to {path} before the upgrade. Nothing is converted yet, so the former version of orch still works. \
+         If the disk is full, free as much space as the folder `control` beside it takes"
+    )]
+    Unsaved {
+        /// The copy.
+        path: std::path::PathBuf,
+        /// The system's error.
+        source: std::io::Error,
+    },
     /// An error of the raft library.
     #[error("start raft: {0}")]
     Raft(String),

@@ -148,7 +148,7 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
         moved: MovedManagers::default(),
         managers: vec![ManagerAddress { node, address }],
     };
-    host.peers.set_membership(membership).map_err(|e| failed("remember the cluster", &e))?;
+    enter(host, membership)?;
     let _ = host.listeners.send(listener).await;
     Ok(())
 }
@@ -323,6 +323,12 @@ fn keep(host: &Host, admission: &Admission, advertise: SocketAddr, listen: Socke
         listen: listen.to_string(),
         managers: admission.managers.iter().map(manager).collect(),
     };
+    enter(host, membership)
+}
+
+fn enter(host: &Host, membership: Membership) -> Result<(), ErrorDetail> {
+    crate::before_upgrade::forget(&host.data_dir)
+        .map_err(|e| failed("remove the state from before the upgrade", &e))?;
     host.peers.set_membership(membership).map_err(|e| failed("remember the cluster", &e))
 }
 
@@ -460,7 +466,7 @@ pub fn finish_leaving(data_dir: &Path) -> std::io::Result<()> {
     };
     gone(std::fs::remove_dir_all(data_dir.join("identity")))?;
     gone(std::fs::remove_dir_all(data_dir.join("control")))?;
-    gone(std::fs::remove_dir_all(crate::before_upgrade::folder(&data_dir.join("control"))))?;
+    crate::before_upgrade::forget(data_dir)?;
     gone(std::fs::remove_file(data_dir.join("node-id")))?;
     backups::forget(data_dir)?;
     gone(std::fs::remove_file(data_dir.join(LEFT_MARKER_FILE)))

@@ -44,6 +44,13 @@ fn stop_for_the_former_version(host: &Host) {
     follow(host, "dns-holder");
 }
 
+fn saved_index(host: &Host) -> u64 {
+    let text =
+        std::fs::read_to_string(host.data().join("control.before-upgrade/saved.txt")).expect("the state is saved");
+    assert!(text.starts_with(concat!("before the upgrade to ", env!("CARGO_PKG_VERSION"))), "{text}");
+    text.lines().find_map(|line| line.strip_prefix("index ")?.parse().ok()).expect("it has an index")
+}
+
 fn start(host: &Host, program: Option<&Path>) {
     host.set_program(program);
     host.start_agent();
@@ -76,7 +83,7 @@ fn is_back(host: &Host) {
     host.start(&["up", "-d", "--wait"]).exits_within(4 * WAIT_TIMEOUT).ok();
     let seen = host.exec("db", "echo $VERSION; cat /data/rows /anonymous/rows /run/secrets/word");
     assert_eq!(seen.split_whitespace().collect::<Vec<_>>(), ["1", "before", "after", "before", "after", "open"]);
-    host.exec("web", "ping -c1 -W5 shop-db-1 || ping -c1 -W5 tasks.db");
+    host.exec("web", "ping -c1 -W5 1.db");
     host.start(&["-f", "later.yaml", "up", "-d", "--wait"]).exits_within(4 * WAIT_TIMEOUT).ok();
     host.orch(&["-f", "later.yaml", "exec", "-T", "db", "cat", "/data/rows"]).ok().prints(&["new"]);
 }
@@ -108,7 +115,10 @@ fn single_host_goes_back_with_its_data_and_can_be_upgraded_again() {
     assert!(!saved.exists());
     start(&host, None);
     work_after_the_upgrade(&host);
-    assert!(saved.join("log").exists());
+    assert!(saved_index(&host) > 0);
+
+    host.orch(&["cluster", "init", "--advertise-addr", "127.0.0.1", "--encryption", "off"]).ok();
+    assert!(!saved.exists(), "the state of a single host does not fit a manager");
 }
 
 #[test]
@@ -131,21 +141,31 @@ fn cluster_goes_back_with_its_data() {
     hosts.wait_for_voter_count(3);
     hosts.load("busybox");
     let first = hosts.host(1);
+    // The manager that is upgraded last has missed the stack.
+    hosts.host(3).stop_agent();
+    eventually(WAIT_TIMEOUT, "host3 is down", || {
+        let states = hosts.states(1);
+        if states["host3"] == "down" { Ok(()) } else { Err(format!("{states:?}")) }
+    });
     deploy(first);
-    for number in 1..=4 {
+    for number in [1, 2, 4] {
         hosts.host(number).stop_agent();
         start(hosts.host(number), None);
-        hosts.wait_for_voter_count(3);
     }
+    start(hosts.host(3), None);
+    hosts.wait_for_voter_count(3);
     hosts.wait_for_nodes(1);
     work_after_the_upgrade(first);
 
     (1..=4).for_each(|number| stop_for_the_former_version(hosts.host(number)));
-    follow(first, "mv -T control.before-upgrade");
-    start(first, Some(&former));
-    first.orch(&["cluster", "recover", "--force", "--yes"]).ok();
-    (2..=3).for_each(|number| follow(hosts.host(number), "mv control/log"));
-    (2..=4).for_each(|number| start(hosts.host(number), Some(&former)));
+    let newest = (1..=3).max_by_key(|number| saved_index(hosts.host(*number))).expect("there are managers");
+    assert_ne!(newest, 3);
+    follow(hosts.host(newest), "mv -T control.before-upgrade");
+    start(hosts.host(newest), Some(&former));
+    hosts.host(newest).orch(&["cluster", "recover", "--force", "--yes"]).ok();
+    let others = || (1..=4).filter(|number| *number != newest);
+    others().filter(|number| *number != 4).for_each(|number| follow(hosts.host(number), "mv control/log"));
+    others().for_each(|number| start(hosts.host(number), Some(&former)));
     hosts.wait_for_voter_count(3);
     hosts.wait_for_nodes(1);
     is_back(first);
