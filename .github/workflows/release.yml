@@ -16,10 +16,12 @@ jobs:
       options: --privileged --volume /tmp
     steps:
       - uses: actions/checkout@v4
-      - name: Compare the tag with the version
+      - name: Compare the tag with the version and the changelog
         run: |
           git config --global --add safe.directory "$PWD"
           test "v$(cargo pkgid -p orch | sed 's/.*[@#]//')" = "$GITHUB_REF_NAME"
+          grep -qx "## ${GITHUB_REF_NAME#v}" CHANGELOG.md
+          if grep -x 'Not released yet.' CHANGELOG.md; then exit 1; fi
       - name: Install the tools
         run: |
           rustup component add rustfmt clippy
@@ -58,5 +60,6 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          awk -v title="## ${GITHUB_REF_NAME#v}" '/^## / { is_own = $0 == title; next } is_own' CHANGELOG.md >notes.md
+          awk -v title="## ${GITHUB_REF_NAME#v}" '/^## / { is_own = $0 == title; next } is_own' CHANGELOG.md |
+            sed "s|](docs/|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/|g" >notes.md
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md release/*
