@@ -130,7 +130,7 @@ pub(crate) struct Global {
     /// Print only names and IDs
     #[arg(short = 'q', long, global = true, help_heading = COMMON_OPTIONS)]
     pub quiet: bool,
-    /// Also create networks, volumes, secrets and configs that no service uses
+    /// Include the networks, volumes, secrets and configs that no service uses
     #[arg(long, global = true, help_heading = STACK_OPTIONS)]
     pub all_resources: bool,
     /// Refuse images without an entry in orch.lock
@@ -140,7 +140,7 @@ pub(crate) struct Global {
     #[arg(long, global = true, hide = true)]
     pub compatibility: bool,
     /// Let `watch` name each batch of changed files
-    #[arg(long, help_heading = COMMON_OPTIONS)]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS)]
     pub verbose: bool,
     /// Show the changes without applying them; only for commands that change a stack
     #[arg(long, visible_alias = "plan", global = true, help_heading = COMMON_OPTIONS)]

@@ -15,7 +15,7 @@ mod shared_options;
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Subcommand};
 
 use crate::args::{Cli, ContainerCommand, Global, STACK_OPTIONS};
@@ -74,6 +74,9 @@ const STACK_COMMANDS: [&str; 46] = [
     "egress",
 ];
 
+/// Stack commands that have a second word.
+const STACK_GROUPS: [&str; 3] = ["snapshot", "release", "egress"];
+
 /// Stack commands that use one of the two letters for something else.
 const RESERVED_LETTERS: [(&str, char); 4] = [("commit", 'p'), ("logs", 'f'), ("rm", 'f'), ("run", 'p')];
 
@@ -124,7 +127,7 @@ fn with_stack_options(command: clap::Command) -> clap::Command {
         .short(free('p'))
         .long("project-name")
         // Also after the second word, as in `snapshot ls -p shop`. There, `-f` is the format.
-        .global(matches!(command.get_name(), "snapshot" | "release" | "egress"))
+        .global(STACK_GROUPS.contains(&command.get_name()))
         .value_name("NAME")
         .help_heading(STACK_OPTIONS)
         .help("Name of the stack");
@@ -151,13 +154,32 @@ where
         match short.or_else(|_| command().try_get_matches_from(&arguments)) {
             Ok(matches) => break matches,
             Err(error) if is_help(&error) => return Err(help_for(&arguments).unwrap_or(error)),
-            Err(error) => arguments = rewritten(&arguments, &error).ok_or(error)?,
+            Err(error) => {
+                arguments =
+                    with_file_first(&arguments, &error).or_else(|| rewritten(&arguments, &error)).ok_or(error)?;
+            }
         }
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.name = innermost(&matches).0;
     add_stack_options(&mut cli.global, &matches);
     Ok(cli)
+}
+
+/// `snapshot -f FILE create` for `snapshot create -f FILE`. The option cannot be global there, because `-f` of `inspect` is the format.
+fn with_file_first(arguments: &[OsString], error: &clap::Error) -> Option<Vec<OsString>> {
+    let (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) =
+        (error.kind(), error.get(ContextKind::InvalidArg))
+    else {
+        return None;
+    };
+    let group = arguments.iter().position(|word| STACK_GROUPS.iter().any(|group| word == group))?;
+    let is_file = |word: &OsString| ["-f", "--file"].contains(&option.as_str()) && *word == **option;
+    let at = arguments.iter().rposition(is_file).filter(|at| *at > group + 1 && at + 1 < arguments.len())?;
+    let mut moved = arguments.to_vec();
+    // The last one goes first, so several files keep their order.
+    moved[group + 1..at + 2].rotate_right(2);
+    (moved != arguments && arguments[group + 1..at].iter().step_by(2).any(|word| !is_file(word))).then_some(moved)
 }
 
 fn is_help(error: &clap::Error) -> bool {
@@ -224,6 +246,15 @@ mod tests {
             let cli = parse(["orch"].into_iter().chain(line.split(' '))).unwrap();
             assert_eq!(cli.global.project_name.as_deref(), Some("shop"), "{line}");
         }
+    }
+
+    #[test]
+    fn stack_files_work_after_the_second_word_unless_the_letter_is_the_format() {
+        let files = |line: &str| parse(line.split(' ')).map(|cli| cli.global.files).ok();
+        assert_eq!(files("orch snapshot create -f a.yaml one -f b.yaml").unwrap(), ["a.yaml", "b.yaml"]);
+        assert_eq!(files("orch release ls --file a.yaml").unwrap(), ["a.yaml"]);
+        assert_eq!(files("orch snapshot inspect -f json one").unwrap(), [""; 0]);
+        assert_eq!((files("orch snapshot create -f"), files("orch node ls -f a.yaml")), (None, None));
     }
 
     #[test]

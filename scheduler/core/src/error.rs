@@ -594,8 +594,8 @@ impl Hint for Refusal {
                     .to_owned(),
             ),
             Self::LostCopy { node, .. } => Some(format!(
-                "if it is lost for good, `orch node rm --force {node}` starts its containers on other nodes with an empty volume; \
-                 `orch snapshot restore latest` then brings back a stack's last backup"
+                "if it is lost for good, first run `orch snapshot restore latest` for each stack that has a backup; \
+                 `orch node rm --force {node}` starts the remaining containers on other nodes with an empty volume"
             )),
             Self::InUse { kind, .. } => Some(format!("remove the containers or services that use the {kind} first")),
             Self::Member(MemberRefusal::Last { .. }) => Some(

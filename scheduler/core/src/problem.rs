@@ -34,12 +34,11 @@ impl State {
             problems.extend(release::problems(self, stack, now));
             if let Some(status) = self.backup_status(stack, now.wall).filter(|it| !it.problems.is_empty()) {
                 let (name, message) = (&stack.name, status.problems.join("; "));
-                problems.push(Problem::new(
-                    ProblemKind::Backup,
-                    (name, name),
-                    message,
-                    format!("orch -p {name} snapshot ls"),
-                ));
+                let hint = match (&status.repo, &status.newest) {
+                    (Some(_), None) => format!("orch -p {name} snapshot push $(orch -p {name} snapshot create)"),
+                    _ => format!("orch -p {name} snapshot ls"),
+                };
+                problems.push(Problem::new(ProblemKind::Backup, (name, name), message, hint));
             }
         }
         for volume in self.volumes.values().filter(|volume| !volume.users.is_empty()) {

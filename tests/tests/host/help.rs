@@ -14,7 +14,7 @@ services:
 fn completions(host: &Host, line: &str) -> Vec<String> {
     let words: Vec<String> = line.split(' ').map(|word| format!("'{word}'")).collect();
     let script = format!(
-        "orch() {{ '{}' \"$@\"; }}; source <(orch completion bash); COMP_WORDS=({}); COMP_CWORD={}
+        "orch() {{ '{}' \"$@\"; }}; source <(orch completion bash); COMP_WORDS=({}); COMP_CWORD={}; COMP_LINE='{line}'; COMP_POINT=${{#COMP_LINE}}
          _orch orch \"${{COMP_WORDS[-1]}}\" \"${{COMP_WORDS[-2]}}\"; echo \"${{COMPREPLY[@]}}\"",
         binary().display(),
         words.join(" "),
@@ -29,7 +29,7 @@ fn bash_completes_services_commands_and_options_without_an_agent() {
     host.stack(STACK);
     host.write("other.yaml", "services: {cache: {image: busybox}}");
     assert_eq!(completions(&host, "orch logs "), ["db", "web", "worker"]);
-    assert_eq!(completions(&host, "orch exec -u root w"), ["web", "worker"]);
+    assert_eq!(completions(&host, "orch exec -e A=b w"), ["web", "worker"]);
     assert_eq!(completions(&host, "orch -f other.yaml restart "), ["cache"]);
     assert_eq!(completions(&host, "orch rollb"), ["rollback"]);
     assert_eq!(completions(&host, "orch logs --fol"), ["--follow"]);
@@ -61,6 +61,20 @@ fn man_on_a_terminal_shows_the_page_as_text() {
     let script = format!("script --quiet --return --command \"'{}' man logs\" /dev/null", binary().display());
     let shown = host.bash(&script).env("MANPAGER", "cat").run().ok().stdout;
     assert!(shown.contains("orch logs -f web") && !shown.contains(".TH"), "{shown}");
+}
+
+#[test]
+fn full_name_of_a_service_counts_only_when_the_selected_stack_has_no_such_service() {
+    let host = Host::with_busybox();
+    for (stack, service) in [("my", "db"), ("shop", "my_db"), ("blog", "web")] {
+        host.stack(&format!(
+            "name: {stack}\nservices: {{{service}: {{image: busybox, init: true, command: sleep 999}}}}"
+        ));
+        host.up();
+    }
+    host.orch(&["why", "my_db"]).ok().prints(&["service db of stack my"]);
+    host.orch(&["why", "my_db", "-p", "shop"]).ok().prints(&["service my_db of stack shop"]);
+    host.orch(&["why", "my_db", "-p", "blog"]).code(1).says(&["stack blog has no service my_db"]);
 }
 
 #[test]

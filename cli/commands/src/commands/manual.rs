@@ -14,7 +14,11 @@ use crate::{grammar, printer, stack_file};
 
 /// Where the function of the generated scripts for bash and zsh begins.
 const FUNCTION: &str = "_orch() {\n";
-const BASH_SERVICES: &str = r#"    mapfile -t COMPREPLY < <(orch completion bash -- "${COMP_WORDS[@]:0:COMP_CWORD+1}" 2>/dev/null </dev/null)
+const BASH_SERVICES: &str = r#"    # COMP_WORDS is also split at = and :. The dot keeps an empty last word.
+    local typed
+    read -ra typed <<<"${COMP_LINE:0:COMP_POINT}."
+    typed[${#typed[@]}-1]=${typed[${#typed[@]}-1]%.}
+    mapfile -t COMPREPLY < <(orch completion bash -- "${typed[@]}" 2>/dev/null </dev/null)
     [ "${#COMPREPLY[@]}" = 0 ] || return 0
 "#;
 const ZSH_SERVICES: &str = r#"    local -a services=(${(f)"$(orch completion zsh -- "${(@Q)words[1,CURRENT]}" 2>/dev/null </dev/null)"})
@@ -77,7 +81,10 @@ pub(super) fn man(dir: Option<&Path>, words: &[String]) -> Result<Exit> {
 
 /// The file name and the roff source of a command's page.
 fn page(command: &clap::Command) -> Result<(String, String)> {
-    let man = clap_mangen::Man::new(command.clone()).source(concat!("orch ", env!("CARGO_PKG_VERSION")));
+    let man = clap_mangen::Man::new(
+        command.clone().mut_subcommands(|it| if it.get_name() == "help" { it.hide(true) } else { it }),
+    )
+    .source(concat!("orch ", env!("CARGO_PKG_VERSION")));
     let mut source = Vec::new();
     man.render(&mut source)?;
     let source = String::from_utf8(source)?;

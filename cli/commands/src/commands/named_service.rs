@@ -16,22 +16,29 @@ use crate::stack_file;
 pub(super) async fn find(settings: &Settings, client: &Client, name: &str) -> Result<(StackView, ServiceView)> {
     let has_stack =
         settings.project_name.is_some() || !settings.files.is_empty() || stack_file::outline::of(settings).is_some();
-    let is_of_file = stack_file::outline::of(settings).is_some_and(|file| file.services.contains_key(name));
-    let by_full_name = match has_stack && !is_of_file && name.contains('_') {
-        true => client.call(&routes::SERVICE, [name], &()).await.ok().map(|it| it.service).filter(|it| it.id == name),
-        false => None,
-    };
-    let (stack, name) = if let Some((stack, name)) = name.split_once('/') {
-        (stack.to_owned(), name.to_owned())
-    } else if let Some(found) = by_full_name {
-        (found.stack, found.name)
-    } else if has_stack {
-        (stack_file::name(settings)?, name.to_owned())
-    } else {
+    if let Some((stack, name)) = name.split_once('/') {
+        return of_stack(client, stack, name).await;
+    }
+    if !has_stack {
         let found = client.call(&routes::SERVICE, [name], &()).await?.service;
-        (found.stack, found.name)
-    };
-    let view = client.call(&routes::STACK, [&stack], &()).await?;
+        return of_stack(client, &found.stack, &found.name).await;
+    }
+    let own = of_stack(client, &stack_file::name(settings)?, name).await;
+    // A service of the file that is not deployed must not lead to another stack.
+    let is_of_file = || stack_file::outline::of(settings).is_some_and(|file| file.services.contains_key(name));
+    if own.is_err()
+        && settings.project_name.is_none()
+        && !is_of_file()
+        && let Ok(other) = client.call(&routes::SERVICE, [name], &()).await
+        && other.service.id == name
+    {
+        return of_stack(client, &other.service.stack, &other.service.name).await;
+    }
+    own
+}
+
+async fn of_stack(client: &Client, stack: &str, name: &str) -> Result<(StackView, ServiceView)> {
+    let view = client.call(&routes::STACK, [stack], &()).await?;
     let is_named = |it: &&ServiceView| {
         it.name == name
             || it.id == name
@@ -40,7 +47,7 @@ pub(super) async fn find(settings: &Settings, client: &Client, name: &str) -> Re
     let Some(service) = view.services.iter().find(is_named).cloned() else {
         let known: Vec<&str> = view.services.iter().map(|it| it.name.as_str()).collect();
         return Err(Failure::new(Exit::Failed, format!("stack {stack} has no service {name}"))
-            .hint(format!("its services: {}; write STACK_SERVICE for another stack", known.join(", ")))
+            .hint(format!("its services: {}; write STACK/SERVICE for another stack", known.join(", ")))
             .into());
     };
     Ok((view, service))

@@ -136,7 +136,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let chosen = [name.to_owned()];
     let as_image = format!("`orch run` takes a service; for an image, use `orch container run {name}`");
     let loaded = super::stack::local_files::load(settings, &chosen).await;
-    if loaded.is_err() && stack_file::outline::of(settings).is_none() && !settings.dialect.is_compose() {
+    if loaded.is_err() && !stack_file::outline::exists(settings) && !settings.dialect.is_compose() {
         printer::message(&format!("hint: {as_image}"));
     }
     let (loaded, client) = loaded?;

@@ -150,7 +150,7 @@ impl<'s> Selected<'s> {
             let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(it, _)| it);
             references.iter().any(|it| it == name || it.split_once('@').is_some_and(|(it, _)| it == untagged))
         };
-        if stack_file::name_if_any(self.settings)?.is_none() {
+        if !stack_file::outline::exists(self.settings) {
             return Ok(Vec::new());
         }
         let Ok(file) = stack_file::load_images(self.settings, &[]) else { return Ok(Vec::new()) };

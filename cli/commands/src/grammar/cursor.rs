@@ -7,13 +7,15 @@ use crate::args::Global;
 /// Takes the place of the last word. No command line can contain it.
 const CURSOR: &str = "\0";
 /// The arguments that are services.
-const SERVICES: [&str; 6] = ["service", "services", "only", "attach", "no_attach", "exit_code_from"];
+const SERVICES: [&str; 6] = ["service", "services", "job", "attach", "no_attach", "exit_code_from"];
 
 /// The options that select the stack file, if the last of these words is a service.
 pub(crate) fn at_service(words: &[String]) -> Option<Global> {
     let (_, before) = words.split_last().filter(|(last, _)| !last.starts_with('-'))?;
-    // bash splits `--file=x` into three words.
-    let line = before.iter().map(String::as_str).filter(|word| *word != "=").chain([CURSOR]);
+    if before.last().is_some_and(|word| word.ends_with(['>', '<'])) {
+        return None;
+    }
+    let line = before.iter().map(String::as_str).chain([CURSOR]);
     let matches = super::command().ignore_errors(true).try_get_matches_from(line).ok()?;
     let (name, own) = super::innermost(&matches);
     let place = |id: &str| position(own, id);
@@ -37,20 +39,38 @@ mod tests {
 
     #[test]
     fn services_are_offered_where_a_command_takes_one() {
-        for line in
-            ["logs ", "logs -f web w", "exec -u root ", "run --rm ", "why ", "up --attach ", "service logs ", "port "]
-        {
+        for line in [
+            "logs ",
+            "logs -f web w",
+            "exec -u root ",
+            "run --rm ",
+            "why ",
+            "up --attach ",
+            "service logs ",
+            "port ",
+            "job run ",
+        ] {
             assert_eq!(files(&format!("orch {line}")), Some(vec![]), "{line}");
         }
-        for line in
-            ["", "lo", "logs -", "logs --tail ", "exec web ", "run web ", "up -f ", "image rm ", "container run -a "]
-        {
+        for line in [
+            "",
+            "lo",
+            "logs -",
+            "logs --tail ",
+            "exec web ",
+            "run web ",
+            "up -f ",
+            "image rm ",
+            "container run -a ",
+            "config ",
+            "logs web > ",
+        ] {
             assert_eq!(files(&format!("orch {line}")), None, "{line}");
         }
     }
 
     #[test]
     fn stack_files_of_the_line_are_used() {
-        assert_eq!(files("orch -f a.yaml up --file = b.yaml ").unwrap(), ["a.yaml", "b.yaml"]);
+        assert_eq!(files("orch -f a.yaml up --file=b.yaml ").unwrap(), ["a.yaml", "b.yaml"]);
     }
 }

@@ -26,11 +26,13 @@ fn described(command: Command, group: &str) -> Command {
         return command;
     }
     let name = format!("{group} {}", command.get_name()).trim_start().to_owned();
-    let command = command.mut_args(|arg| match arg.get_long().filter(|_| is_shared(&arg)).map(|it| shown(it, &name)) {
-        Some(Shown::No) => arg.hide(true),
-        Some(Shown::As(text)) => arg.help(text).help_heading(None),
-        Some(Shown::Yes) | None => arg,
-    });
+    let is_list = command.get_arguments().any(|arg| arg.get_long() == Some("no-trunc")) && !name.ends_with("stats");
+    let command =
+        command.mut_args(|arg| match arg.get_long().filter(|_| is_shared(&arg)).map(|it| shown(it, &name, is_list)) {
+            Some(Shown::No) => arg.hide(true),
+            Some(Shown::As(text)) => arg.help(text).help_heading(None),
+            Some(Shown::Yes) | None => arg,
+        });
     let examples = examples(&command, &name);
     let command = if examples.is_empty() { command } else { command.after_help(text(&examples)) };
     command.mut_subcommands(|command| described(command, &name))
@@ -81,6 +83,7 @@ mod tests {
         let has = |words: &str, option: &str| options(words).iter().any(|it| it == option);
         assert!(has("up", "--dry-run") && has("up", "--profile") && has("up", "--file"));
         assert!(has("node drain", "--dry-run") && !has("node rm", "--dry-run") && !has("logs", "--dry-run"));
+        assert!(has("down", "--all-resources") && has("watch", "--verbose") && has("image history", "--quiet"));
         assert!(has("container run", "--env-file") && !help("container run").contains("Stack options"));
     }
 

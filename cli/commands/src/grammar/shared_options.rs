@@ -8,9 +8,9 @@ use crate::exit::Failure;
 const DRY_RUNS: &str = "up, create, down, start, stop, restart, kill, pause, unpause, rm, lock, rollback, undo, ci, snapshot create, \
     snapshot rm, snapshot restore, snapshot push, snapshot pull, snapshot verify, node add, node drain, cluster rebalance, \
     cluster restore, cluster upgrade";
-/// Commands that change nothing, and therefore accept `--dry-run`.
-const READERS: &str = "plan, config, ps, status, why, ls, images, volumes, outdated, port, logs, graph, top, stats, egress *, events, env, \
-    version, release *, snapshot ls, snapshot inspect";
+/// Commands that change nothing, and therefore accept `--dry-run`. So does each `ls`, `ps` and `inspect`.
+const READERS: &str = "plan, config, status, why, images, volumes, outdated, port, logs, graph, top, stats, egress *, events, env, \
+    version, release *";
 /// Commands that never ask an agent.
 const WITHOUT_AGENT: &str = "agent, completion, man, explain, version, graph, context *";
 /// Commands that choose services from the stack file.
@@ -35,16 +35,14 @@ fn is_in(list: &str, command: &str) -> bool {
     list.split(", ").any(|entry| entry == command || entry.strip_suffix(" *") == Some(group))
 }
 
-/// What the help of a command says about the global option with this long name.
-pub(super) fn shown(option: &str, command: &str) -> Shown {
+/// What the help of a command says about the global option with this long name. `is_list`: the command prints a table.
+pub(super) fn shown(option: &str, command: &str, is_list: bool) -> Shown {
     let group = command.split(' ').next().unwrap_or_default();
     let is_of_stack = match group {
         "ls" => false,
         "config" => command == group,
         _ => super::STACK_COMMANDS.contains(&group),
     };
-    let is_list =
-        matches!(command.rsplit(' ').next(), Some("ls" | "ps" | "images" | "volumes" | "status" | "outdated"));
     let applies = match (option, command) {
         ("env-file", "container run" | "container create" | "container exec") => {
             return Shown::As("File with environment variables; repeatable");
@@ -57,10 +55,12 @@ pub(super) fn shown(option: &str, command: &str) -> Shown {
         ("quiet", _) if is_list => return Shown::As("Print only names or IDs"),
         ("quiet", _) if is_in(WITH_PROGRESS, command) => return Shown::As("Print no progress"),
         ("dry-run", _) if is_in(DRY_RUNS, command) => return Shown::As("Show the changes without making them"),
-        ("file" | "project-name" | "copy" | "project-directory" | "env-file", _) => is_of_stack,
+        ("verbose", "watch" | "up") => return Shown::As("Print each change that `watch` sees"),
+        ("copy", _) => is_of_stack || is_in("service *, job *", command),
+        ("file" | "project-name" | "project-directory" | "env-file", _) => is_of_stack,
         ("profile", _) => is_in(WITH_PROFILES, command),
         ("locked", _) => is_in(WITH_LOCK_FILE, command),
-        ("all-resources", _) => is_in("up, plan, config, create", command),
+        ("all-resources", _) => is_in("up, down, plan, config, create", command),
         ("host" | "context", _) => !is_in(WITHOUT_AGENT, command),
         ("progress", _) => is_in(WITH_PROGRESS, command),
         _ => false,
@@ -73,7 +73,8 @@ pub(super) fn shown(option: &str, command: &str) -> Shown {
 /// # Errors
 /// When the command would ignore the option and make changes.
 pub(crate) fn check_dry_run(command: &str) -> Result<(), Failure> {
-    if is_in(DRY_RUNS, command) || is_in(READERS, command) {
+    let is_reader = is_in(READERS, command) || matches!(command.rsplit(' ').next(), Some("ls" | "ps" | "inspect"));
+    if is_in(DRY_RUNS, command) || is_reader {
         return Ok(());
     }
     Err(Failure::usage("this command does not support --dry-run; nothing was changed")

@@ -61,6 +61,11 @@ pub(crate) fn of(settings: &Settings) -> Option<Outline> {
     read(settings).map(|read| read.outline)
 }
 
+/// Whether there is a stack file, even if the stack is given by its name.
+pub(crate) fn exists(settings: &Settings) -> bool {
+    read_all(settings).is_some()
+}
+
 fn read(settings: &Settings) -> Option<Read> {
     (settings.project_name.is_none() || !settings.files.is_empty()).then(|| read_all(settings))?
 }

@@ -1,5 +1,6 @@
 //! `node drain`: says what moves and what cannot, and waits until the node is empty.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -16,6 +17,9 @@ use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::settings::Settings;
 
+/// A drain that takes longer says what it waits for, and looks again at this interval.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+
 /// What a drain does to the tasks of a node.
 async fn plan(client: &Client, node: &str) -> Result<Vec<DrainedTaskView>> {
     Ok(client.call(&routes::DRAIN_PLAN, [node], &()).await?)
@@ -28,7 +32,7 @@ fn effect(node: &str, task: &DrainedTaskView) -> String {
         "waits" => match task.volumes.as_slice() {
             [] => format!("stops and waits: {}", task.why),
             [first, ..] => format!(
-                "stops and waits: only {node} has volume {}; `orch volume mv {first} NODE` moves them first",
+                "stops and waits: only {node} has volume {}; `orch volume mv {first} NODE` lets it run on another node",
                 task.volumes.join(", ")
             ),
         },
@@ -81,26 +85,44 @@ pub(super) async fn run(
     .await
 }
 
-/// Waits until a node has no tasks.
+/// Waits until a node has no tasks, and says what holds that up.
 async fn wait_until_drained(client: &Client, name: &str, timeout: Option<Duration>) -> Result<()> {
     let begun = tokio::time::Instant::now();
+    let (mut said, mut next_look) = (BTreeSet::new(), QUIET_TIME);
     loop {
         let node = get(client, name).await?;
         if node.tasks == 0 {
             return Ok(());
         }
         if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
-            let tasks = client
-                .call(&routes::TASKS, [], &TaskQuery { node: Some(node.id.clone()), ..TaskQuery::default() })
-                .await?;
-            let waits = |task: &TaskView| {
-                let waits: Vec<&str> = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect();
-                let name = &task.container_name;
-                if waits.is_empty() { name.clone() } else { format!("{name} is waiting for {}", waits.join(" and ")) }
-            };
             let message = format!("timed out: node {name} still has {} tasks", node.tasks);
-            return Err(Failure::new(Exit::Deadline, message).details(tasks.iter().map(waits).collect()).into());
+            return Err(Failure::new(Exit::Deadline, message).details(waits(client, &node).await?).into());
+        }
+        if begun.elapsed() >= next_look {
+            next_look += QUIET_TIME;
+            let news = waits(client, &node).await?.into_iter().filter(|line| said.insert(line.clone()));
+            news.for_each(|line| printer::message(&line));
         }
         tokio::time::sleep(NODE_POLL_INTERVAL).await;
     }
+}
+
+/// A line for each task that is still on a node.
+async fn waits(client: &Client, node: &NodeView) -> Result<Vec<String>> {
+    let tasks = client.call(&routes::TASKS, [], &TaskQuery::default()).await?;
+    let line = |task: &TaskView| {
+        let waits: Vec<&str> = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect();
+        let is_successor =
+            |it: &&TaskView| (&it.stack, &it.service, it.slot) == (&task.stack, &task.service, task.slot);
+        let blocked = tasks.iter().filter(is_successor).find(|it| it.id != task.id && !it.blocked.is_empty());
+        let name = &task.container_name;
+        match blocked {
+            Some(next) => {
+                format!("{name} stays for up to 10 minutes, because its replacement cannot start: {}", next.blocked)
+            }
+            None if waits.is_empty() => format!("{name} is still on {}", node.hostname),
+            None => format!("{name} is waiting for {}", waits.join(" and ")),
+        }
+    };
+    Ok(tasks.iter().filter(|task| task.node == node.id).map(line).collect())
 }
