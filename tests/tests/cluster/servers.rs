@@ -168,3 +168,18 @@ fn guide_of_access_runs_as_shown() {
     add(&servers, &[1], &["--name", "prod"]).ok();
     guide::run(servers.laptop(), "docs/guides/access.md");
 }
+
+#[test]
+fn guide_of_maintenance_runs_as_shown_and_a_drain_without_it_says_what_it_waits_for() {
+    let hosts = orch_tests::cluster::Hosts::managers(3);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    guide::run(host, "docs/guides/maintenance.md");
+
+    host.up();
+    let server = host.container("db")["hostname"].as_str().unwrap().to_owned();
+    let drain = host.start(&["node", "drain", &server]);
+    drain.says("because its replacement cannot start");
+    host.orch(&["volume", "mv", "shop_data", if server == "host1" { "host2" } else { "host1" }]).ok();
+    drain.exits_within(WAIT_TIMEOUT).ok();
+}
