@@ -123,7 +123,7 @@ impl Host {
         let check = |sent: Result<(), Vec<NetlinkError>>| {
             let error = sent.err().into_iter().flatten().find(|error| error.errno != Errno::ENODEV);
             error.map_or(Ok(()), |source| {
-                Err(NetdError::Link { action: format!("delete links {}", names.join(", ")), source })
+                Err(NetdError::Link { action: format!("delete interfaces {}", names.join(", ")), source })
             })
         };
         if names.is_empty() {

@@ -113,7 +113,7 @@ impl Sandboxes {
         if config.bridge_name.is_none() {
             return Ok(());
         }
-        match self.host.links().link(bridge).map_err(NetdError::link(format!("find link {bridge}")))? {
+        match self.host.links().link(bridge).map_err(NetdError::link(format!("find interface {bridge}")))? {
             Some(_) => Err(NetdError::invalid(
                 format_args!("network {}", config.id),
                 format_args!("link {bridge} already exists and was not created by orch"),

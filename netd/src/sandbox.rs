@@ -294,7 +294,7 @@ impl Sandboxes {
         }
         outside
             .send(batch)
-            .map_err(NetdError::first_link(format!("bring up the links of sandbox {}", record.config.id)))
+            .map_err(NetdError::first_link(format!("bring up the interfaces of sandbox {}", record.config.id)))
     }
 
     pub(crate) fn connect(&self, id: &SandboxId, config: &EndpointConfig) -> Result<Endpoint, NetdError> {

@@ -227,19 +227,19 @@ impl Wireguard {
         self.observe()?;
         let link = self
             .find_link()?
-            .ok_or_else(|| NetdError::invalid(format_args!("link {name}"), "another program deleted it"))?;
+            .ok_or_else(|| NetdError::invalid(format_args!("interface {name}"), "another program deleted it"))?;
         let mut batch = LinkBatch::new();
         batch.set_up(link.index, Some(encryption.link_mtu(underlay.address, self.host.mtu_at(underlay.local())?)));
         batch.add_address(link.index, own.address, own.length);
         let errors = self.host.links().send(batch).err().unwrap_or_default();
         let error = errors.into_iter().find(|error| error.errno != Errno::EEXIST);
-        error.map_or(Ok(()), |error| Err(NetdError::link(format!("configure link {name}"))(error)))
+        error.map_or(Ok(()), |error| Err(NetdError::link(format!("configure interface {name}"))(error)))
     }
 
     fn observe(&mut self) -> Result<Device, NetdError> {
         let (name, socket) = (self.host.names.wireguard(), self.host.run_dir.tunnel_socket());
         match &mut self.kernel {
-            Some(kernel) => kernel.observe(&name).map_err(NetdError::link(format!("read link {name}"))),
+            Some(kernel) => kernel.observe(&name).map_err(NetdError::link(format!("read interface {name}"))),
             None => self.host.run(|| process::observe(&socket, &name))?.map_err(NetdError::system("run `orch tunnel`")),
         }
     }

@@ -60,7 +60,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the copy, when the host enters or leaves a cluster: the former state would not fit its identity, and has secrets.
+/// Removes the copy, when the host enters, leaves or restores a cluster: the former state would not fit its identity, and has secrets.
 pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
     remove(&folder(&data_dir.join("control")))
 }

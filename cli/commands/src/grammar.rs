@@ -15,10 +15,10 @@ mod shared_options;
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Subcommand};
 
-use crate::args::{Cli, ContainerCommand, Global, STACK_OPTIONS};
+use crate::args::{Cli, ContainerCommand, EgressCommand, Global, ReleaseCommand, STACK_OPTIONS, SnapshotCommand};
 use crate::flag_values;
 
 pub(crate) use guesses::guess;
@@ -74,11 +74,9 @@ const STACK_COMMANDS: [&str; 46] = [
     "egress",
 ];
 
-/// Stack commands that have a second word.
-const STACK_GROUPS: [&str; 3] = ["snapshot", "release", "egress"];
-
 /// Stack commands that use one of the two letters for something else.
-const RESERVED_LETTERS: [(&str, char); 4] = [("commit", 'p'), ("logs", 'f'), ("rm", 'f'), ("run", 'p')];
+const RESERVED_LETTERS: [(&str, char); 5] =
+    [("inspect", 'f'), ("commit", 'p'), ("logs", 'f'), ("rm", 'f'), ("run", 'p')];
 
 /// Flags of Docker and Compose that are always in effect and therefore ignored: `exec` and `run` allocate a terminal if there is one, and
 /// `up` and `create` ask nothing.
@@ -110,8 +108,29 @@ fn short_command(words: &[OsString]) -> clap::Command {
 fn complete(all: clap::Command) -> clap::Command {
     // The last occurrence of a repeated option wins, as with Docker: the first one often comes from a shell alias.
     all.args_override_self(true).mut_subcommands(|command| {
+        let command = match command.get_name() {
+            "snapshot" => group::<SnapshotCommand>(&command),
+            "release" => group::<ReleaseCommand>(&command),
+            "egress" => group::<EgressCommand>(&command),
+            _ => command,
+        };
         if STACK_COMMANDS.contains(&command.get_name()) { with_stack_options(command) } else { command }
     })
+}
+
+/// A group of stack commands, with the stack options after each. The derived group adds its commands only when it is used.
+fn group<Commands: Subcommand>(derived: &clap::Command) -> clap::Command {
+    // With `-p`, these commands need no file, and would not notice that a `-f` meant as `--force` has taken a snapshot's name.
+    let existing =
+        |path: &str| if path == "-" || Path::new(path).exists() { Ok(path.to_owned()) } else { Err("no such file") };
+    Commands::augment_subcommands(clap::Command::new(derived.get_name().to_owned()))
+        .about(derived.get_about().cloned().unwrap_or_default())
+        .long_about(None)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .mut_subcommands(|command| {
+            with_stack_options(command).mut_arg(FILE_ARGUMENT, |file| file.value_parser(existing))
+        })
 }
 
 fn with_stack_options(command: clap::Command) -> clap::Command {
@@ -126,8 +145,6 @@ fn with_stack_options(command: clap::Command) -> clap::Command {
     let project = clap::Arg::new(PROJECT_ARGUMENT)
         .short(free('p'))
         .long("project-name")
-        // Also after the second word, as in `snapshot ls -p shop`. There, `-f` is the format.
-        .global(STACK_GROUPS.contains(&command.get_name()))
         .value_name("NAME")
         .help_heading(STACK_OPTIONS)
         .help("Name of the stack");
@@ -154,32 +171,13 @@ where
         match short.or_else(|_| command().try_get_matches_from(&arguments)) {
             Ok(matches) => break matches,
             Err(error) if is_help(&error) => return Err(help_for(&arguments).unwrap_or(error)),
-            Err(error) => {
-                arguments =
-                    with_file_first(&arguments, &error).or_else(|| rewritten(&arguments, &error)).ok_or(error)?;
-            }
+            Err(error) => arguments = rewritten(&arguments, &error).ok_or(error)?,
         }
     };
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.name = innermost(&matches).0;
     add_stack_options(&mut cli.global, &matches);
     Ok(cli)
-}
-
-/// `snapshot -f FILE create` for `snapshot create -f FILE`. The option cannot be global there, because `-f` of `inspect` is the format.
-fn with_file_first(arguments: &[OsString], error: &clap::Error) -> Option<Vec<OsString>> {
-    let (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) =
-        (error.kind(), error.get(ContextKind::InvalidArg))
-    else {
-        return None;
-    };
-    let group = arguments.iter().position(|word| STACK_GROUPS.iter().any(|group| word == group))?;
-    let is_file = |word: &OsString| ["-f", "--file"].contains(&option.as_str()) && *word == **option;
-    let at = arguments.iter().rposition(is_file).filter(|at| *at > group + 1 && at + 1 < arguments.len())?;
-    let mut moved = arguments.to_vec();
-    // The last one goes first, so several files keep their order.
-    moved[group + 1..at + 2].rotate_right(2);
-    (moved != arguments && arguments[group + 1..at].iter().step_by(2).any(|word| !is_file(word))).then_some(moved)
 }
 
 fn is_help(error: &clap::Error) -> bool {
@@ -207,13 +205,14 @@ pub(crate) fn rewritten(arguments: &[OsString], error: &clap::Error) -> Option<V
 }
 
 fn add_stack_options(global: &mut Global, matches: &ArgMatches) {
-    let Some((_, sub)) = matches.subcommand().filter(|(name, _)| STACK_COMMANDS.contains(name)) else { return };
-    if let Some(files) = sub.get_many::<String>(FILE_ARGUMENT) {
+    let Some((_, command)) = matches.subcommand() else { return };
+    if let Ok(Some(files)) = command.try_get_many::<String>(FILE_ARGUMENT) {
         global.files.extend(files.cloned());
     }
-    if let Some(name) = sub.get_one::<String>(PROJECT_ARGUMENT) {
+    if let Ok(Some(name)) = command.try_get_one::<String>(PROJECT_ARGUMENT) {
         global.project_name = Some(name.clone());
     }
+    add_stack_options(global, command);
 }
 
 #[cfg(test)]
@@ -251,10 +250,14 @@ mod tests {
     #[test]
     fn stack_files_work_after_the_second_word_unless_the_letter_is_the_format() {
         let files = |line: &str| parse(line.split(' ')).map(|cli| cli.global.files).ok();
-        assert_eq!(files("orch snapshot create -f a.yaml one -f b.yaml").unwrap(), ["a.yaml", "b.yaml"]);
-        assert_eq!(files("orch release ls --file a.yaml").unwrap(), ["a.yaml"]);
+        // Tests run in the crate's folder.
+        assert_eq!(
+            files("orch snapshot -f a.yaml create --file=Cargo.toml one -f -").unwrap(),
+            ["a.yaml", "Cargo.toml", "-"]
+        );
+        assert_eq!(files("orch snapshot verify -f Cargo.toml -- db psql -f check.sql").unwrap(), ["Cargo.toml"]);
         assert_eq!(files("orch snapshot inspect -f json one").unwrap(), [""; 0]);
-        assert_eq!((files("orch snapshot create -f"), files("orch node ls -f a.yaml")), (None, None));
+        assert_eq!((files("orch snapshot rm -p shop -f one two"), files("orch node ls -f Cargo.toml")), (None, None));
     }
 
     #[test]

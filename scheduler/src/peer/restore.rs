@@ -275,6 +275,7 @@ pub fn finish(data_dir: &Path) -> io::Result<()> {
     if !staged.exists() {
         return Ok(());
     }
+    crate::before_upgrade::forget(data_dir)?;
     for name in REPLACED {
         let (new, old) = (staged.join(name), data_dir.join(name));
         if new.exists() {

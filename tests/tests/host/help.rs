@@ -31,6 +31,7 @@ fn bash_completes_services_commands_and_options_without_an_agent() {
     assert_eq!(completions(&host, "orch logs "), ["db", "web", "worker"]);
     assert_eq!(completions(&host, "orch exec -e A=b w"), ["web", "worker"]);
     assert_eq!(completions(&host, "orch -f other.yaml restart "), ["cache"]);
+    assert_eq!(completions(&host, "orch -p shop service rm shop_w"), ["shop_web", "shop_worker"]);
     assert_eq!(completions(&host, "orch rollb"), ["rollback"]);
     assert_eq!(completions(&host, "orch logs --fol"), ["--follow"]);
     assert!(!host.data().join("agent.lock").exists());
@@ -61,20 +62,6 @@ fn man_on_a_terminal_shows_the_page_as_text() {
     let script = format!("script --quiet --return --command \"'{}' man logs\" /dev/null", binary().display());
     let shown = host.bash(&script).env("MANPAGER", "cat").run().ok().stdout;
     assert!(shown.contains("orch logs -f web") && !shown.contains(".TH"), "{shown}");
-}
-
-#[test]
-fn full_name_of_a_service_counts_only_when_the_selected_stack_has_no_such_service() {
-    let host = Host::with_busybox();
-    for (stack, service) in [("my", "db"), ("shop", "my_db"), ("blog", "web")] {
-        host.stack(&format!(
-            "name: {stack}\nservices: {{{service}: {{image: busybox, init: true, command: sleep 999}}}}"
-        ));
-        host.up();
-    }
-    host.orch(&["why", "my_db"]).ok().prints(&["service db of stack my"]);
-    host.orch(&["why", "my_db", "-p", "shop"]).ok().prints(&["service my_db of stack shop"]);
-    host.orch(&["why", "my_db", "-p", "blog"]).code(1).says(&["stack blog has no service my_db"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub(crate) struct Why {
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = ["text", "json"])]
     pub format: String,
-    /// A service of this stack, or STACK_SERVICE
+    /// A service of this stack, or STACK/SERVICE
     pub service: String,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct PortForward {
     /// Number of the replica; default: one that is ready
     #[arg(long, value_name = "N")]
     pub index: Option<u32>,
-    /// A service of this stack, or STACK_SERVICE
+    /// A service of this stack, or STACK/SERVICE
     pub service: String,
     /// TCP ports of the container, each with the port on this machine if that differs; local port 0 takes a free one
     #[arg(required = true, value_name = "[LOCAL:]PORT")]

@@ -9,6 +9,7 @@ use clap_complete::Shell;
 
 use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
+use crate::grammar::cursor::Place;
 use crate::settings::{Reach, Settings};
 use crate::{grammar, printer, stack_file};
 
@@ -34,7 +35,7 @@ complete -c orch -f -n '__fish_orch_services >/dev/null' -a '(__fish_orch_servic
 /// Prints the completion script of a shell. With the `words` of a command line, prints the services that complete it: the script asks that.
 pub(super) fn completion(shell: Shell, words: &[String]) -> Result<Exit> {
     if let Some(start) = words.last() {
-        services(words).iter().filter(|name| name.starts_with(start)).for_each(|name| printer::line(name));
+        services(words).iter().flatten().filter(|name| name.starts_with(start)).for_each(|name| printer::line(name));
         return Ok(Exit::Done);
     }
     let mut script = Vec::new();
@@ -50,12 +51,13 @@ pub(super) fn completion(shell: Shell, words: &[String]) -> Result<Exit> {
 }
 
 /// Only from the stack file: a key press must neither start an agent nor wait for a server.
-fn services(words: &[String]) -> Vec<String> {
-    let outline = grammar::cursor::at_service(words).and_then(|mut global| {
-        (global.project_name, global.host, global.context) = (None, None, None);
-        stack_file::outline::of(&Settings::new(&global, Dialect::Orch, Reach::Local).ok()?)
-    });
-    outline.map(|outline| outline.services.into_keys().collect()).unwrap_or_default()
+fn services(words: &[String]) -> Option<Vec<String>> {
+    let Place { mut global, needs_stack } = grammar::cursor::at_service(words)?;
+    (global.host, global.context) = (None, None);
+    let settings = Settings::new(&global, Dialect::Orch, Reach::Local).ok()?;
+    let stack = if needs_stack { stack_file::name(&settings).ok()? + "_" } else { String::new() };
+    let outline = stack_file::outline::of(&Settings { project_name: None, ..settings })?;
+    Some(outline.services.keys().map(|name| format!("{stack}{name}")).collect())
 }
 
 /// Shows the page of the command with these words, or writes all pages to `dir`.

@@ -16,29 +16,15 @@ use crate::stack_file;
 pub(super) async fn find(settings: &Settings, client: &Client, name: &str) -> Result<(StackView, ServiceView)> {
     let has_stack =
         settings.project_name.is_some() || !settings.files.is_empty() || stack_file::outline::of(settings).is_some();
-    if let Some((stack, name)) = name.split_once('/') {
-        return of_stack(client, stack, name).await;
-    }
-    if !has_stack {
+    let (stack, name) = if let Some((stack, name)) = name.split_once('/') {
+        (stack.to_owned(), name.to_owned())
+    } else if has_stack {
+        (stack_file::name(settings)?, name.to_owned())
+    } else {
         let found = client.call(&routes::SERVICE, [name], &()).await?.service;
-        return of_stack(client, &found.stack, &found.name).await;
-    }
-    let own = of_stack(client, &stack_file::name(settings)?, name).await;
-    // A service of the file that is not deployed must not lead to another stack.
-    let is_of_file = || stack_file::outline::of(settings).is_some_and(|file| file.services.contains_key(name));
-    if own.is_err()
-        && settings.project_name.is_none()
-        && !is_of_file()
-        && let Ok(other) = client.call(&routes::SERVICE, [name], &()).await
-        && other.service.id == name
-    {
-        return of_stack(client, &other.service.stack, &other.service.name).await;
-    }
-    own
-}
-
-async fn of_stack(client: &Client, stack: &str, name: &str) -> Result<(StackView, ServiceView)> {
-    let view = client.call(&routes::STACK, [stack], &()).await?;
+        (found.stack, found.name)
+    };
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
     let is_named = |it: &&ServiceView| {
         it.name == name
             || it.id == name

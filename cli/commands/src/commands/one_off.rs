@@ -142,7 +142,8 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let (loaded, client) = loaded?;
     let Some(service) = loaded.spec.services.get(name) else {
         let known: Vec<&str> = loaded.spec.services.keys().map(String::as_str).collect();
-        let hint = format!("services of the file: {}. {as_image}", known.join(", "));
+        let hint = format!("services of the file: {}", known.join(", "));
+        let hint = if settings.dialect.is_compose() { hint } else { format!("{hint}. {as_image}") };
         return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).hint(hint).into());
     };
     let stack = loaded.spec.name.clone();

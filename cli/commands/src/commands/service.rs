@@ -368,7 +368,7 @@ fn print_nodes(why: &TaskExplanation) {
         .iter()
         .map(|node| vec![node.hostname.clone(), if node.fits { "yes" } else { "no" }.to_owned(), node.text.clone()])
         .collect();
-    printer::out(&printer::table(&["NODE", "ONE MORE", "WHY"], &rows));
+    printer::out(&printer::table(&["NODE", "FITS", "WHY"], &rows));
 }
 
 fn print_why(why: &TaskExplanation) {

@@ -9,8 +9,16 @@ const CURSOR: &str = "\0";
 /// The arguments that are services.
 const SERVICES: [&str; 6] = ["service", "services", "job", "attach", "no_attach", "exit_code_from"];
 
-/// The options that select the stack file, if the last of these words is a service.
-pub(crate) fn at_service(words: &[String]) -> Option<Global> {
+/// A place for a service in a command line.
+pub(crate) struct Place {
+    /// The options that select the stack.
+    pub global: Global,
+    /// The command looks in all stacks, so a name without its stack could mean the service of another one.
+    pub needs_stack: bool,
+}
+
+/// The place of the last of these words, if it is a service.
+pub(crate) fn at_service(words: &[String]) -> Option<Place> {
     let (_, before) = words.split_last().filter(|(last, _)| !last.starts_with('-'))?;
     if before.last().is_some_and(|word| word.ends_with(['>', '<'])) {
         return None;
@@ -23,7 +31,7 @@ pub(crate) fn at_service(words: &[String]) -> Option<Global> {
     let mut global =
         Global::from_arg_matches(&matches).ok().filter(|_| is_service && !name.starts_with("container"))?;
     super::add_stack_options(&mut global, &matches);
-    Some(global)
+    Some(Place { global, needs_stack: name.starts_with("service ") || name.starts_with("job ") })
 }
 
 fn position(matches: &ArgMatches, id: &str) -> Option<usize> {
@@ -34,7 +42,7 @@ fn position(matches: &ArgMatches, id: &str) -> Option<usize> {
 mod tests {
     fn files(line: &str) -> Option<Vec<String>> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        super::at_service(&words).map(|global| global.files)
+        super::at_service(&words).map(|place| place.global.files)
     }
 
     #[test]

@@ -13,7 +13,8 @@ pub(crate) fn command(executable: &str) -> Command {
     let mut root = super::command().bin_name(executable.to_owned());
     // This copies the global options into the commands.
     root.build();
-    root.mut_subcommands(|command| described(command, ""))
+    // The examples are not for the links `docker` and `docker-compose`.
+    root.mut_subcommands(|command| described(command, "", !executable.starts_with("docker")))
 }
 
 /// Whether an option is a global one, or stands for one after the command.
@@ -21,7 +22,7 @@ pub(super) fn is_shared(arg: &Arg) -> bool {
     arg.is_global_set() || [FILE_ARGUMENT, PROJECT_ARGUMENT].contains(&arg.get_id().as_str())
 }
 
-fn described(command: Command, group: &str) -> Command {
+fn described(command: Command, group: &str, has_examples: bool) -> Command {
     if command.get_name() == "help" {
         return command;
     }
@@ -34,8 +35,8 @@ fn described(command: Command, group: &str) -> Command {
             Some(Shown::Yes) | None => arg,
         });
     let examples = examples(&command, &name);
-    let command = if examples.is_empty() { command } else { command.after_help(text(&examples)) };
-    command.mut_subcommands(|command| described(command, &name))
+    let command = if examples.is_empty() || !has_examples { command } else { command.after_help(text(&examples)) };
+    command.mut_subcommands(|command| described(command, &name, has_examples))
 }
 
 /// The command lines of the command `name`, each with its comment.

@@ -39,12 +39,12 @@ fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
             && !state.prospect(task).has_ended()
             && cause(state, task).as_ref() == Some(name)
     };
-    let waiting: BTreeSet<String> = tasks.filter(is_waiting).map(|it| format!("{}_{}", it.stack, it.service)).collect();
+    let waiting: BTreeSet<String> = tasks.filter(is_waiting).map(|it| format!("{}/{}", it.stack, it.service)).collect();
     // Its operator has emptied it, and may switch it off.
     if waiting.is_empty() && node.availability == Availability::Drain {
         return None;
     }
-    let named = Vec::from_iter(waiting.iter().take(NAMED_SERVICES).map(String::as_str)).join(", ");
+    let named = Vec::from_iter(waiting.iter().take(NAMED_SERVICES).map(|it| it.replace('/', "_"))).join(", ");
     let message = match waiting.len() {
         0 => format!("node {name} is down"),
         count if count <= NAMED_SERVICES => format!("node {name} is down, and replicas of {named} wait for it"),
