@@ -1,11 +1,12 @@
 //! What goes back when a service returns to a former version, by a rollback or a restore.
 //!
-//! *Content* goes back. *Policy* stays as it is now: the restrictions of routes, and the lease of a service with a replicated volume. A
-//! stack's `x-snapshots` and the `x-replicate` of its volumes are policy too; they are no part of a service, and only `up` writes them.
+//! *Content* goes back. *Policy* stays as it is now: the restrictions and own certificates of routes, and the lease of a service with a
+//! replicated volume. A stack's `x-snapshots` and the `x-replicate` of its volumes are policy too; they are no part of a service,
+//! and only `up` writes them.
 
 use std::sync::Arc;
 
-use orch_spec::ingress::Route;
+use orch_spec::ingress::{Route, Tls};
 
 use crate::ingress::{ServedRoute, guard_above};
 use crate::state::{Revision, State};
@@ -53,6 +54,9 @@ pub(crate) fn carry_policy(
         let renamed = state.has_releases().then(|| present.with_hosts_of(former));
         if former.keep_restrictions(renamed.as_ref().unwrap_or(present)) {
             warnings.push("keeps its present routes, with their `allow`, `basic_auth` and `forward_auth`");
+        }
+        if state.has_releases() && former.keep_certificates(present) {
+            warnings.push("keeps its present certificate");
         }
     }
     former.take_restrictions(state.stack_routes(stack).filter(|it| takes_routes && it.service != service));
@@ -119,6 +123,19 @@ impl Revision {
         let used = self.spec.unmounted_secrets();
         self.unmounted_secrets.retain(|key, _| used.contains(key));
         true
+    }
+
+    /// Takes the present content of the secrets of its own certificates. Returns whether one differed.
+    ///
+    /// The former certificate may have expired. And a renewal of two secrets leaves a version whose key does not fit.
+    fn keep_certificates(&mut self, present: &Self) -> bool {
+        let before = self.unmounted_secrets.clone();
+        for route in present.routes.iter().filter(|it| self.routes.iter().any(|own| own.tls == it.tls)) {
+            let Tls::Own { certificate, key } = &route.tls else { continue };
+            let content = |name: &String| Some((name.clone(), present.unmounted_secrets.get(name)?.clone()));
+            self.unmounted_secrets.extend([certificate, key].into_iter().filter_map(content));
+        }
+        self.unmounted_secrets != before
     }
 
     /// Gives its routes the restrictions that they have now at another service, as after a rename.

@@ -325,3 +325,39 @@ fn going_back_keeps_restrictions_and_warns_of_lost_egress_limits() {
     deploy(&host, "x-ingress: {host: shop.test, tls: none, allow: []}");
     host.orch(&["service", "rollback", "shop_web"]).fails().says(&["80/tcp is needed by the ingress"]);
 }
+
+#[test]
+fn rollback_and_restore_keep_a_renewed_certificate() {
+    let host = host();
+    host.load("busybox");
+    let make = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=own -addext subjectAltName=DNS:example.com -addext basicConstraints=CA:FALSE";
+    let folder = host.folder();
+    host.sh(
+        Place::Host,
+        &format!("cd {}; for n in a b; do {make} -keyout $n.key -out $n.pem; done; chmod 644 *.key", folder.display()),
+    );
+    host.stack(
+        "name: shop
+services:
+  web:
+    image: busybox
+    init: true
+    command: [httpd, -f, -h, /etc]
+    volumes: ['data:/data']
+    x-ingress: {host: example.com, tls: {certificate: chain, key: key}}
+volumes: {data: {}}
+secrets: {chain: {external: true}, key: {external: true}}",
+    );
+    host.orch(&["secret", "create", "chain", "a.pem"]).ok();
+    host.orch(&["secret", "create", "key", "a.key"]).ok();
+    host.up();
+    host.orch(&["snapshot", "create", "old"]).ok();
+    host.orch(&["secret", "update", "chain", "b.pem"]).ok();
+    host.orch(&["secret", "update", "key", "b.key"]).ok();
+    // The first leads to the version between the two updates.
+    for way_back in [&["rollback"][..], &["rollback", "1"], &["snapshot", "restore", "old"]] {
+        let warnings = host.orch(way_back).ok().stderr;
+        assert!(!warnings.contains("does not belong"), "{warnings}");
+        has(&get(&host, "--cacert b.pem https://example.com/hosts"), &["\n200"]);
+    }
+}
