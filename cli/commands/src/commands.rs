@@ -171,8 +171,13 @@ fn follow_dockers_target(cli: &mut Cli) -> Result<(), Failure> {
 }
 
 fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
-    if cli.global.verbose && !matches!(&cli.command, Command::Watch(_) | Command::Up(Up { watch: true, .. })) {
-        printer::message("warning: --verbose has no effect: only `watch` has more to say");
+    if cli.global.verbose
+        && !matches!(
+            &cli.command,
+            Command::Watch(_) | Command::Up(Up { watch: true, .. }) | Command::System(SystemCommand::Df { .. })
+        )
+    {
+        printer::message("warning: --verbose has no effect: only `watch` and `system df` have more to say");
     }
     if cli.global.compatibility {
         printer::message("note: --compatibility has no effect: container names are always joined by `-`");

@@ -306,3 +306,15 @@ fn socket_serves_the_openapi_document() {
     host.orch(&["volume", "rm", "described"]).ok();
     host.leaves_no_trace();
 }
+
+#[test]
+fn df_shows_the_largest_volume_first() {
+    let host = Host::with_busybox();
+    for (volume, kilobytes) in [("a", 10), ("b", 2000)] {
+        let (mount, script) = (format!("{volume}:/data"), format!("head -c {kilobytes}000 /dev/urandom >/data/file"));
+        host.orch(&["container", "run", "--rm", "-v", &mount, "busybox", "sh", "-c", &script]).ok();
+    }
+    let shown = host.orch(&["system", "df", "-v"]).ok();
+    let words: Vec<&str> = shown.stdout.split_whitespace().skip_while(|word| *word != "VOLUME").collect();
+    assert_eq!((&words[..5], shown.stderr.as_str()), (&["VOLUME", "SIZE", "b", "2.0MB", "a"][..], ""));
+}

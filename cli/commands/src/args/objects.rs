@@ -642,6 +642,9 @@ pub(crate) enum SystemCommand {
     },
     /// Show disk usage
     Df {
+        /// Also show the size of each volume of this host
+        #[arg(short = 'v')]
+        each_volume: bool,
         /// Output format: `text` or `json`
         #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = ["text", "json"])]
         format: String,

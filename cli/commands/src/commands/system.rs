@@ -58,7 +58,9 @@ fn abilities(info: &Info) -> String {
 pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<Exit> {
     match command {
         SystemCommand::Info { format } => info(settings, format == "json").await,
-        SystemCommand::Df { format } => disk_use(settings, format == "json").await,
+        SystemCommand::Df { each_volume, format } => {
+            disk_use(settings, each_volume || settings.verbose, format == "json").await
+        }
         SystemCommand::Prune { all, volumes, all_nodes, force } => {
             let request = PruneRequest {
                 containers: true,
@@ -140,7 +142,7 @@ async fn info(settings: &Settings, as_json: bool) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-async fn disk_use(settings: &Settings, as_json: bool) -> Result<Exit> {
+async fn disk_use(settings: &Settings, verbose: bool, as_json: bool) -> Result<Exit> {
     let usage = connect(settings)?.call(&routes::DISK_USE, [], &()).await?;
     if as_json {
         printer::json(&usage)?;
@@ -153,6 +155,12 @@ async fn disk_use(settings: &Settings, as_json: bool) -> Result<Exit> {
             row("build cache", usage.build_cache),
         ];
         printer::out(&printer::table(&["TYPE", "SIZE", "RECLAIMABLE"], &rows));
+        if verbose {
+            let mut volumes = Vec::from_iter(usage.volume_sizes);
+            volumes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+            let rows: Vec<_> = volumes.into_iter().map(|(name, bytes)| vec![name, size(bytes)]).collect();
+            printer::out(&format!("\n{}", printer::table(&["VOLUME", "SIZE"], &rows)));
+        }
     }
     Ok(Exit::Done)
 }

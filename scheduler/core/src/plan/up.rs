@@ -84,7 +84,8 @@ pub(crate) fn start_draft<'s>(
         return Err(Clash::Exists { kind: "run of a job", name: name.clone() }.into());
     }
     if !files.is_empty() {
-        if !draft.stack.files.is_empty() && draft.stack.files != files {
+        // Further files are overrides.
+        if !draft.stack.files.is_empty() && draft.stack.files.first() != files.first() {
             let (name, former) = (draft.stack.name.clone(), draft.stack.files.join(", "));
             draft.warn(format!(
                 "stack {name} was last applied from {former}; is this another stack with the same name?"

@@ -33,8 +33,8 @@ fn failed(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
     let can_go_back = releases.last_ready().is_some() && !present.is_deploying();
     let hint = match &services[..] {
         _ if can_go_back => format!("orch -p {} rollback", stack.name),
-        [first, ..] => why(&stack.name, first),
-        [] => format!("orch -p {} ps -a", stack.name),
+        [only] => why(&stack.name, only),
+        _ => format!("orch -p {} ps -a", stack.name),
     };
     problem(stack, release, hint).filter(|_| !services.is_empty()).map(|it| Problem { services, ..it })
 }

@@ -77,7 +77,8 @@ pub(crate) async fn apply(
             source.volumes.iter().map(|it| it.key.as_str()).filter(|key| !result.filled.contains_key(*key)).collect();
         if !others.is_empty() {
             printer::message(&format!(
-                "note: not filled from {from}: {}; only the volumes that this command creates get data",
+                "note: not filled from {from}: {}; only the volumes that this command creates get data. \
+                 `orch snapshot restore NAME` replaces the data of existing ones",
                 others.join(", ")
             ));
         }
