@@ -418,6 +418,7 @@ impl Host {
             "engine/images/steps/",
             "engine/init-layer/",
             "control/",
+            "control.before-upgrade/",
         ];
         // The disk decides how long a deletion takes: one that discards blocks needs seconds for a few thousand files.
         let trash = self.data().join("engine/trash");
