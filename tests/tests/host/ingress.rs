@@ -48,7 +48,7 @@ fn requests_reach_their_service_by_host_and_path() {
     for way in ["-T big", "--http1.1 -T big", "-X GET -T - <big", "--http1.1 -T - <big"] {
         has(&secure(&format!("{way} https://shop.test/file")), &[&digest[..64]]);
     }
-    host.orch(&["ingress", "ls"]).ok().prints(&["shop/api:80", "1/1", "local, 90 days left"]);
+    host.orch(&["ingress", "ls"]).ok().prints(&["shop_api:80", "1/1", "local, 90 days left"]);
     host.orch(&["ingress", "logs", "shop.test"]).ok().prints(&["GET shop.test/api/a 200", "shop-api-1"]);
     let metrics =
         orch_tests::http::get_at_socket(&host.path(format!("{RUN}/orch.sock")), "/metrics").expect("the agent answers");
