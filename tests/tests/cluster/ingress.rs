@@ -227,7 +227,7 @@ networks: {{default: {{ipam: {{config: [{{subnet: 172.30.33.0/24}}]}}}}}}"
         has(&get(node, "http://peer.test/"), &["peer=172.30.33.1\n"]);
     }
     host.orch(&["-p", "auth", "down", "-t", "0"]).ok();
-    host.orch(&["ingress", "ls"]).ok().says(&["auth/login does not run"]);
+    host.orch(&["ingress", "ls"]).ok().says(&["auth_login does not run"]);
     assert!([1, 2].iter().all(|node| get(*node, "-b session=ann http://admin.test/").ends_with("503")));
 }
 
