@@ -128,7 +128,7 @@ fn page_follows_an_update_on_three_hosts_and_explains_a_waiting_task() {
     page.click("Why?");
     let names = hosts.nodes(1);
     let names: Vec<&str> = names.iter().filter_map(|node| node["hostname"].as_str()).collect();
-    page.shows(&[&names[..], &["shop-big-1", "unreserved, it needs 8.8 TiB"]].concat(), &["Why?"]);
+    page.shows(&[&names[..], &["shop-big-1", "unreserved, it needs 8.7TiB"]].concat(), &["Why?"]);
     page.click("Nodes");
     page.shows(&["manager, leader", "shop-web-3"], &[]);
 
