@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use orch_api::quorum::LogPosition;
 
+use crate::disk::remove_folder;
 use crate::error::StartError;
 
 /// The file in the copy from which people learn its age. A manager that was off before its upgrade has an older copy than the others.
@@ -25,7 +26,7 @@ fn folder(control: &Path) -> PathBuf {
 pub(crate) fn save(control: &Path, position: LogPosition) -> Result<(), StartError> {
     let (path, part) = (folder(control), control.with_extension("part"));
     let replace = || {
-        remove(&part)?;
+        remove_folder(&part)?;
         copy(control, &part)?;
         let (version, now, index) = (env!("CARGO_PKG_VERSION"), Timestamp::now(), position.index);
         let mut description = File::create(part.join(DESCRIPTION_FILE))?;
@@ -33,13 +34,13 @@ pub(crate) fn save(control: &Path, position: LogPosition) -> Result<(), StartErr
         description.sync_all()?;
         File::open(&part)?.sync_all()?;
         // After a crash in between, the log is still not upgraded, and the next start makes the copy.
-        remove(&path)?;
+        remove_folder(&path)?;
         fs::rename(&part, &path)?;
         File::open(path.join(".."))?.sync_all()
     };
     if let Err(source) = replace() {
         // On a full disk, the part would take the last free space.
-        let _ = remove(&part);
+        let _ = remove_folder(&part);
         return Err(StartError::Unsaved { path, source });
     }
     tracing::info!(folder = %path.display(), "saved the state from before the upgrade");
@@ -62,12 +63,5 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes the copy, when the host enters, leaves or restores a cluster: the former state would not fit its identity, and has secrets.
 pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
-    remove(&folder(&data_dir.join("control")))
-}
-
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    remove_folder(&folder(&data_dir.join("control")))
 }

@@ -3,7 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::seal::Seal;
 
@@ -77,6 +77,14 @@ pub trait DiskFile: Send {
     fn sync(&mut self) -> io::Result<()>;
 }
 
+/// Removes a folder with its content, if it exists.
+pub(crate) fn remove_folder(folder: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// The file with the directory's encryption key.
 const SEAL_KEY_FILE: &str = "key";
 
@@ -98,7 +106,7 @@ impl Directory {
         let missing = path.ancestors().skip(1).take_while(|folder| !folder.exists()).count();
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         for folder in path.ancestors().skip(1).take(missing + 1) {
-            let folder = if folder.as_os_str().is_empty() { std::path::Path::new(".") } else { folder };
+            let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
             File::open(folder)?.sync_all()?;
         }
         let seal = Seal::at(&path.join(SEAL_KEY_FILE))?;

@@ -29,6 +29,7 @@ use super::interface::is_own;
 use super::renewal::millis;
 use crate::control::Control;
 use crate::disk::Directory;
+use crate::disk::remove_folder;
 use crate::node_name::hostname;
 use crate::only_manager::OnlyManager;
 use crate::replica::FIRST_ID;
@@ -182,7 +183,7 @@ impl Staging {
     fn begin(data_dir: &Path) -> io::Result<Self> {
         use std::os::unix::fs::DirBuilderExt as _;
         let folder = data_dir.join(INCOMPLETE_DIR);
-        remove(&folder)?;
+        remove_folder(&folder)?;
         for folder in [&folder, &folder.join("identity")] {
             std::fs::DirBuilder::new().mode(0o700).create(folder)?;
         }
@@ -248,16 +249,9 @@ impl Staging {
             write_private(&self.folder.join(EVICT_FILE), b"")?;
         }
         let staged = self.data_dir.join(STAGED_DIR);
-        remove(&staged)?;
+        remove_folder(&staged)?;
         std::fs::rename(&self.folder, staged)?;
         std::fs::File::open(&self.data_dir)?.sync_all()
-    }
-}
-
-fn remove(folder: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 
@@ -281,7 +275,7 @@ pub fn finish(data_dir: &Path) -> io::Result<()> {
         if new.exists() {
             if old.exists() {
                 let aside = data_dir.join(format!("{name}.replaced"));
-                remove(&aside)?;
+                remove_folder(&aside)?;
                 std::fs::rename(&old, aside)?;
             }
             std::fs::rename(new, old)?;
@@ -291,7 +285,7 @@ pub fn finish(data_dir: &Path) -> io::Result<()> {
         std::fs::rename(staged.join("node-id"), data_dir.join("node-id"))?;
     }
     std::fs::File::open(data_dir)?.sync_all()?;
-    remove(&staged)
+    remove_folder(&staged)
 }
 
 #[cfg(test)]
