@@ -139,7 +139,7 @@ pub(crate) struct Global {
     /// Accepted for Compose compatibility, no effect: container names are always joined by `-`
     #[arg(long, global = true, hide = true)]
     pub compatibility: bool,
-    /// Let `watch` name each batch of changed files
+    /// Print each change that `watch` sees, and each volume in `system df`
     #[arg(long, global = true, help_heading = COMMON_OPTIONS)]
     pub verbose: bool,
     /// Show the changes without applying them; only for commands that change a stack
