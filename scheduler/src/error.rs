@@ -58,9 +58,9 @@ pub enum ProposeError {
     /// The command could not be made durable; nothing has changed.
     #[error("the control plane cannot accept changes now: {0}")]
     Unavailable(String),
-    /// The control plane has stopped; it is unknown whether the command was applied.
-    #[error("the control plane has stopped: {0}")]
-    Gone(String),
+    /// The control plane has stopped; it is unknown whether the command was applied. With the fault, unless it was shut down.
+    #[error("the control plane has stopped: {}", .0.as_deref().unwrap_or("it was shut down"))]
+    Gone(Option<String>),
 }
 
 impl ProposeError {

@@ -76,10 +76,11 @@ impl From<ProposeError> for Refused {
             other @ (ProposeError::NotLeader { .. } | ProposeError::Unknown) => {
                 Self(ErrorDetail::new(ErrorCode::LeaderChanged, other.to_string()).with_hint(NO_LEADER))
             }
-            other @ ProposeError::Gone(_) => {
+            ProposeError::Gone(ref fault) => {
                 let hint =
                     "containers keep running; see the agent's log, restart it, and check whether the change was made";
-                Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
+                let reason = fault.is_none().then_some(Reason::AgentExits);
+                Self(ErrorDetail::new(ErrorCode::Unavailable, error.to_string()).with_hint(hint).with_reason(reason))
             }
         }
     }

@@ -119,6 +119,5 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<
 
 /// The error of a control plane that has stopped.
 pub(crate) fn gone(shared: &Shared) -> ProposeError {
-    let reason = shared.gone.lock().clone();
-    ProposeError::Gone(reason.unwrap_or_else(|| "it was shut down".to_owned()))
+    ProposeError::Gone(shared.gone.lock().clone())
 }

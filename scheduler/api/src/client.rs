@@ -349,7 +349,7 @@ impl Client {
                     Err(error) => Err(error),
                 };
                 match answer {
-                    Err(error) if error.is_unavailable() || was_cancelled(&error) => {
+                    Err(error) if error.is_unavailable() || agent_exits(&error) => {
                         let was_sent = !matches!(error, ClientError::Connect { .. });
                         if was_sent && !rule.may_be_sent_twice() || !attempts.repeat(recovery).await {
                             return Err(error);
@@ -594,6 +594,6 @@ impl<T: DeserializeOwned> Lines<T> {
     }
 }
 
-fn was_cancelled(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(detail) if released::was_cancelled(detail))
+fn agent_exits(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused(detail) if detail.reason == Some(Reason::AgentExits))
 }

@@ -79,6 +79,8 @@ pub enum Reason {
     AnonymousRateLimit,
     /// A file in a repository of backups is damaged.
     Damaged,
+    /// The agent exits, and may have made the change before. Repeat the request with the same name.
+    AgentExits,
     /// Any reason of a later version.
     #[serde(other)]
     Other,

@@ -50,7 +50,57 @@ impl Attempts {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::UnixListener;
+
     use super::*;
+    use crate::client::{Client, REQUEST_HEADER};
+    use crate::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
+    use crate::routes::REMOVE_VOLUME;
+
+    /// Answers one request, and returns its name.
+    async fn answer(listener: &UnixListener, status: &str, body: &str) -> String {
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        let mut name = None;
+        while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
+            name = name.or_else(|| line.strip_prefix(REQUEST_HEADER).map(str::to_owned));
+        }
+        let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        lines.get_mut().write_all(response.as_bytes()).await.unwrap();
+        name.expect("a change has a name")
+    }
+
+    /// Whether a change succeeds if one agent refuses it, and the next one would accept it.
+    async fn outlasts(error: ErrorDetail) -> bool {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("agent.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let agents = async {
+            let refusal = serde_json::to_string(&ErrorBody { error }).unwrap();
+            let first = answer(&listener, "503 Service Unavailable", &refusal).await;
+            assert_eq!(answer(&listener, "200 OK", r#"{"index":7}"#).await, first);
+            std::future::pending().await
+        };
+        let client = Client::unix(socket).recovering(|| ());
+        tokio::select! {
+            result = client.call(&REMOVE_VOLUME, ["data"], &()) => result.is_ok(),
+            () = agents => unreachable!("the agents never end"),
+        }
+    }
+
+    #[tokio::test]
+    async fn change_that_an_exiting_agent_refuses_goes_to_the_next_agent() {
+        let error = |message: &str| ErrorDetail::new(ErrorCode::Unavailable, message);
+        assert!(outlasts(error("any text").with_reason(Reason::AgentExits)).await);
+        for released in [
+            "the control plane is gone: it has ended",
+            "the control plane has stopped: it was shut down",
+            "the request ended unexpectedly: task 12 was cancelled",
+        ] {
+            assert!(outlasts(error(released)).await, "{released}");
+        }
+        assert!(!outlasts(error("the control plane has stopped: write the log: Input/output error")).await);
+    }
 
     #[test]
     fn requests_have_different_names() {

@@ -9,6 +9,8 @@ const REASONS: &[(&str, Reason)] = &[
     ("no such file", Reason::PathMissing),
     ("not a directory", Reason::PathMissing),
     ("read-only file system", Reason::ReadOnly),
+    ("the control plane has stopped: it was shut down", Reason::AgentExits),
+    ("the control plane is gone: it has ended", Reason::AgentExits),
 ];
 
 /// Adds the reason that the message stands for, unless the agent has sent one.
@@ -17,11 +19,12 @@ pub(super) fn with_reason(detail: ErrorDetail) -> ErrorDetail {
     let found = REASONS.iter().find(|(text, _)| message.contains(text)).map(|(_, reason)| *reason);
     // Only a failed start has an exit code; volumes and networks are "in use" too.
     let found = found.filter(|reason| *reason != Reason::PortInUse || detail.exit_code.is_some());
+    let found = found.or_else(|| was_cancelled(&detail).then_some(Reason::AgentExits));
     ErrorDetail { reason: detail.reason.or(found), ..detail }
 }
 
 /// Whether an agent has cancelled a request because it exits. It answers that like any failure.
-pub(super) fn was_cancelled(detail: &ErrorDetail) -> bool {
+fn was_cancelled(detail: &ErrorDetail) -> bool {
     detail.message.starts_with("the request ended unexpectedly") && detail.message.ends_with("was cancelled")
 }
 
