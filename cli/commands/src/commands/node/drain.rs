@@ -100,7 +100,9 @@ async fn wait_until_drained(client: &Client, name: &str, timeout: Option<Duratio
         }
         if begun.elapsed() >= next_look {
             next_look += QUIET_TIME;
-            let news = waits(client, &node).await?.into_iter().filter(|line| said.insert(line.clone()));
+            // The drain goes on without its explanation.
+            let lines = waits(client, &node).await.unwrap_or_default();
+            let news = lines.into_iter().filter(|line| said.insert(line.clone()));
             news.for_each(|line| printer::message(&line));
         }
         tokio::time::sleep(NODE_POLL_INTERVAL).await;
