@@ -246,6 +246,11 @@ fn bound_client_takes_no_name_of_others_and_loses_its_shell_with_its_certificate
     admin.stack(&shop(""));
     admin.orch(&["-p", "hidden", "up", "-d"]).ok();
     assert!(!call(&hosts, &alice, &["service", "inspect", "web"]).transcript().contains("hidden"));
+    for separator in ["_", "/"] {
+        call(&hosts, &alice, &["service", "inspect", &format!("shop{separator}web")]).ok().prints(&["shop-front"]);
+        call(&hosts, &alice, &["service", "inspect", &format!("hidden{separator}web")]).fails();
+        admin.orch(&["service", "inspect", &format!("hidden{separator}web")]).ok().prints(&["hidden"]);
+    }
     let server = format!("tcp://{}", address(2));
     let shell = laptop.invoke(&["--host", &server, "exec", "-T", "web", "sh", "-c", "echo inside; sleep 600"]);
     let shell = shell.env("ORCH_CERT_PATH", &alice.to_string_lossy()).start();
