@@ -9,7 +9,7 @@ use std::sync::Arc;
 use orch_spec::ingress::{Route, Tls};
 
 use crate::ingress::{ServedRoute, guard_above};
-use crate::state::{Revision, State};
+use crate::state::{Release, Revision, State};
 
 /// Gives the former version of a service the policy of the present stack. Returns warnings of that, and of protections that go back.
 ///
@@ -21,6 +21,7 @@ pub(crate) fn carry_policy(
     takes_routes: bool,
 ) -> Vec<String> {
     let present = state.stacks.get(stack).and_then(|it| it.services.get(service)).map(|it| state.revision(it.revision));
+    let undoes_failure = only_failures_followed(state, (stack, service), &former.routes);
     let mut warnings = Vec::new();
     if let Some(present) = present {
         // Without `..`, so that a new key must be judged here. A key of the stack file that the control plane acts on has a field.
@@ -60,12 +61,18 @@ pub(crate) fn carry_policy(
         }
     }
     former.take_restrictions(state.stack_routes(stack).filter(|it| takes_routes && it.service != service));
-    // What a failed release has closed was never meant to stay so.
-    let is_proved = state.releases.get(stack).and_then(|it| it.present()).is_some_and(|it| it.is_ready());
-    if is_proved && former.restrict_returning(&Vec::from_iter(state.stack_routes(stack))) {
+    if !undoes_failure && former.restrict_returning(&Vec::from_iter(state.stack_routes(stack))) {
         warnings.push("gets a route back with the restrictions that its requests have now");
     }
     warnings.into_iter().map(|text| format!("service {service} {text}")).collect()
+}
+
+/// Whether no ready release has replaced these routes of a service. What a failed release has closed was never meant to stay so.
+fn only_failures_followed(state: &State, (stack, service): (&str, &str), routes: &[Route]) -> bool {
+    let Some(releases) = state.releases.get(stack) else { return true };
+    let has_them =
+        |it: &Release| it.services.get(service).is_some_and(|it| state.revision(it.revision).routes == routes);
+    !releases.present().is_some_and(Release::is_ready) && releases.last_ready().is_none_or(|(it, _)| has_them(it))
 }
 
 impl Revision {

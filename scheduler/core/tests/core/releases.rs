@@ -310,6 +310,27 @@ fn rollback_takes_a_route_back_from_a_service_that_it_removes_and_warns_of_an_op
 }
 
 #[test]
+fn route_that_comes_back_below_a_restricted_path_is_open_only_if_no_ready_release_closed_it() {
+    let file = |image: &str, path: &str, allow: &str| {
+        let route = "x-ingress: {port: 80, tls: none, host: a.test, path:";
+        format!(
+            "services: {{web: {{image: {image}, {route} {path}}}}}, admin: {{image: web, {route} /admin, {allow}}}}}}}"
+        )
+    };
+    // The images of the releases that restrict /admin, and whether /admin/stats of release 1 comes back restricted.
+    for (images, is_restricted) in [(&["web"][..], true), (&["web", "broken"], true), (&["broken"], false)] {
+        let mut fleet = fleet_with_proxies();
+        up(&mut fleet, &file("web", "/admin/stats", ""));
+        for image in images {
+            up(&mut fleet, &file(image, "/", "allow: [10.0.0.0/8]"));
+        }
+        roll_back(&mut fleet, Some(1)).expect("release 1 was ready");
+        let back = fleet.state.routes().find(|it| it.route.path == "/admin/stats").expect("it is served");
+        assert_eq!(back.route.is_restricted(), is_restricted, "{images:?}");
+    }
+}
+
+#[test]
 fn every_way_back_mounts_an_included_folder_at_its_present_path() {
     let file = |version, folder| {
         let service = format!("{{image: 'web:{version}', volumes: ['{folder}:/a']}}");
