@@ -117,6 +117,8 @@ fn pull_resumes_after_an_agent_crash() {
         count.trim().parse().expect("a number of bytes")
     };
     rate("add", "80mbit");
+    // What waits in a socket is lost with the agent: on a busy host, that would be many megabytes.
+    host.sh(Place::Host, "echo 4096 131072 524288 >/proc/sys/net/ipv4/tcp_rmem");
     host.start_agent();
     let before = received();
     for part in [8, 20, 35] {
