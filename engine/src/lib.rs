@@ -11,6 +11,7 @@ mod clock;
 pub mod config;
 pub mod container;
 pub mod copy;
+pub mod depth;
 mod device_rule;
 pub mod duplicate;
 pub mod engine;

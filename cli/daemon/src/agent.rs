@@ -76,7 +76,7 @@ pub fn run(args: &AgentOptions) -> Result<()> {
         // Threads for blocking calls: the limit is well above the number of concurrent operations and streams, and idle threads exit.
         .max_blocking_threads(512)
         .thread_keep_alive(Duration::from_secs(2))
-        .thread_stack_size(2 << 20)
+        .thread_stack_size(orch_engine::depth::STACK_BYTES)
         .enable_all()
         .build()?;
     let result = runtime.block_on(serve(&args, lock, warnings));

@@ -69,7 +69,7 @@ impl Builder {
         }
         let temporary = folder.join("tmp");
         if temporary.exists() {
-            std::fs::remove_dir_all(&temporary)?;
+            orch_engine::depth::remove_all(&temporary)?;
         }
         for name in ["tmp", "mounts", "files", "empty"] {
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder.join(name))?;

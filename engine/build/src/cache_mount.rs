@@ -115,7 +115,7 @@ impl CacheMounts {
             return Ok(());
         }
         let new = used.home.join("new");
-        std::fs::remove_dir_all(&new).or_else(|error| match error.kind() {
+        orch_engine::depth::remove_all(&new).or_else(|error| match error.kind() {
             io::ErrorKind::NotFound => Ok(()),
             _ => Err(error),
         })?;
@@ -145,7 +145,7 @@ impl CacheMounts {
             if counts.contains_key(&home) || !used.elapsed().is_ok_and(|age| age >= unused) {
                 continue;
             }
-            std::fs::remove_dir_all(&home)?;
+            orch_engine::depth::remove_all(&home)?;
             freed += bytes;
         }
         Ok(freed)

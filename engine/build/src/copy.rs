@@ -180,6 +180,6 @@ impl Downloads {
 impl Drop for Downloads {
     fn drop(&mut self) {
         // The next agent removes any leftovers when it starts.
-        std::fs::remove_dir_all(&self.path).ok();
+        orch_engine::depth::remove_all(&self.path).ok();
     }
 }

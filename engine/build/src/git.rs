@@ -108,7 +108,7 @@ impl<'a> GitAccess<'a> {
         }
         let time = wanted.options.has_commit_times.then(|| git(&["log", "-1", "--format=%ct"])).transpose()?;
         if !wanted.keep_git_dir {
-            std::fs::remove_dir_all(folder.join(".git"))?;
+            orch_engine::depth::remove_all(folder.join(".git"))?;
         }
         if let Some(time) = time {
             set_times(folder, time.trim().parse().unwrap_or_default())?;

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use orch_dockerfile::plan::{Action, Copy, CopySource, Source, Stage, Step, Unpack};
+use orch_engine::depth;
 use orch_engine::image::{BuiltLayer, CacheEntry, Digest, NewLayer, chain_of};
 use orch_engine::root::Root;
 use orch_oci::History;
@@ -47,7 +48,7 @@ impl Work<'_> {
                 if known.is_complete(stage) {
                     self.finished.lock()[index] = known.files.map(Arc::new);
                 } else if known.is_needed {
-                    let thread = std::thread::Builder::new().name("build".into());
+                    let thread = std::thread::Builder::new().name("build".into()).stack_size(depth::STACK_BYTES);
                     let spawned = thread.spawn_scoped(scope, move || work.stage(index, stage, begin, known));
                     if let Err(error) = spawned {
                         self.fail(StepFailure::from(error).at(stage.lines, false), None);

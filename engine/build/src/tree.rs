@@ -17,13 +17,12 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
 use orch_dockerfile::ignore::Ignore;
+use orch_engine::depth::MAX_DEPTH;
 use orch_engine::image::Digest;
 use orch_engine::rights::Rights;
 
 /// Links that a path may lead through: as in Linux.
 const MAX_LINKS: usize = 40;
-/// Removing deeper trees needs too many descriptors; layers have the same limit.
-const MAX_DEPTH: usize = 256;
 
 /// Files to copy from.
 #[derive(Debug)]

@@ -189,9 +189,9 @@ pub(crate) fn discard(directory: &Path, trash: &Path) -> io::Result<PathBuf> {
     Err(io::ErrorKind::AlreadyExists.into())
 }
 
-/// Removes a tree if it exists. `std::fs::remove_dir_all` works on descriptors and follows no links (since the fix of CVE-2022-21658).
+/// Removes a tree if it exists. It follows no links.
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(path) {
+    match crate::depth::remove_all(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }

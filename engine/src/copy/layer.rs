@@ -12,14 +12,12 @@ use nix::sys::stat::SFlag;
 use super::pack::{self, Form};
 use super::tree::{kind, names, open_unfollowed, reopen};
 use super::{CopyError, PATH_ITSELF, inside};
+use crate::depth::MAX_DEPTH;
 use crate::ids::IdRange;
 use crate::owner;
 use crate::privilege::Privilege;
 use crate::root::Root;
 use crate::whiteout::is_whiteout;
-
-/// Deeper trees are refused: each level holds a descriptor open.
-const MAX_LAYER_DEPTH: usize = 256;
 
 /// How a path differs from the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +57,7 @@ fn collect(
     depth: usize,
     found: &mut Vec<Change>,
 ) -> Result<(), CopyError> {
-    if depth > MAX_LAYER_DEPTH {
+    if depth > MAX_DEPTH {
         return Err(inside("read", path)(nix::errno::Errno::ENAMETOOLONG.into()));
     }
     for name in names(directory).map_err(inside("list", path))? {

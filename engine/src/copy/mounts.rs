@@ -9,7 +9,8 @@ use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::PATH_ITSELF;
-use super::tree::{MAX_COPY_DEPTH, is_directory, names, open_unfollowed};
+use super::tree::{is_directory, names, open_unfollowed};
+use crate::depth::MAX_DEPTH;
 use crate::sys::{beneath, own, raw};
 
 pub(super) fn is_mount(parent: &OwnedFd, name: &CStr) -> bool {
@@ -21,7 +22,7 @@ pub(super) fn holds_mount(parent: &OwnedFd, name: &CStr, depth: usize) -> io::Re
     if !is_directory(parent, name) {
         return Ok(false);
     }
-    if depth > MAX_COPY_DEPTH {
+    if depth > MAX_DEPTH {
         return Err(Errno::ENAMETOOLONG.into());
     }
     let (directory, _) = open_unfollowed(parent, name)?;
@@ -45,7 +46,7 @@ fn remove_level(parent: &OwnedFd, name: &CStr, depth: usize) -> io::Result<bool>
     }
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => return Ok(true),
-        Err(Errno::EISDIR) if depth > MAX_COPY_DEPTH => return Err(Errno::ENAMETOOLONG.into()),
+        Err(Errno::EISDIR) if depth > MAX_DEPTH => return Err(Errno::ENAMETOOLONG.into()),
         Err(Errno::EISDIR) => {}
         Err(errno) => return Err(errno.into()),
     }

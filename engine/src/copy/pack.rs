@@ -15,13 +15,11 @@ use tar::{Builder, EntryType, Header};
 
 use super::tree::{kind, names, open_unfollowed, reopen, set_device};
 use super::{CopyError, PATH_ITSELF, inside, pax};
+use crate::depth::MAX_DEPTH;
 use crate::ids::IdRange;
 use crate::root::Root;
 use crate::sys::xattr;
 use crate::whiteout::{is_opaque, is_overlay_attribute, is_whiteout};
-
-/// Deeper trees are refused: each level holds a descriptor open.
-const MAX_ARCHIVE_DEPTH: usize = 256;
 
 /// Longest path in the archive of a volume, bytes: the kernel opens no longer one when it is unpacked.
 const MAX_VOLUME_PATH_BYTES: usize = 4000;
@@ -186,7 +184,7 @@ impl<W: Write> Packer<W> {
 
     fn entry(&mut self, found: &OwnedFd, stat: &FileStat, path: &Path, depth: usize) -> Result<(), CopyError> {
         let failed = |source: io::Error| CopyError::Inside { doing: "copy", path: path.to_owned(), source };
-        if depth > MAX_ARCHIVE_DEPTH || self.form == Form::Volume && path.as_os_str().len() > MAX_VOLUME_PATH_BYTES {
+        if depth > MAX_DEPTH || self.form == Form::Volume && path.as_os_str().len() > MAX_VOLUME_PATH_BYTES {
             return Err(failed(nix::errno::Errno::ENAMETOOLONG.into()));
         }
         let mut header = header(stat, self.ids);

@@ -18,12 +18,10 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, linkat, symlinkat, unlinkat};
 
 use super::PATH_ITSELF;
+use crate::depth::{MAX_DEPTH, remove_all};
 use crate::owner;
 use crate::sys::xattr;
 use crate::whiteout::is_overlay_attribute;
-
-/// Deeper trees are refused: each level holds two descriptors open. PATH_MAX limits a container to 2048 levels.
-pub(crate) const MAX_COPY_DEPTH: usize = 256;
 
 /// How a file gets its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,10 +138,7 @@ pub(crate) fn set_device(header: &mut tar::Header, stat: &FileStat) -> io::Resul
 /// Removes a name with everything below it.
 pub(crate) fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
-        // remove_dir_all follows no links, neither below the given directory nor for the directory itself.
-        Err(Errno::EISDIR) => {
-            std::fs::remove_dir_all(Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name))
-        }
+        Err(Errno::EISDIR) => remove_all(Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name)),
         result => Ok(result?),
     }
 }
@@ -158,7 +153,7 @@ pub(super) fn is_directory(parent: &OwnedFd, name: &CStr) -> bool {
 }
 
 fn copy_level(from: &OwnedFd, to: &Rc<OwnedFd>, copier: &mut Copier, depth: usize) -> io::Result<()> {
-    if depth > MAX_COPY_DEPTH {
+    if depth > MAX_DEPTH {
         return Err(Errno::ENAMETOOLONG.into());
     }
     for name in names(from)? {

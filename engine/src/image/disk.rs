@@ -126,7 +126,7 @@ impl Disk {
     }
 
     pub(crate) fn remove_tree(&self, path: &Path) -> io::Result<()> {
-        self.act(Act::Remove(path), || fs::remove_dir_all(path))
+        self.act(Act::Remove(path), || crate::depth::remove_all(path))
     }
 
     /// Called before an entry is unpacked into `layer`.

@@ -20,13 +20,11 @@ use tar::{Builder, EntryType, Header};
 
 use super::unpack::{Unpacked, is_kept};
 use crate::copy::tree::set_device;
+use crate::depth::MAX_DEPTH;
 use crate::owner;
 use crate::privilege::Privilege;
 use crate::sys::xattr;
 use crate::whiteout::{OPAQUE_ENTRY, is_opaque, is_whiteout};
-
-/// As for received layers: removing a deeper tree would need too many descriptors.
-const MAX_LAYER_DEPTH: usize = 256;
 
 const FILE_CAPABILITIES: &CStr = c"security.capability";
 /// Set when a directory of a lower layer was renamed or only the attributes of a file were copied: such a layer is not complete.
@@ -66,8 +64,8 @@ struct Writer<W: Write> {
 
 impl<W: Write> Writer<W> {
     fn children(&mut self, directory: &OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
-        if depth > MAX_LAYER_DEPTH {
-            let text = format!("/{} is deeper than the limit of {MAX_LAYER_DEPTH} folders", path.display());
+        if depth > MAX_DEPTH {
+            let text = format!("/{} is deeper than the limit of {MAX_DEPTH} folders", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         for name in names(directory)? {

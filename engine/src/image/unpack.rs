@@ -53,7 +53,7 @@ pub struct UnpackLimits {
     pub entries: u64,
     /// Length of a path or link target in bytes.
     pub path: usize,
-    /// Directories above an entry. Real trees stay below 100; removing a tree recursively holds one descriptor per level.
+    /// Directories above an entry.
     pub depth: usize,
     /// Compression ratio. Real layers stay below 100; gzip cannot exceed 1032.
     pub ratio: u64,
@@ -62,7 +62,7 @@ pub struct UnpackLimits {
 impl Default for UnpackLimits {
     fn default() -> Self {
         let orch_oci::InflateLimits { bytes, ratio } = orch_oci::InflateLimits::LAYER;
-        Self { bytes, entries: 2_000_000, path: 4096, depth: 256, ratio }
+        Self { bytes, entries: 2_000_000, path: 4096, depth: crate::depth::MAX_DEPTH, ratio }
     }
 }
 

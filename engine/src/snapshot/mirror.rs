@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 use super::attributes::Attributes;
 use super::{Progress, Size, SnapshotError, blocks, open_folder, space};
 use crate::clock::now;
-use crate::copy::tree::{self, MAX_COPY_DEPTH, kind, names};
+use crate::copy::tree::{self, kind, names};
+use crate::depth::MAX_DEPTH;
 use crate::io_error::IoError;
 use crate::sys::file;
 
@@ -159,7 +160,7 @@ pub(super) fn measure(folder: &OwnedFd, index: Option<&Index>) -> io::Result<(Si
                 sizes.1.count(&stat, is_first_name);
             }
             if is_directory(&stat)
-                && depth < MAX_COPY_DEPTH
+                && depth < MAX_DEPTH
                 && let Some(child) = unless_gone(open_directory(folder, &name))?
             {
                 walk(&child, known, sizes, depth + 1)?;
@@ -307,7 +308,7 @@ impl Round<'_> {
         former: Option<&Entry>,
         depth: usize,
     ) -> io::Result<()> {
-        if depth > MAX_COPY_DEPTH {
+        if depth > MAX_DEPTH {
             return Err(Errno::ENAMETOOLONG.into());
         }
         let (note, is_unchanged, touched) = (self.note(stat), entry.is_unchanged(stat), self.copied.files);

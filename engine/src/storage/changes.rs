@@ -19,8 +19,9 @@ use nix::sys::stat::{FileStat, SFlag, fstat};
 use serde::{Deserialize, Serialize};
 
 use crate::copy::tree::{
-    Content, Copier, MAX_COPY_DEPTH, copy_attributes, kind, make_directory, names, open_unfollowed, remove, reopen,
+    Content, Copier, copy_attributes, kind, make_directory, names, open_unfollowed, remove, reopen,
 };
+use crate::depth::MAX_DEPTH;
 use crate::storage_kind::StorageKind;
 use crate::whiteout;
 
@@ -53,7 +54,7 @@ struct Listed {
 
 impl Listed {
     fn read(directory: &OwnedFd, depth: usize) -> io::Result<Self> {
-        if depth > MAX_COPY_DEPTH {
+        if depth > MAX_DEPTH {
             return Err(Errno::ENAMETOOLONG.into());
         }
         let mut listed = Self { stamp: Stamp::from(&fstat(directory)?), children: BTreeMap::new() };

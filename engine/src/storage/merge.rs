@@ -11,9 +11,8 @@ use std::rc::Rc;
 use nix::errno::Errno;
 use nix::sys::stat::SFlag;
 
-use crate::copy::tree::{
-    Content, Copier, MAX_COPY_DEPTH, copy_attributes, kind, make_directory, names, open_unfollowed, reopen,
-};
+use crate::copy::tree::{Content, Copier, copy_attributes, kind, make_directory, names, open_unfollowed, reopen};
+use crate::depth::MAX_DEPTH;
 use crate::whiteout::{is_opaque, is_whiteout};
 
 /// Fills the empty directory `to` from these layers, lowest first.
@@ -25,7 +24,7 @@ pub(super) fn merge(layers: &[PathBuf], to: &Path, content: Content) -> io::Resu
 
 /// `from`: the directories of one path, the topmost first.
 fn merge_level(from: &[OwnedFd], to: Rc<OwnedFd>, copier: &mut Copier, depth: usize) -> io::Result<()> {
-    if depth > MAX_COPY_DEPTH {
+    if depth > MAX_DEPTH {
         return Err(Errno::ENAMETOOLONG.into());
     }
     let mut holders: BTreeMap<CString, Vec<&OwnedFd>> = BTreeMap::new();

@@ -194,7 +194,9 @@ pub(crate) fn export(content: OwnedFd, to: impl Write) -> Result<(), CopyError> 
 pub(crate) fn summarise(content: OwnedFd) -> Result<Content, CopyError> {
     let (reader, writer) = io::pipe().map_err(CopyError::Host)?;
     std::thread::scope(|scope| {
-        let packing = scope.spawn(move || export(content, io::BufWriter::with_capacity(1 << 16, writer)));
+        let pack = move || export(content, io::BufWriter::with_capacity(1 << 16, writer));
+        let thread = std::thread::Builder::new().stack_size(crate::depth::STACK_BYTES);
+        let packing = thread.spawn_scoped(scope, pack).map_err(CopyError::Host)?;
         let read = digest(reader);
         packing.join().unwrap_or_else(|_| Err(CopyError::Host(io::ErrorKind::BrokenPipe.into())))?;
         read.map_err(CopyError::Archive)

@@ -86,6 +86,55 @@ fn archive_fills_a_lost_volume_and_that_of_created_containers() {
 }
 
 #[test]
+fn tree_just_below_the_limit_of_depth_passes_every_copy() {
+    let host = Host::with_busybox();
+    host.stack(DATABASE);
+    host.up();
+    let (agent, deep) = (host.agent(), "d/".repeat(250));
+    host.exec("db", &format!("for top in data top; do mkdir -p /$top/{deep}; echo $top >/$top/{deep}file; done"));
+    host.orch(&["cp", "db:/top", "out"]).ok();
+    host.orch(&["cp", "out", "db:/in"]).ok();
+    host.orch(&["commit", "db", "deep"]).ok();
+    let copied = ["container", "run", "--rm", "-v", "/in", "deep", "cat", &format!("/in/{deep}file")];
+    assert_eq!(host.orch(&copied).ok().text(), "top");
+    host.orch(&["volume", "export", "-o", "v.tar", "v_d"]).ok();
+    host.orch(&["volume", "import", "imported", "v.tar"]).ok();
+    host.orch(&["snapshot", "create", "deep"]).ok();
+    host.exec("db", "rm -r /data/d");
+    host.orch(&["snapshot", "restore", "deep"]).ok();
+    assert_eq!(host.exec("db", &format!("cat /data/{deep}file")), "data");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    assert_eq!(host.agent(), agent);
+}
+
+#[test]
+fn folders_that_a_container_has_nested_without_end_are_refused_by_copies_and_removed() {
+    let host = Host::with_busybox();
+    host.stack(DATABASE);
+    host.up();
+    let (agent, chain) = (host.agent(), "d/".repeat(200));
+    // Each round moves the tree to the end of a new chain, so that no path is too long.
+    let round = format!("mkdir -p new/{chain} && mv top new/{chain} && mv new top");
+    host.exec("db", &format!("for in in data tmp; do cd /$in; mkdir top; for n in $(seq 20); do {round}; done; done"));
+    let copies =
+        [&["commit", "db", "deep"][..], &["cp", "db:/tmp", "out"], &["volume", "export", "-o", "v.tar", "v_d"]];
+    for copy in copies.into_iter().chain([&["snapshot", "create", "deep"][..]]) {
+        host.orch(copy).fails();
+    }
+    host.orch(&["system", "df"]).ok();
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    eventually(WAIT_TIMEOUT, "the trash is empty", || {
+        host.data()
+            .join("engine/trash")
+            .read_dir()
+            .expect("it exists")
+            .next()
+            .map_or(Ok(()), |it| Err(format!("{it:?}")))
+    });
+    assert_eq!(host.agent(), agent);
+}
+
+#[test]
 fn volumes_of_both_releases_are_stamped_while_their_containers_run() {
     for program in [released::FIRST, released::SECOND].into_iter().filter_map(released::binary) {
         let host = Host::new();

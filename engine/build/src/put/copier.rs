@@ -17,7 +17,7 @@ use nix::sys::stat::{
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, linkat, symlinkat};
 use orch_dockerfile::ignore::Ignore;
-use orch_engine::owner;
+use orch_engine::{depth, owner};
 use parking_lot::Mutex;
 
 use super::{FOLDER, Target, create_with, failed, set_attributes, shown, split};
@@ -95,7 +95,8 @@ impl<'c> Copier<'c> {
             let mut helpers = Vec::new();
             let own = work(&mut |child| {
                 if is_folder(&child.stat) && next.load(Ordering::Relaxed) < children.len() && take_thread().is_ok() {
-                    helpers.extend(std::thread::Builder::new().spawn_scoped(scope, help));
+                    helpers
+                        .extend(std::thread::Builder::new().stack_size(depth::STACK_BYTES).spawn_scoped(scope, help));
                 }
             });
             let joined = helpers

@@ -188,7 +188,7 @@ impl ReceivedContexts {
         }
         // A folder changes when a version is added. Versions that trees use have further links, which keep the content.
         for file in names("files").filter(|file| is_old(file.metadata().and_then(|metadata| metadata.modified()))) {
-            let _ = fs::remove_dir_all(file.path());
+            let _ = orch_engine::depth::remove_all(file.path());
         }
     }
 }
@@ -200,7 +200,7 @@ impl ReceivedContexts {
         if File::open(&tree).is_ok_and(|root| root.try_lock().is_err()) {
             return;
         }
-        let _ = fs::remove_dir_all(tree);
+        let _ = orch_engine::depth::remove_all(tree);
         let _ = fs::remove_file(self.folder.join("lists").join(id));
     }
 
