@@ -442,13 +442,21 @@ fn remove_tree(directory: &Path) -> Result<(), CgroupError> {
     if !fs::remove_dir(directory).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
         return Ok(());
     }
-    if let Ok(entries) = fs::read_dir(directory) {
-        for entry in entries.flatten() {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                remove_tree(&entry.path())?;
-            }
-        }
+    with_descendants(directory).iter().rev().try_for_each(|group| remove_leaf(group))
+}
+
+/// A group and all below it, parents first. Without recursion: a container with writable cgroups decides the depth.
+fn with_descendants(directory: &Path) -> Vec<PathBuf> {
+    let (mut all, mut waiting) = (Vec::new(), vec![directory.to_owned()]);
+    while let Some(group) = waiting.pop() {
+        let entries = fs::read_dir(&group).into_iter().flatten().flatten();
+        waiting.extend(entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())).map(|it| it.path()));
+        all.push(group);
     }
+    all
+}
+
+fn remove_leaf(directory: &Path) -> Result<(), CgroupError> {
     let mut pause = Duration::from_millis(1);
     loop {
         match fs::remove_dir(directory) {
@@ -529,17 +537,14 @@ fn inherit_cpuset(directory: &Path) -> Result<(), CgroupError> {
 }
 
 pub(super) fn collect_procs(directory: &Path, found: &mut BTreeSet<i32>) -> Result<(), CgroupError> {
-    let path = directory.join("cgroup.procs");
-    match fs::read_to_string(&path) {
-        Ok(text) => found.extend(text.split_whitespace().filter_map(|word| word.parse::<i32>().ok())),
-        // Removed, or a threaded child, whose processes its domain lists.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) if matches!(error.raw_os_error(), Some(libc::ENODEV | libc::EOPNOTSUPP)) => {}
-        Err(source) => return Err(CgroupError::Read { path, source }),
-    }
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect_procs(&entry.path(), found)?;
+    for group in with_descendants(directory) {
+        let path = group.join("cgroup.procs");
+        match fs::read_to_string(&path) {
+            Ok(text) => found.extend(text.split_whitespace().filter_map(|word| word.parse::<i32>().ok())),
+            // Removed, or a threaded child, whose processes its domain lists.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENODEV | libc::EOPNOTSUPP)) => {}
+            Err(source) => return Err(CgroupError::Read { path, source }),
         }
     }
     Ok(())
