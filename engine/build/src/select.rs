@@ -1,6 +1,6 @@
 //! Finds the sources of a copy: paths, patterns, downloads, here-documents.
 
-use std::io;
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use orch_dockerfile::wildcard::{Wildcard, is_pattern};
 use orch_engine::image::Digest;
 
 use crate::error::StepFailure;
-use crate::tree::{Found, Tree, is_folder, join};
+use crate::tree::{Child, Found, Tree, is_folder, join};
 
 /// Something to copy.
 pub(crate) enum Piece {
@@ -133,45 +133,38 @@ fn missing(tree: &Tree, path: &[u8]) -> StepFailure {
 
 /// Paths that match a pattern part by part. With `--parents`, `**` matches any number of folders.
 fn matching(tree: &Tree, pattern: &[u8], deep: bool) -> Result<Vec<Vec<u8>>, StepFailure> {
-    let parts: Vec<&[u8]> = pattern.split(|byte| *byte == b'/').collect();
+    let mut parts: Vec<&[u8]> = pattern.split(|byte| *byte == b'/').collect();
+    parts.dedup_by(|part, before| deep && *part == b"**" && part == before);
     let first = parts.iter().position(|part| is_pattern(part)).unwrap_or(parts.len());
-    let mut found = Vec::new();
-    let beginning = parts[..first].join(&b'/');
-    descend(tree, &beginning, &parts[first..], deep, &mut found)?;
-    found.sort();
-    found.dedup();
-    Ok(found)
-}
-
-fn descend(tree: &Tree, path: &[u8], parts: &[&[u8]], deep: bool, into: &mut Vec<Vec<u8>>) -> Result<(), StepFailure> {
-    let Some((part, rest)) = parts.split_first() else {
-        into.push(path.to_vec());
-        return Ok(());
-    };
-    let invalid = || StepFailure::new(format!("invalid pattern {:?}", String::from_utf8_lossy(part)));
-    let wildcard = Wildcard::parse(part).ok_or_else(invalid)?;
-    // Below the pattern's beginning links are not followed.
-    let Some(found) = tree.find(path, true)? else { return Ok(()) };
-    if !is_folder(&found.stat) {
-        return Ok(());
-    }
-    let is_any_depth = deep && *part == b"**";
-    if is_any_depth {
-        descend(tree, path, rest, deep, into)?;
-    }
-    let listed = |source: io::Error| StepFailure::new(format!("cannot list {}: {source}", shown(path)));
-    crate::tree::check_depth(path, path)?;
-    let folder = tree.open_folder(&found.folder, &found.name).map_err(listed)?;
-    for child in tree.children(&folder, &found.path).map_err(listed)? {
-        let name = child.name.as_bytes();
-        let below = join(path, name);
-        if is_any_depth {
-            if is_folder(&child.stat) {
-                descend(tree, &below, parts, deep, into)?;
+    let mut paths = BTreeSet::from([parts[..first].join(&b'/')]);
+    for (place, part) in parts.iter().enumerate().skip(first) {
+        let invalid = || StepFailure::new(format!("invalid pattern {:?}", String::from_utf8_lossy(part)));
+        let wildcard = Wildcard::parse(part).ok_or_else(invalid)?;
+        let (is_any_depth, is_last) = (deep && *part == b"**", place + 1 == parts.len());
+        let mut waiting = Vec::from_iter(std::mem::take(&mut paths));
+        while let Some(path) = waiting.pop() {
+            if is_any_depth && paths.contains(&path) {
+                continue;
             }
-        } else if wildcard.matches(name) && (rest.is_empty() || is_folder(&child.stat)) {
-            descend(tree, &below, rest, deep, into)?;
+            let Some(children) = list(tree, &path)? else { continue };
+            // Below the pattern's beginning links are not followed.
+            let children = children.iter().filter(|child| is_folder(&child.stat) || (is_last && !is_any_depth));
+            let names = children.map(|child| child.name.as_bytes());
+            if is_any_depth {
+                waiting.extend(names.map(|name| join(&path, name)));
+                paths.insert(path);
+            } else {
+                paths.extend(names.filter(|name| wildcard.matches(name)).map(|name| join(&path, name)));
+            }
         }
     }
-    Ok(())
+    Ok(paths.into_iter().collect())
+}
+
+/// The entries of the folder at `path`; `None` if there is no folder.
+fn list(tree: &Tree, path: &[u8]) -> Result<Option<Vec<Child>>, StepFailure> {
+    let Some(found) = tree.find(path, true)?.filter(|found| is_folder(&found.stat)) else { return Ok(None) };
+    crate::tree::check_depth(path, path)?;
+    let children = tree.open_folder(&found.folder, &found.name).and_then(|folder| tree.children(&folder, &found.path));
+    children.map(Some).map_err(|source| StepFailure::new(format!("cannot list {}: {source}", shown(path))))
 }

@@ -193,6 +193,20 @@ fn context_may_have_more_linked_files_than_the_agent_has_descriptors() {
 }
 
 #[test]
+fn pattern_with_many_double_stars_matches_at_any_depth() {
+    let host = Host::with_busybox();
+    let deep = "d/".repeat(30);
+    for file in ["a/f", "a/x/y/f", "a/x/other", "b/d/f", &format!("b/{deep}f")] {
+        host.write(&format!("context/{file}"), "");
+    }
+    let (stars, ways) = ("**/".repeat(20_000), "**/d/".repeat(12));
+    let copy = format!("COPY --parents a/{}f b/{ways}f /o/", "${A}".repeat(10));
+    build(&host, &format!("FROM busybox\nARG A={stars}\n{copy}"), &[]).ok();
+    let found = host.orch(&["container", "run", "--rm", "try", "sh", "-c", "find /o -type f | sort"]).ok();
+    assert_eq!(found.stdout, format!("/o/a/f\n/o/a/x/y/f\n/o/b/{deep}f\n"));
+}
+
+#[test]
 fn deep_trees_are_copied_with_few_descriptors_and_deeper_ones_refused() {
     let host = Host::with_busybox();
     let agent = host.agent().expect("an agent runs");

@@ -10,6 +10,7 @@ use futures_util::{StreamExt, stream};
 use orch_api::node::ImageView;
 use orch_api::query::ImageListQuery;
 use orch_api::routes;
+use orch_dockerfile::wildcard::Wildcard;
 use serde_json::{Value, json};
 
 use super::{digests, familiar, tagged, tagged_names};
@@ -93,22 +94,12 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
     Ok(Json(listed).into_response())
 }
 
-/// Whether `repository:tag` matches a pattern with `*` and `?`, with or without a tag. `*` does not match a slash.
+/// Whether `repository:tag` matches a pattern, with or without a tag.
 fn is_like(name: &str, pattern: &str) -> bool {
     let repository = name.rsplit_once(':').map_or(name, |(repository, _)| repository);
     let has_tag = pattern.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    glob((if has_tag { name } else { repository }).as_bytes(), pattern.as_bytes())
-}
-
-fn glob(text: &[u8], pattern: &[u8]) -> bool {
-    match (text, pattern) {
-        ([], []) => true,
-        (_, [b'*', rest @ ..]) => {
-            glob(text, rest) || text.split_first().is_some_and(|(first, after)| *first != b'/' && glob(after, pattern))
-        }
-        ([first, after @ ..], [wanted, rest @ ..]) => (first == wanted || *wanted == b'?') && glob(after, rest),
-        _ => false,
-    }
+    let text = if has_tag { name } else { repository };
+    Wildcard::parse(pattern.as_bytes()).is_some_and(|wildcard| wildcard.matches(text.as_bytes()))
 }
 
 #[cfg(test)]
@@ -120,6 +111,9 @@ mod tests {
         assert!(is_like("redis:7", "redis"));
         assert!(is_like("redis:7", "redis:*"));
         assert!(is_like("kit-a1:saved", "kit-a1*"));
+        assert!(is_like("redis:7", "redis:[5-7]"));
+        assert!(!is_like("host/redis:7", "*"));
+        assert!(!is_like("a-name-of-some-length:7", &("*".repeat(65_000) + "#")));
         assert!(!is_like("redis:7", "redis:6"));
         assert!(!is_like("host/redis:7", "redi"));
     }
