@@ -87,6 +87,7 @@ codes! {
     NO_DEVICE = 223, "A service asks for a GPU or another device that no CDI file on the host describes. The tools of the device's vendor write such a file to /etc/cdi; `orch system info` lists the devices that containers can get.";
     NO_PARENT = 224, "The host has no interface of the name that a network has as `parent`. `ip link` lists the interfaces; `eth0.20` is VLAN 20 on `eth0`.";
     NOT_IN_A_COPY = 225, "A copy of a stack (`--copy`) runs beside its original. With the host's network, or with addresses on a LAN, both would use the same ports or addresses.";
+    NOT_FOR_KUBERNETES = 226, "The stack cannot be exported to Kubernetes as it is: Kubernetes does not allow a name, or a service would not run or would lose a protection. docs/kubernetes.md lists the cases.";
     NOT_CARRIED_OUT = 301, "The Compose specification has this key, and orch reads and checks it, but does not support it.";
     OBSOLETE = 302, "The key is obsolete and ignored.";
     BOOLEAN_WORD = 303, "YAML 1.2 knows only `true` and `false`.";
@@ -97,4 +98,5 @@ codes! {
     SELECTION = 308, "The command line names a service that the stack does not have.";
     SHELL_OPERATOR = 309, "A command is started without a shell, so `&&`, `;`, `|`, `<` and `>` do nothing in it. Start a shell that reads them: `command: [sh, -c, \"first && second\"]`.";
     DROPPED_IN_A_COPY = 310, "Only one stack can have a fixed subnet, address or interface name, so a copy (`--copy`) gets others. Programs that have these numbers in their settings should use the names of services.";
+    LOST_IN_KUBERNETES = 311, "The export to Kubernetes leaves a setting out, or the setting acts differently there, or it needs something from you. docs/kubernetes.md lists the cases.";
 }

@@ -149,6 +149,10 @@ impl Cron {
         None
     }
 
+    pub(crate) fn weekdays(&self) -> impl Iterator<Item = i8> {
+        (0..7).filter(|day| contains(self.weekdays, *day))
+    }
+
     fn matches_date(&self, date: Date) -> bool {
         let day = contains(self.days, date.day());
         let weekday = contains(self.weekdays, date.weekday().to_sunday_zero_offset());

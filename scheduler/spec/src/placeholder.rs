@@ -32,7 +32,7 @@ pub(crate) const NAMES: [&str; 9] = [
 ];
 
 /// The text with a value for each name in braces that has one.
-pub(crate) fn replace(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
+pub fn replace(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     let mut filled = String::with_capacity(text.len());
     let mut parts = text.split("{{");
     filled.push_str(parts.next().unwrap_or_default());

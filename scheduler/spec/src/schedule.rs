@@ -89,6 +89,17 @@ impl Schedule {
         self.cron.next(after, &self.zone).and_then(|next| u64::try_from(next.as_millisecond()).ok())
     }
 
+    /// The days of the week that the expression allows; Sunday is 0.
+    pub fn weekdays(&self) -> impl Iterator<Item = i8> {
+        self.cron.weekdays()
+    }
+
+    /// The name of its time zone, in the letter case of the IANA database.
+    #[must_use]
+    pub fn iana_zone(&self) -> &str {
+        self.zone.iana_name().unwrap_or(&self.time_zone)
+    }
+
     /// The last scheduled time after `from` and up to `now`.
     #[must_use]
     pub fn last(&self, from: u64, now: u64) -> Option<u64> {
