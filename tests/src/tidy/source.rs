@@ -20,7 +20,7 @@ const UNSAFE_PLACE: &str = "engine/src/sys";
 const API_PATH_PLACES: &[&str] = &["scheduler/api/src/routes", "engine/registry/", "scheduler/spec/src/log_driver.rs"];
 
 /// Folders of pure crates: no order may depend on a hasher, no time or chance come from outside.
-const PURE_FOLDERS: &[&str] = &["scheduler/core/src/"];
+const PURE_FOLDERS: &[&str] = &["scheduler/core/src/", "scheduler/kubernetes/src/"];
 
 /// A Rust file's text in two, each with as many lines as the whole: the code without comments and string contents, and the comments.
 #[must_use]
