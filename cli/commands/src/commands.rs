@@ -203,7 +203,7 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
         Command::Explain { code } => return system::explain(&code),
         Command::Completion { shell, words } => return manual::completion(shell, &words),
         Command::Man { dir, words } => return manual::man(dir.as_deref(), &words),
-        Command::Config(args) if args.command.is_none() && !args.resolve_image_digests && !args.lock_image_digests => {
+        Command::Config(args) if args.command.is_none() && !config::may_ask_agent(&args) => {
             return config::run(settings, &args);
         }
         Command::Graph(args) => return graph::run(settings, &args),
@@ -357,6 +357,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Volume(command) => volume::run(settings, command).await,
         Command::Secret(command) => object::run(settings, "secret", command).await,
         Command::Config(Config { command: Some(command), .. }) => object::run(settings, "config", command).await,
+        Command::Config(args) if config::kubernetes::is_wanted(&args) => config::kubernetes::run(settings, &args).await,
         Command::Config(args) => config::with_digests(settings, &args).await,
         Command::Network(command) => network::run(settings, command).await,
         Command::Cluster(ClusterCommand::Upgrade(args)) => servers::upgrade::run(settings, &args).await,

@@ -55,6 +55,11 @@ impl Remote {
         Self::new(vec![(ssh.to_string(), Endpoint::Other(Arc::new(ssh)))], None)
     }
 
+    /// Whether it reaches a host by ssh, which starts the agent there if none runs.
+    pub(crate) fn uses_ssh(&self) -> bool {
+        self.hosts.iter().any(|(_, endpoint)| matches!(endpoint, Endpoint::Other(_)))
+    }
+
     /// The host that was used last.
     pub(crate) async fn endpoint(&self) -> Option<&Endpoint> {
         self.hosts.get(self.chosen.lock().await.as_ref()?.place).map(|(_, endpoint)| endpoint)

@@ -1,5 +1,6 @@
 //! Loads the stack file with the file system and environment of this process, and prints its problems.
 
+mod export;
 mod locked;
 pub(crate) mod outline;
 

@@ -23,7 +23,7 @@ const UNSUPPORTED_COMMANDS: &[(&str, &str, &str, &str)] = &[
         "orch cannot publish stack files to registries yet",
         "share the file itself; `orch push` pushes the images of services with a `build` section",
     ),
-    ("", "bridge", "orch does not convert stack files to other formats", "`orch config` prints the merged file"),
+    ("", "bridge", "there is no `orch bridge`", "`orch config --format kubernetes` or `helm` converts the stack file"),
     (
         "",
         "alpha",

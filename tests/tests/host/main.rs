@@ -33,6 +33,7 @@ mod ingress;
 mod ingress_keys;
 mod ingress_transparency;
 mod jobs;
+mod kubernetes;
 mod lan;
 mod large;
 mod lifecycle;

@@ -30,9 +30,12 @@ pub(crate) struct Config {
     /// Manage external configs; without a subcommand, the stack file is validated
     #[command(subcommand)]
     pub command: Option<ObjectCommand>,
-    /// Output format: `yaml` or `json`
-    #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"])]
+    /// Output format: `yaml`, `json`, `kubernetes` (manifests) or `helm` (a chart, in the folder of `-o`)
+    #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json", "kubernetes", "helm"])]
     pub format: Option<String>,
+    /// Put the contents of secrets into the manifests or the chart
+    #[arg(long)]
+    pub with_secrets: bool,
     /// Print only the service names
     #[arg(id = "only-services", long = "services")]
     pub services: bool,

@@ -1,5 +1,7 @@
 //! `config`: prints the merged stack file in canonical form.
 
+pub(crate) mod kubernetes;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
@@ -14,6 +16,11 @@ use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::settings::Settings;
 use crate::stack_file::{self, Loaded};
+
+/// Whether the options need more than the stack file.
+pub(crate) fn may_ask_agent(args: &Config) -> bool {
+    args.resolve_image_digests || args.lock_image_digests || kubernetes::is_wanted(args)
+}
 
 /// `config`.
 pub(crate) fn run(settings: &Settings, args: &Config) -> Result<Exit> {
