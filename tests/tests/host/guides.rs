@@ -52,6 +52,11 @@ fn guide_of_releases_runs_as_shown() {
 }
 
 #[test]
+fn guide_of_kubernetes_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/kubernetes.md");
+}
+
+#[test]
 fn guide_of_migrations_runs_as_shown() {
     guide::run(&Host::with_busybox(), "docs/guides/migration.md");
 }
