@@ -185,8 +185,9 @@ class Machine:
         self.eventually("it boots", "systemctl is-system-running | grep -qxE 'running|degraded'")
 
     def story(self):
-        """Failed units, and the last lines of the agent's log."""
-        return self.try_sh("systemctl --failed --no-legend; journalctl -u orch -n 30 --no-pager -o cat")[1]
+        """Failed units, and the last lines of the agent's log; those of the console, if the machine does not answer."""
+        said = self.try_sh("systemctl --failed --no-legend; journalctl -u orch -n 30 --no-pager -o cat")[1]
+        return said or self.console.read_text(errors="replace")[-6000:]
 
 
 class Fleet:
