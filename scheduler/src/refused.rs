@@ -50,6 +50,7 @@ impl From<Refusal> for Refused {
         let reason = match refusal {
             Refusal::Selection(_) => Some(Reason::InvalidFile),
             Refusal::Unmet(Unmet::OtherStack(_)) => Some(Reason::OtherStack),
+            Refusal::Unmet(Unmet::OtherVersion(_)) => Some(Reason::OtherVersion),
             _ => None,
         };
         let detail = ErrorDetail::new(refusal.code().into(), refusal.to_string()).with_reason(reason);

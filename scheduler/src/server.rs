@@ -6,6 +6,7 @@ mod before_up;
 mod binds;
 mod change;
 pub mod cluster;
+mod definition;
 mod encryption;
 mod image;
 mod ingress;
@@ -149,6 +150,8 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .serve(&routes::REMOVE_NODE, node::remove)
         .serve(&routes::SERVICES, service::services)
         .serve(&routes::SERVICE, service::service)
+        .serve(&routes::SERVICE_DEFINITION, definition::show)
+        .serve(&routes::PUT_SERVICE, definition::put)
         .serve(&routes::REMOVE_SERVICE, service::remove)
         .serve(&routes::UPDATE_SERVICE, service::update)
         .serve(&routes::ROLL_BACK_SERVICE, service::rollback)

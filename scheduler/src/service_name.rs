@@ -2,6 +2,7 @@
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::State;
+use orch_spec::swarm;
 
 /// Finds a service by its name, and returns its stack and name.
 pub(crate) fn find(state: &State, name: &str) -> Result<Option<(String, String)>, ErrorDetail> {
@@ -10,6 +11,12 @@ pub(crate) fn find(state: &State, name: &str) -> Result<Option<(String, String)>
     let full = all().find(|(stack, service)| {
         [format!("{stack}_{service}"), format!("{stack}/{service}")].iter().any(|it| it == name)
     });
+    let has_swarms_name = |(stack, service): &(&String, &String)| {
+        let labels = || &state.revision(state.stacks[*stack].services[*service].revision).spec.labels;
+        *service == name && swarm::is_alone(stack, service, labels())
+            || name.len() == swarm::ID_LENGTH && swarm::service_id(stack, service) == name
+    };
+    let full = full.or_else(|| all().find(has_swarms_name));
     // A copy does not make the names of its original ambiguous.
     let mut alone = all().filter(|(stack, service)| *service == name && state.original_of(stack) == *stack);
     match (full, alone.next(), alone.next()) {

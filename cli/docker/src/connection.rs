@@ -3,6 +3,7 @@
 //! The HTTP library takes the end of input for a client that has gone, and drops the request. So that end is reported only once the client has
 //! closed the connection altogether.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,6 +12,16 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, Sleep, sleep};
+
+/// Tells the requests of one connection from those of others.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConnectionId(pub(crate) u32);
+
+impl ConnectionId {
+    pub(crate) fn random() -> Self {
+        Self(u32::try_from(RandomState::new().hash_one(0) >> 32).unwrap_or_default())
+    }
+}
 
 /// How often it is checked whether a client that has closed its half is gone altogether.
 const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);

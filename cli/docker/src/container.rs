@@ -4,7 +4,7 @@ mod absolute_names;
 pub(crate) mod archive;
 pub(crate) mod changes;
 pub(crate) mod create;
-mod describe;
+pub(crate) mod describe;
 pub(crate) mod endpoint;
 mod image_defaults;
 pub(crate) mod inspect;
@@ -18,6 +18,7 @@ pub(crate) mod session;
 mod stack;
 pub(crate) mod state;
 pub(crate) mod support;
+pub(crate) mod swarm_label;
 pub(crate) mod top;
 
 use orch_api::client::ClientError;
@@ -37,10 +38,20 @@ impl Docker {
         let (owner, alias) = name.split_once('/').map_or((name, None), |(owner, alias)| (owner, Some(alias)));
         let view = self.orch.call(&routes::CONTAINER, [owner], &()).await.map_err(|e| missing(e, reference))?;
         // `web/db` is the container that `web` has linked as `db`.
-        let Some(alias) = alias else { return Ok(view) };
+        let Some(alias) = alias else { return Ok(self.with_swarms_labels(vec![view]).await.remove(0)) };
         let links = self.details(&view.id).await?.links();
         let (target, _) = links.iter().find(|(_, known)| known == alias).ok_or_else(|| no_such(reference))?;
         self.orch.call(&routes::CONTAINER, [target], &()).await.map_err(|e| missing(e, reference))
+    }
+
+    /// In a cluster, gives the containers of tasks the labels of Swarm. They are derived here, so no container is recreated for them.
+    async fn with_swarms_labels(&self, mut views: Vec<ContainerView>) -> Vec<ContainerView> {
+        if views.iter().any(|view| !view.stack.is_empty())
+            && let Some(cluster) = self.cluster().await
+        {
+            views.iter_mut().for_each(|view| swarm_label::add(&mut view.labels, &cluster.node));
+        }
+        views
     }
 }
 

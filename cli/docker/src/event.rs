@@ -32,10 +32,13 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Within this time, events of earlier requests have come from the agent.
 const AGENT_EVENT_DELAY: Duration = Duration::from_millis(50);
 
+/// The kinds of events whose scope is the cluster.
+pub(crate) const SWARM_KINDS: [&str; 4] = ["service", "node", "secret", "config"];
+
 /// An event.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Event {
-    /// `container`, `image`, `network`, `volume`.
+    /// `container`, `image`, `network`, `volume`, or one of [`SWARM_KINDS`].
     pub(crate) kind: &'static str,
     pub(crate) action: String,
     /// Id or name of the object.
@@ -46,12 +49,16 @@ pub(crate) struct Event {
 }
 
 impl Event {
+    fn scope(&self) -> &'static str {
+        if SWARM_KINDS.contains(&self.kind) { "swarm" } else { "local" }
+    }
+
     fn to_json(&self) -> Value {
         let mut event = json!({
             "Type": self.kind,
             "Action": self.action,
             "Actor": { "ID": self.id, "Attributes": self.attributes },
-            "scope": "local",
+            "scope": self.scope(),
             "time": self.time / 1_000_000_000,
             "timeNano": self.time,
         });
@@ -86,11 +93,12 @@ impl Event {
         };
         filters.any("type", |kind| kind == self.kind)
             && filters.any("event", action)
-            && filters.any("scope", |scope| scope == "local")
+            && filters.any("scope", |scope| scope == self.scope())
             && filters.any("image", image)
             && about("container")
             && about("network")
             && about("volume")
+            && SWARM_KINDS.into_iter().all(about)
             && filters.labels(&self.attributes)
     }
 }
@@ -119,7 +127,7 @@ impl Journal {
         self.push(Event { kind, action: action.to_owned(), id: id.to_owned(), attributes, time });
     }
 
-    fn push(&self, mut event: Event) {
+    pub(crate) fn push(&self, mut event: Event) {
         let count = {
             let mut entries = self.entries.lock();
             if event.action == "die"
@@ -187,10 +195,16 @@ pub(crate) async fn follow_agent(api: Weak<Docker>) {
 async fn copy(api: &Weak<Docker>, query: EventQuery) -> Option<u64> {
     let orch = api.upgrade()?.orch.clone();
     let mut lines = orch.call(&routes::NODE_EVENTS, [], &query).await.ok()?;
-    let mut last = 0;
-    while let Ok(Some(event)) = lines.next().await {
+    let (mut last, mut node) = (0, api.upgrade()?.cluster().await.map(|cluster| cluster.node));
+    while let Ok(Some(mut event)) = lines.next().await {
+        let docker = api.upgrade()?;
+        // A single host becomes a cluster without a restart of its agent.
+        if node.is_none() && query.follow && event.action == "create" && event.labels.contains_key("orch.stack") {
+            node = docker.cluster().await.map(|cluster| cluster.node);
+        }
+        node.iter().for_each(|node| crate::container::swarm_label::add(Arc::make_mut(&mut event.labels), node));
         last = event.number;
-        api.upgrade()?.events.push(container_event(event));
+        docker.events.push(container_event(event));
     }
     Some(last)
 }

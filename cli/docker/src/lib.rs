@@ -86,6 +86,7 @@ impl DockerApi {
         };
         let inner = Arc::new(docker);
         tokio::spawn(event::follow_agent(Arc::downgrade(&inner)));
+        tokio::spawn(swarm::event::follow(Arc::downgrade(&inner)));
         Self { inner }
     }
 

@@ -12,14 +12,16 @@ use axum::response::IntoResponse;
 use jiff::Timestamp;
 use orch_api::control::{NetworkConnect, NetworkCreate, NetworkView};
 use orch_api::node::ContainerView;
-use orch_api::query::ContainerListQuery;
+use orch_api::query::{ContainerListQuery, TaskQuery};
 use orch_api::routes;
+use orch_spec::assignment::DesiredTask;
+use orch_spec::swarm;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::body::{self, Query};
-use crate::container::endpoint::{hash, id, is_named, links, mac, shown_settings};
+use crate::container::endpoint::{find_network, hash, id, links, mac, shown_settings};
 use crate::container::list::is_alive;
 use crate::container::record::{own_labels, project_labels};
 use crate::container::request::EndpointSettings;
@@ -32,6 +34,10 @@ use crate::{Docker, any_case};
 const BUILT_IN: &[(&str, &str)] = &[("bridge", "bridge"), ("host", "host"), ("none", "null")];
 /// The addresses of a removed container are released shortly after the answer to its removal.
 const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// `docker stack rm` removes the networks straight after the services, whose containers have their grace period yet.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// An interface is created within milliseconds.
 const INTERFACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// On a busy host, the kernel's network lock is held for seconds.
@@ -96,13 +102,8 @@ impl Docker {
 
     /// A network by name, id, or the beginning of the id.
     pub(crate) async fn network(&self, reference: &str) -> Answer<NetworkView> {
-        let networks = self.networks().await?;
-        let by_name = networks.iter().position(|network| network.name == reference);
-        // A whole id counts more than a name, which any client can choose.
-        let by_id = networks.iter().position(|network| id(network) == reference);
-        let found = by_id.or(by_name).or_else(|| networks.iter().position(|network| is_named(network, reference)));
-        let missing = || Refusal::not_found(format!("network {reference} not found"));
-        found.and_then(|at| networks.into_iter().nth(at)).ok_or_else(missing)
+        let found = find_network(&self.networks().await?, reference).cloned();
+        found.ok_or_else(|| Refusal::not_found(format!("network {reference} not found")))
     }
 
     fn network_event(&self, action: &str, network: &NetworkView, container: Option<&str>) {
@@ -163,6 +164,10 @@ fn document(network: &NetworkView, containers: &[ContainerView], in_cluster: boo
     let mut labels = own_labels(&network.labels);
     if !network.stack.is_empty() {
         labels.extend(project_labels(&network.stack, "network", &network.key));
+    }
+    // `docker stack deploy` and `rm` find the networks of a stack by it. That of a single service goes with its stack.
+    if in_cluster && !network.stack.is_empty() && !swarm::is_own_network_key(&network.key) {
+        labels.insert(swarm::NAMESPACE.to_owned(), network.stack.clone());
     }
     let created = Timestamp::from_millisecond(i64::try_from(network.created_at).unwrap_or(0)).unwrap_or_default();
     json!({
@@ -309,7 +314,8 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
     }
     let subnets = |is_ipv6: bool| config.iter().filter(|pool| pool.subnet.contains(':') == is_ipv6).count();
     let unsupported = [
-        (scope == "swarm" || ingress, "networks of this scope", "`orch network create --driver overlay` spans nodes"),
+        (scope == "swarm" && driver != "overlay", "networks of this scope", "the driver `overlay` spans nodes"),
+        (ingress, "ingress networks", "every node publishes the ports of services without one"),
         (
             config_only || any_case::is_set(&config_from),
             "networks that only hold a configuration",
@@ -397,6 +403,20 @@ impl Docker {
         Ok(())
     }
 
+    /// Waits until the tasks on a network are gone, if all of them are being removed.
+    async fn await_leaving_tasks(&self, network: &NetworkView) -> Answer<()> {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while Instant::now() < deadline {
+            let mut tasks = self.orch.call(&routes::TASKS, [], &TaskQuery::default()).await?;
+            tasks.retain(|task| task.networks.values().any(|it| it.network == network.name));
+            if tasks.is_empty() || tasks.iter().any(|task| task.desired != DesiredTask::Removed) {
+                break;
+            }
+            tokio::time::sleep(STOP_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     async fn remove_network(&self, network: &NetworkView) -> Answer<()> {
         let deadline = Instant::now() + ADDRESS_RELEASE_TIMEOUT;
         let removed = loop {
@@ -429,6 +449,13 @@ pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(reference): P
     if is_built_in(&network) {
         let message = format!("{} is a pre-defined network and cannot be removed", network.name);
         return Err(Refusal::new(StatusCode::FORBIDDEN, message));
+    }
+    if docker.cluster().await.is_some() {
+        // Also a service without tasks: it could not get any.
+        if network.declared {
+            return Err(Refusal::invalid(format!("network {} is in use by a service", network.name)));
+        }
+        docker.await_leaving_tasks(&network).await?;
     }
     let members = docker.members(&network).await?;
     if network.stack.is_empty() && !members.iter().any(keeps_network) {

@@ -41,9 +41,14 @@ impl Refusal {
         Self::new(StatusCode::CONFLICT, message)
     }
 
+    /// 501.
+    pub(crate) fn not_implemented(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, message)
+    }
+
     /// 501, with the command of orch that does it.
     pub(crate) fn unsupported(what: &str, instead: &str) -> Self {
-        Self::new(StatusCode::NOT_IMPLEMENTED, format!("orch does not support {what} through this API: {instead}"))
+        Self::not_implemented(format!("orch does not support {what} through this API: {instead}"))
     }
 
     /// Whether the object does not exist.

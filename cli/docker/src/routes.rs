@@ -10,6 +10,7 @@ use orch_api::router::{get, post};
 
 use crate::container::{archive, changes, create, inspect, lifecycle, list, log, session, top};
 use crate::refusal::Refusal;
+use crate::swarm::{cluster, node, object, service, task};
 use crate::{Docker, build, buildkit, event, exec, image, network, stats, swarm, system, volume};
 
 /// The routes, without the version in the path.
@@ -99,20 +100,30 @@ fn networks_and_volumes() -> Router<Arc<Docker>> {
 }
 
 fn cluster() -> Router<Arc<Docker>> {
-    let mut router = Router::new()
-        .route("/swarm", get(swarm::swarm))
+    Router::new()
+        .route("/swarm", get(cluster::inspect))
+        .route("/swarm/init", post(cluster::init))
+        .route("/swarm/leave", post(cluster::leave))
+        .route("/swarm/{*rest}", any(cluster::unsupported))
+        .route("/services", get(service::list))
+        .route("/services/create", post(service::create))
+        .route("/services/{id}", get(service::inspect).delete(service::remove))
+        .route("/services/{id}/update", post(service::update))
         .route("/services/{id}/logs", get(swarm::log::of_service))
+        .route("/tasks", get(task::list))
+        .route("/tasks/{id}", get(task::inspect))
         .route("/tasks/{id}/logs", get(swarm::log::of_task))
-        .route("/swarm/leave", post(swarm::leave))
-        .route("/swarm/{*rest}", any(swarm::change));
-    for kind in ["services", "tasks", "nodes", "secrets", "configs"] {
-        router = router
-            .route(&format!("/{kind}"), get(swarm::list))
-            .route(&format!("/{kind}/create"), post(swarm::change))
-            .route(&format!("/{kind}/{{id}}"), get(swarm::inspect).delete(swarm::change))
-            .route(&format!("/{kind}/{{id}}/update"), post(swarm::change));
-    }
-    router
+        .route("/nodes", get(node::list))
+        .route("/nodes/{id}", get(node::inspect).delete(node::remove))
+        .route("/nodes/{id}/update", post(node::update))
+        .route("/secrets", get(object::list))
+        .route("/secrets/create", post(object::create))
+        .route("/secrets/{id}", get(object::inspect).delete(object::remove))
+        .route("/secrets/{id}/update", post(object::update))
+        .route("/configs", get(object::list))
+        .route("/configs/create", post(object::create))
+        .route("/configs/{id}", get(object::inspect).delete(object::remove))
+        .route("/configs/{id}/update", post(object::update))
 }
 
 async fn unknown(uri: Uri) -> Refusal {

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tower::ServiceExt;
 
 use crate::DockerApi;
-use crate::connection::ClientStream;
+use crate::connection::{ClientStream, ConnectionId};
 use crate::refusal::Refusal;
 use crate::unread_body::ReadToEnd;
 use crate::version::{self, NEWEST};
@@ -53,7 +53,11 @@ pub async fn serve(listener: &UnixListener, api: &DockerApi) {
 }
 
 pub(crate) async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(stream: S, router: Router) {
-    let service = hyper::service::service_fn(move |request| answer(router.clone(), request));
+    let id = ConnectionId::random();
+    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(id);
+        answer(router.clone(), request)
+    });
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder
         .max_buf_size(MAX_HEADER_BYTES)

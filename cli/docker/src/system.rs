@@ -52,15 +52,15 @@ impl Docker {
     }
 }
 
-/// `GET` and `HEAD /_ping`. Answers without the agent, since clients ping first to learn the version.
-pub(crate) async fn ping(method: Method) -> Response<Body> {
+/// `GET` and `HEAD /_ping`. Answers also without the agent, since clients ping first to learn the version.
+pub(crate) async fn ping(State(docker): State<Arc<Docker>>, method: Method) -> Response<Body> {
     let mut response = Response::new(if method == Method::HEAD { Body::empty() } else { Body::from("OK") });
     let headers = response.headers_mut();
     for (name, value) in [
         ("content-type", "text/plain; charset=utf-8"),
         ("cache-control", "no-cache, no-store, must-revalidate"),
         ("pragma", "no-cache"),
-        ("swarm", "inactive"),
+        ("swarm", docker.swarm_state().await),
         ("builder-version", "2"),
     ] {
         headers.insert(name, HeaderValue::from_static(value));

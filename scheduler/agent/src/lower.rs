@@ -15,6 +15,7 @@ use orch_engine::volume::is_generated_name;
 use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork};
 use orch_spec::model::{HealthTest, LoggingSpec, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
 use orch_spec::ready::Ready;
+use orch_spec::swarm;
 use serde::{Deserialize, Serialize};
 
 /// Labels by which the agent identifies its containers. Image labels with this prefix are dropped, so that an image cannot claim to belong
@@ -600,6 +601,10 @@ fn labels(task: &TaskAssignment, cluster: &str, mut labels: BTreeMap<String, Str
         labels.insert(label::STACK.to_owned(), task.stack.clone());
         labels.insert(label::SERVICE.to_owned(), task.service.clone());
         labels.insert(label::SLOT.to_owned(), task.slot.to_string());
+        labels.extend(task.spec.labels.get(swarm::LABEL).map(|it| (swarm::LABEL.to_owned(), it.clone())));
+        if task.in_cluster && task.spec.deploy.mode.is_global() {
+            labels.insert(swarm::GLOBAL_LABEL.to_owned(), String::new());
+        }
         let mut compose = |key: &str, value: &str| labels.insert(format!("{}{key}", label::COMPOSE), value.to_owned());
         compose("project", &task.stack);
         compose("service", &task.service);

@@ -13,6 +13,9 @@ use crate::quorum::Quorum;
 /// Default port of a cluster.
 pub const PORT: u16 = 7373;
 
+/// The newest rule of the state machine that version 0.2.0 knows.
+pub const RULES_OF_0_2: u32 = 26;
+
 /// The cluster as one of its nodes sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -142,7 +145,7 @@ pub struct KnownManagers {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InitRequest {
-    /// Where others reach this node, `address` or `address:port`; empty = the address of the default route.
+    /// Where others reach this node, an address or an interface, with or without `:port`; neither = the address of the default route.
     pub advertise: String,
     /// Where it listens, `address:port`; empty = the port of `advertise` at all addresses.
     pub listen: String,

@@ -721,4 +721,7 @@ pub struct NodeView {
     /// Ports that it does not publish because another program uses them, each with the reason.
     #[serde(default)]
     pub unpublished: Vec<String>,
+    /// The log index of the last change of its role, availability or labels; 0 = there was none.
+    #[serde(default)]
+    pub settings_version: u64,
 }

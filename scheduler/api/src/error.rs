@@ -61,6 +61,8 @@ pub enum Reason {
     InvalidFile,
     /// The stack that the client has made is gone.
     OtherStack,
+    /// The object has changed since its client has read it.
+    OtherVersion,
     /// A path in a container does not exist, or leads through a file.
     PathMissing,
     /// A path in a container is on a read-only file system.

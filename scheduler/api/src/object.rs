@@ -29,6 +29,20 @@ pub struct ObjectUpdate {
     pub content: Arc<ContentBytes>,
 }
 
+/// Asks for other labels.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ObjectLabels {
+    /// All its labels.
+    pub labels: BTreeMap<String, String>,
+    /// The version that it must have.
+    pub version: u64,
+    /// The bytes that it must have, as base64.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub content: Option<Arc<ContentBytes>>,
+}
+
 /// One of them. A secret's content is in no answer, nor is its digest: a short secret could be guessed from that.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::model::ServiceSpec;
+use orch_spec::model::{ServiceSpec, VolumeSpec};
 use serde::{Deserialize, Serialize};
 
 pub use crate::control::UpdateView;
@@ -25,6 +25,9 @@ pub struct NodeUpdate {
     pub labels: BTreeMap<String, String>,
     /// Labels to take away.
     pub remove_labels: BTreeSet<String>,
+    /// The version that the node must have. Managers of 0.2.0 ignore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
 }
 
 /// A change of one service as it was applied. What is left out stays.
@@ -56,6 +59,53 @@ pub struct ServiceUpdate {
     pub force: bool,
 }
 
+/// Creates or replaces one service of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ServicePut {
+    /// All its settings, as in [`ServiceDefinition::spec`].
+    #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
+    pub spec: ServiceSpec,
+    /// How to create the volumes that are missing, by name. An external one belongs to no stack.
+    #[cfg_attr(test, schemars(with = "BTreeMap<String, crate::schema::Model>"))]
+    pub volumes: BTreeMap<String, VolumeSpec>,
+    /// The version that the service must have; `None` = it must not exist.
+    pub version: Option<u64>,
+    /// It gets the image that its reference means now, even if that is unchanged.
+    pub resolves_image: bool,
+    /// New containers although nothing changed.
+    pub force: bool,
+    /// It returns to the previous settings: with their image, and by the rules of a rollback.
+    pub is_rollback: bool,
+    /// How long its request has waited for the pull of the image, milliseconds.
+    pub pull_ms: u64,
+    /// A random number of its client's connection. Close writes of different services on one connection are one release.
+    pub connection: u32,
+}
+
+/// The settings of a service, for a client that changes them and writes them back.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ServiceDefinition {
+    /// Its specification, with its present number of replicas, and with the full names of networks, volumes, secrets and configs. A secret
+    /// or config of a stack file is `STACK/KEY`. A service without networks has one to itself.
+    #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
+    pub spec: ServiceSpec,
+    /// The same before the last change.
+    #[cfg_attr(test, schemars(with = "Option<crate::schema::Model>"))]
+    pub previous: Option<ServiceSpec>,
+    /// The log index of the last change; 0 outside of a cluster.
+    pub version: u64,
+    /// Milliseconds since the epoch; 0 outside of a cluster.
+    pub created_at: u64,
+    /// The time of the last change.
+    pub updated_at: u64,
+    /// The tasks that an update has yet to replace.
+    pub outdated_tasks: BTreeSet<String>,
+}
+
 /// A service with everything about it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -71,6 +121,9 @@ pub struct ServiceDetail {
     pub vips: BTreeMap<String, Vec<std::net::IpAddr>>,
     /// Its tasks.
     pub tasks: Vec<TaskView>,
+    /// What can be written back. Only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<ServiceDefinition>,
 }
 
 /// Why a task has its node and its state.

@@ -11,7 +11,7 @@ use crate::error::{Missing, Refusal};
 use crate::operation::{Answer, Changes, Moment, Targets};
 use crate::plan;
 use crate::settle::Settling;
-use crate::state::{Event, MeshPort, NetworkPhase, RevisionId, Stack, State, Task, Timer, vip_holder};
+use crate::state::{Event, MeshPort, NetworkPhase, RevisionId, ServiceVersion, Stack, State, Task, Timer, vip_holder};
 use crate::{dependency, endpoint, rollout, rules};
 
 impl State {
@@ -34,6 +34,7 @@ impl State {
             while self.judge_releases(entry, &mut changes) {
                 self.judge_requests(entry, &mut changes);
             }
+            self.record_versions(entry, &changes);
         }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
@@ -98,8 +99,11 @@ impl State {
             }
             Command::Member(change) => {
                 let (knew, had_releases) = (self.follows(rules::RESTART_FAILED), self.has_releases());
-                let former_rules = self.members.rules;
+                let (former_rules, had_service_labels) = (self.members.rules, self.follows(rules::SERVICE_LABELS));
                 self.members.change(change)?;
+                if !had_service_labels && self.follows(rules::SERVICE_LABELS) {
+                    plan::drop_labels_from_digests(self);
+                }
                 if !had_releases && self.has_releases() {
                     self.begin_releases(moment);
                 }
@@ -179,6 +183,14 @@ impl State {
                 return Ok(Answer::default());
             }
             Command::UpdateService(request) => (Origin::Specification, plan::plan_service(self, request, moment)?),
+            Command::PutService(request) => {
+                let origin = if request.is_rollback { Origin::Rollback } else { Origin::Specification };
+                (origin, plan::plan_put(self, request, moment)?)
+            }
+            Command::LabelObject(request) => {
+                self.label_object(moment, request)?;
+                return Ok(Answer::default());
+            }
             Command::CreateObject(request) => {
                 self.create_object(moment, request)?;
                 return Ok(Answer::default());
@@ -224,7 +236,7 @@ impl State {
             Command::Change { change, .. } if matches!(change.effect, Effect::Down(_)) => Some("down"),
             Command::Scale(_) => Some("scale"),
             Command::RollbackStack { .. } => Some("rollback"),
-            Command::UpdateService(_) | Command::ChangeObject(_) => Some("update"),
+            Command::UpdateService(_) | Command::PutService(_) | Command::ChangeObject(_) => Some("update"),
             _ => None,
         };
         let is_new = admitted.records().stack.as_ref().is_some_and(|stack| !self.stacks.contains_key(&stack.name));
@@ -458,7 +470,9 @@ impl State {
             former.chain([service.revision])
         });
         let released = self.releases.values().flat_map(|it| &it.kept).flat_map(|it| it.services.values());
-        let remembered: BTreeSet<RevisionId> = remembered.chain(released.map(|it| it.revision)).collect();
+        let versioned = self.versions.values().flat_map(BTreeMap::values).flat_map(ServiceVersion::revisions);
+        let remembered: BTreeSet<RevisionId> =
+            remembered.chain(released.map(|it| it.revision)).chain(versioned).collect();
         // Usually services refer to all of them, which avoids a scan of all tasks.
         if self.revisions.keys().all(|id| remembered.contains(id)) {
             return;

@@ -112,6 +112,7 @@ impl State {
             requests,
             tracked,
             releases,
+            versions,
             events,
         } = self;
         let records = tasks.len() + networks.len() + volumes.len() + nodes.len();
@@ -137,6 +138,7 @@ impl State {
         sum.add_items(kept_binds);
         sum.add_items(tracked);
         sum.add_items(releases);
+        sum.add_items(versions);
         sum.add_items(notifications);
         sum.add_items(secrets);
         sum.add_items(configs);

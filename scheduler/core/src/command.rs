@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, NodeReport, TaskId};
-use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec};
+use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec, VolumeSpec};
 pub use orch_spec::request::{Action, UpOptions};
 use orch_spec::request::{Change, Goal};
 use serde::{Deserialize, Serialize};
@@ -102,6 +102,8 @@ pub enum Command {
     CreateObject(NewObject),
     /// Change the content of a secret or config; services that use it are updated.
     ChangeObject(ChangeObject),
+    /// Replace the labels of a secret or config.
+    LabelObject(LabelObject),
     /// Remove an unused secret or config.
     RemoveObject {
         /// Secret or config.
@@ -164,6 +166,8 @@ pub enum Command {
     MoveTask(MoveTask),
     /// Change one service of an applied stack.
     UpdateService(UpdateService),
+    /// Create or replace one service, with its networks, volumes, secrets and configs.
+    PutService(PutService),
     /// Roll a service back to its previous version.
     RollbackService {
         /// The stack.
@@ -211,6 +215,9 @@ pub struct UpdateNode {
     pub labels: BTreeMap<String, String>,
     /// Labels to remove.
     pub remove_labels: BTreeSet<String>,
+    /// The [version](crate::Node::version) that the node must have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
 }
 
 /// See [`Command::StartRun`].
@@ -311,6 +318,46 @@ pub struct ChangeObject {
     pub name: String,
     /// The bytes.
     pub content: Arc<ContentBytes>,
+}
+
+/// See [`Command::LabelObject`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelObject {
+    /// Secret or config.
+    pub kind: ObjectKind,
+    /// Its name.
+    pub name: String,
+    /// All its labels.
+    pub labels: BTreeMap<String, String>,
+    /// The version that it must have.
+    pub version: u64,
+}
+
+/// See [`Command::PutService`].
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PutService {
+    /// The stack, which is created if it is missing.
+    pub stack: String,
+    /// The service.
+    pub service: String,
+    /// Its [definition](crate::State::definition).
+    #[serde(serialize_with = "orch_spec::model::sparse::service")]
+    pub spec: Arc<ServiceSpec>,
+    /// How to create the volumes that are missing, by name. An external one belongs to no stack.
+    pub volumes: BTreeMap<String, VolumeSpec>,
+    /// Image ID; empty = unchanged.
+    pub image_id: String,
+    /// The [version](crate::ServiceVersion) that the service must have; `None` = it must not exist.
+    pub version: Option<u64>,
+    /// Recreate containers even if nothing changed.
+    pub force: bool,
+    /// It returns to the previous settings: with their image, and by the rules of a rollback.
+    pub is_rollback: bool,
+    /// How long its request has waited for the pull of the image, milliseconds.
+    pub pull_ms: u64,
+    /// A random number of its client's connection. Close writes of different services on one connection are one release.
+    pub connection: u32,
 }
 
 /// See [`Command::UpdateService`].

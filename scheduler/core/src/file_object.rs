@@ -8,8 +8,8 @@ use std::sync::Arc;
 use orch_spec::model::ContentBytes;
 
 use crate::admit::{Origin, admit};
-use crate::command::{ChangeObject, Command, NewObject};
-use crate::error::{Clash, Missing, Refusal, SpecFault};
+use crate::command::{ChangeObject, Command, LabelObject, NewObject};
+use crate::error::{Clash, Missing, Refusal, SpecFault, Unmet};
 use crate::identity::sha256_hex;
 use crate::operation::{Changes, Moment};
 use crate::plan::{self, is_name};
@@ -92,6 +92,23 @@ impl State {
             }
         }
         Ok(warnings)
+    }
+
+    pub(crate) fn label_object(&mut self, moment: Moment, request: &LabelObject) -> Result<(), Refusal> {
+        let LabelObject { kind, name, labels, version } = request;
+        let word = kind.as_str();
+        let Some(object) = self.objects_mut(*kind).get_mut(name) else {
+            return Err(Missing::Object { kind: word, name: name.clone() }.into());
+        };
+        if object.version != *version {
+            return Err(Unmet::OtherVersion(format!("{word} {name}")).into());
+        }
+        if object.labels != *labels {
+            object.labels.clone_from(labels);
+            (object.version, object.updated_at) = (version + 1, moment.now_ms);
+            self.event(moment, word, "update", name, name, "", &[("version", (version + 1).to_string())]);
+        }
+        Ok(())
     }
 
     pub(crate) fn remove_object(&mut self, moment: Moment, kind: ObjectKind, name: &str) -> Result<(), Refusal> {

@@ -27,6 +27,7 @@ mod availability;
 mod checksum;
 mod command;
 mod crash;
+mod definition;
 mod dependency;
 pub mod drain;
 mod encryption;
@@ -68,6 +69,7 @@ mod state;
 mod suggest;
 mod tracking;
 mod trust;
+mod version;
 mod volume;
 mod volume_data;
 pub mod volume_move;
@@ -76,9 +78,9 @@ pub use address::Pool;
 pub use assignment::Assignments;
 pub use checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
 pub use command::{
-    Act, Action, ApplyStack, AttachTask, ChangeObject, Command, DetachTask, Down, Entry, MoveTask, NewNetwork,
-    NewObject, NewVolume, Outcome, PlaceVolume, ReserveAddress, RunOneOff, Scale, SetTaskDesired, StartRun, UpOptions,
-    UpdateNode, UpdateService, VolumeStep,
+    Act, Action, ApplyStack, AttachTask, ChangeObject, Command, DetachTask, Down, Entry, LabelObject, MoveTask,
+    NewNetwork, NewObject, NewVolume, Outcome, PlaceVolume, PutService, ReserveAddress, RunOneOff, Scale,
+    SetTaskDesired, StartRun, UpOptions, UpdateNode, UpdateService, VolumeStep,
 };
 pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
 pub use error::ProtectionFault;
@@ -110,5 +112,5 @@ pub use state::{
 pub use state::{Crash, Message, Notification, NotificationCommand, NotificationSettings};
 pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{OpenRequest, Progress, Release, ReleaseOrigin, ReleaseResult, Releases, TrackedRequest, Wish};
-pub use state::{Problem, ProblemKind};
+pub use state::{Problem, ProblemKind, Series, ServiceSettings, ServiceVersion};
 pub use trust::TrustCommand;

@@ -6,7 +6,7 @@ use orch_spec::assignment::{NetworkName, NodeFacts, NodeId, TaskId};
 use orch_spec::role::Role;
 
 use crate::command::UpdateNode;
-use crate::error::{Missing, Refusal};
+use crate::error::{Missing, Refusal, Unmet};
 use crate::job;
 use crate::operation::{Changes, Moment};
 use crate::rules;
@@ -188,14 +188,21 @@ impl State {
         request: &UpdateNode,
         changes: &mut Changes,
     ) -> Result<(), Refusal> {
-        let index = self.index;
+        let (index, has_versions) = (self.index, self.follows(rules::SWARM_WRITES));
         let Some(node) = self.nodes.get_mut(&request.node) else {
             return Err(Missing::Node(request.node.0.clone()).into());
         };
+        if request.version.is_some_and(|version| version != node.version) {
+            return Err(Unmet::OtherVersion(format!("node {}", node.facts.hostname)).into());
+        }
         let former = node.clone();
         node.availability = request.availability.unwrap_or(node.availability);
         node.labels.retain(|label, _| !request.remove_labels.contains(label));
         node.labels.extend(request.labels.clone());
+        // Also without a change: a new role follows in an entry of its own, and only one of two writers may get there.
+        if has_versions && (*node != former || request.version.is_some()) {
+            node.version = index;
+        }
         if *node == former {
             return Ok(());
         }
@@ -218,9 +225,10 @@ impl State {
                 roles.push((id.clone(), role));
             }
         }
+        let version = if self.follows(rules::SWARM_WRITES) { self.index } else { 0 };
         for (id, role) in roles {
             if let Some(node) = self.nodes.get_mut(&id) {
-                (node.role, node.changed) = (role, self.index);
+                (node.role, node.changed, node.version) = (role, self.index, version);
             }
             self.settle_node(moment, &id, changes);
         }

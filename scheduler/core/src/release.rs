@@ -4,6 +4,7 @@
 //! or origin cannot be without one. A release is judged as a request that waits until its services are ready.
 
 mod changes;
+mod series;
 mod snapshots;
 mod way_back;
 
@@ -13,7 +14,7 @@ use orch_spec::assignment::DesiredTask;
 use orch_spec::request::{Action, Effect, Goal, RequestResult};
 
 pub use self::way_back::Undo;
-use crate::command::{ApplyStack, Command, DataCommand, Entry, RestoreStack, RestoreTarget, UpOptions};
+use crate::command::{ApplyStack, Command, DataCommand, Entry, PutService, RestoreStack, RestoreTarget, UpOptions};
 use crate::operation::{Answer, Changes, Moment, Targets};
 use crate::prospect::Prospect;
 use crate::rules;
@@ -38,9 +39,10 @@ struct Occasion<'e> {
     is_attempt: bool,
     options: Option<&'e UpOptions>,
     restore: Option<&'e RestoreStack>,
+    write: Option<&'e PutService>,
     /// The services that it names.
     requested: BTreeSet<String>,
-    /// The services that the stack is to have, if it states them all.
+    /// The services that the stack is to have beside those that are deployed, if it states them all.
     file: Option<BTreeSet<&'e String>>,
     /// It gives the whole stack a former version.
     is_whole: bool,
@@ -64,6 +66,11 @@ impl<'e> Occasion<'e> {
                     Self { restore: Some(restore), is_whole: true, ..by(ReleaseOrigin::Restore) }
                 }
             },
+            Command::PutService(write) => {
+                let origin = if write.is_rollback { ReleaseOrigin::Rollback } else { ReleaseOrigin::ServiceUpdate };
+                // No file ever follows that would drop the services that its client has removed.
+                Self { write: Some(write), file: Some(BTreeSet::new()), ..by(origin) }
+            }
             Command::UpdateService(_) => by(ReleaseOrigin::ServiceUpdate),
             Command::RollbackService { .. } => by(ReleaseOrigin::Rollback),
             Command::RollbackStack { release, .. } => {
@@ -113,13 +120,14 @@ impl Releases {
     }
 
     /// Whether a change is a part of the present release.
-    fn continues(&self, origin: ReleaseOrigin, changed: &BTreeSet<String>, now_ms: u64) -> bool {
+    fn continues(&self, occasion: &Occasion<'_>, changed: &BTreeSet<String>, now_ms: u64) -> bool {
+        let origin = occasion.origin;
         self.present().filter(|present| present.origin == origin).is_some_and(|present| match origin {
             ReleaseOrigin::FailureAction => true,
             ReleaseOrigin::AutoUpdate => {
                 now_ms < present.created_at.saturating_add(AUTO_UPDATE_SPAN_MS) && present.unproved.is_disjoint(changed)
             }
-            _ => false,
+            _ => occasion.write.is_some_and(|write| self.takes(write, now_ms)),
         })
     }
 }
@@ -158,6 +166,11 @@ impl State {
                 self.record_release(moment, name, &occasion, &crate::initiator::requester(entry).unwrap_or_default());
             }
         }
+        if let Some(write) = occasion.write
+            && let Some(releases) = self.releases.get_mut(&write.stack)
+        {
+            releases.note_write(write, moment.now_ms, self.index);
+        }
         // A command must not succeed, and its release be rolled back later.
         if let Some(targets) = answer.targets.as_mut().filter(|_| occasion.options.is_some_and(|it| it.rollback))
             && let Some(ReleaseResult::Deploying(open)) =
@@ -187,7 +200,7 @@ impl State {
         let takes_snapshot = is_release || occasion.options.is_some() || occasion.origin == ReleaseOrigin::Restore;
         let fresh = releases.fresh_snapshot.take_if(|_| takes_snapshot).filter(|(_, at)| self.is_fresh(*at));
         let snapshot = occasion.restore.map(|restore| restore.id.clone()).or(fresh.map(|(id, _)| id));
-        if is_release && !releases.continues(occasion.origin, &changed, moment.now_ms) {
+        if is_release && !releases.continues(occasion, &changed, moment.now_ms) {
             let source = occasion.options.and_then(|options| options.source.as_ref());
             let release = Release {
                 index: self.index,

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, NodeId, TaskId, TaskState};
+use orch_spec::swarm;
 
 use crate::admit::admit_continuation;
 use crate::dependency::namespace_services;
@@ -115,6 +116,14 @@ fn relocation(state: &State, task: &Task) -> Option<Relocation> {
                 && fits_elsewhere(state, task, |check, id, node| check.obstacle(id, node, None)) =>
         {
             (false, !fixed, None)
+        }
+        // Users of Swarm remove a node's label to stop its tasks.
+        Some(node)
+            if state.has_versions()
+                && spec.labels.contains_key(swarm::LABEL)
+                && !place::meets(state, spec, id, node) =>
+        {
+            (false, false, None)
         }
         Some(_)
             if faulty::must_leave_node(state, task)

@@ -37,7 +37,7 @@ pub(crate) fn default_policy(state: &State, task: &Task, awaited: &BTreeSet<&str
     applies.then_some(DEFAULT_POLICY)
 }
 
-fn applies(state: &State, spec: &ServiceSpec, is_awaited: bool) -> bool {
+pub(crate) fn applies(state: &State, spec: &ServiceSpec, is_awaited: bool) -> bool {
     state.is_cluster()
         && state.follows(rules::RESTART_FAILED)
         && !is_awaited

@@ -262,6 +262,8 @@ impl Bound {
             | Command::CreateVolume(_)
             | Command::CreateObject(_)
             | Command::ChangeObject(_)
+            | Command::LabelObject(_)
+            | Command::PutService(_)
             | Command::RemoveObject { .. }
             | Command::ReserveAddress(_)
             | Command::ReleaseAddress { .. }

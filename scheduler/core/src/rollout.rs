@@ -76,14 +76,14 @@ fn enter(state: &mut State, moment: Moment, stack: &str, name: &str, rollout: Ro
     let index = state.index;
     let Some(record) = state.stacks.get_mut(stack) else { return };
     let Some(service) = record.services.get_mut(name) else { return };
-    let former = service.rollout.as_ref().map(|rollout| rollout.state);
+    let (former, revision) = (service.rollout.as_ref().map(|rollout| rollout.state), service.revision);
     let (now, message) = (rollout.state, rollout.message.clone());
     service.rollout = Some(rollout);
     record.changed = index;
     changes.stacks.insert(stack.to_owned());
     if former != Some(now) {
         let attributes = [("state", now.as_str().to_owned()), ("message", message)];
-        state.event(moment, "service", "update", &format!("{stack}_{name}"), name, stack, &attributes);
+        state.service_event(moment, "update", (stack, name), revision, &attributes);
     }
 }
 

@@ -143,6 +143,18 @@ pub(crate) const PROBLEMS: u32 = 27;
 /// A client that is bound to stacks may deploy settings that an admin has deployed, as long as it leaves them unchanged.
 pub(crate) const GRANTED_SETTINGS: u32 = 27;
 
+/// A change of `deploy.labels` recreates no container.
+pub(crate) const SERVICE_LABELS: u32 = 27;
+
+/// Services and nodes have versions, and clients of Swarm can write them. `up` takes over the networks that those clients have created for its stack.
+pub const SWARM_WRITES: u32 = 27;
+
+/// The rollback of a service brings back the ports that every node has published for it.
+pub(crate) const ROLLED_BACK_PORTS: u32 = 27;
+
+/// Containers that share the namespaces of a service are recreated with it also by `service update` and by a new secret.
+pub(crate) const JOINED_FOLLOW: u32 = 27;
+
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = SCHEDULE_CLOCKS;
 

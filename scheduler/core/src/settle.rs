@@ -486,7 +486,9 @@ impl<'s> Settling<'s> {
             || self.state.service_tasks(&task.stack, &task.service).any(|other| other.revision == task.revision);
         let of_release =
             || self.state.releases.get(&task.stack).is_some_and(|it| it.remembers(&task.service, task.revision));
-        if !of_service && !of_history && !of_release() && !of_task() {
+        let version = self.state.service_version(&task.stack, &task.service);
+        let of_version = version.is_some_and(|it| it.revisions().any(|id| id == task.revision));
+        if !of_service && !of_history && !of_version && !of_release() && !of_task() {
             self.state.revisions.remove(&task.revision);
         }
     }

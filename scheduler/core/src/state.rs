@@ -28,6 +28,7 @@ mod task_index;
 mod tasks;
 mod timer;
 mod tracked;
+mod version;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,7 @@ pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportO
 pub use notification::{Message, Notification, NotificationCommand, NotificationSettings};
 pub(crate) use problem::why;
 pub use problem::{Problem, ProblemKind};
-pub use release::{Release, ReleaseOrigin, ReleaseResult, Releases};
+pub use release::{Release, ReleaseOrigin, ReleaseResult, Releases, Series};
 pub use replica::{Failover, Replica};
 pub use request::Requests;
 pub use revision::{Revision, RevisionId};
@@ -74,6 +75,7 @@ pub use task_index::TaskIndex;
 pub use tasks::Tasks;
 pub use timer::Timer;
 pub use tracked::{OpenRequest, Progress, TrackedRequest, Wish};
+pub use version::{ServiceSettings, ServiceVersion};
 pub use wait::Wait;
 
 /// The state of the cluster after a number of log entries.
@@ -182,6 +184,9 @@ pub struct State {
     /// The releases of each stack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub releases: BTreeMap<String, Releases>,
+    /// In a cluster, the version of each service, by stack and name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, BTreeMap<String, ServiceVersion>>,
     /// Recent events.
     pub events: EventRing,
 }

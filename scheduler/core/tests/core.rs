@@ -30,6 +30,8 @@ mod problems;
 mod properties;
 #[path = "core/protection.rs"]
 mod protection;
+#[path = "core/put.rs"]
+mod put;
 #[path = "core/releases.rs"]
 mod releases;
 #[path = "core/restart.rs"]

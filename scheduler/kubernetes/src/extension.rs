@@ -1,7 +1,7 @@
 //! orch's own `x-` keys. Other extensions have no effect in orch, so an export loses nothing with them.
 
 use orch_spec::model::StackSpec;
-use orch_spec::{auto_update, egress, idle, ingress, job, lease, ready, replicate, schedule, snapshot};
+use orch_spec::{auto_update, egress, idle, ingress, job, lease, ready, replicate, schedule, snapshot, swarm};
 
 use crate::draft::Draft;
 use crate::stack::{Service, Stack};
@@ -21,8 +21,8 @@ pub const JUDGED_EXTENSIONS: &[&str] = &[
     snapshot::KEY,
     snapshot::VOLUME_KEY,
     replicate::KEY,
-    // Bookkeeping of Docker's Swarm API, without an effect on containers.
-    "x-swarm",
+    // The spelling that a client of Swarm has written, without an effect on containers.
+    swarm::KEY,
 ];
 
 pub(crate) fn of_stack(stack: &Stack<'_>, draft: &mut Draft) {

@@ -15,7 +15,6 @@ services:
     cap_drop: [ALL]
     read_only: true
     security_opt: [no-new-privileges]
-    x-swarm: {id: a}
   db:
     image: unknown
     ports: ["5432:5432"]

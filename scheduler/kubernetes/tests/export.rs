@@ -153,7 +153,7 @@ fn every_extension_of_orch_is_judged() {
             found += 1;
         }
     }
-    assert!(found >= JUDGED_EXTENSIONS.len() - 1, "the keys have moved");
+    assert!(found >= JUDGED_EXTENSIONS.len(), "the keys have moved");
 }
 
 /// What the kubelet makes of a text if every variable is set.

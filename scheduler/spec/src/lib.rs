@@ -63,6 +63,7 @@ mod source;
 pub mod span;
 mod suggest;
 pub use suggest::suggest;
+pub mod swarm;
 mod words;
 mod yaml;
 

@@ -162,6 +162,21 @@ impl LoggingSpec {
         shown
     }
 
+    /// Takes the credentials of `stored` for the options that are as [`Self::without_credentials`] shows them.
+    pub fn restore_credentials(&mut self, stored: &Self) {
+        let shown = stored.without_credentials();
+        // Another address must not get the headers of the present one.
+        let has_address = |(name, value): (&String, &String)| {
+            !name.ends_with("address") && !name.ends_with("endpoint") || self.options.get(name) == Some(value)
+        };
+        if self.driver != stored.driver || !shown.options.iter().all(has_address) {
+            return;
+        }
+        for (name, value) in self.options.iter_mut().filter(|(name, value)| shown.options.get(*name) == Some(value)) {
+            value.clone_from(&stored.options[name]);
+        }
+    }
+
     /// Checks the options of a driver that only writes files, and returns those without an effect.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ mod value;
 mod view;
 
 pub use build::BuildSpec;
-pub(crate) use deploy::property_name;
+pub use deploy::property_name;
 pub use deploy::{
     BlkioConfig, Constraint, ConstraintOperator, DeployMode, DeployResources, DeployRestartPolicy, DeploySpec,
     DeviceRequest, EndpointMode, FailureAction, PlacementSpec, ResourceLimits, ResourceReservations, RestartCondition,

@@ -3,6 +3,7 @@
 //! Only the names below are replaced. Other text in braces stays as it is: it is often a template for the program in the container.
 
 use crate::assignment::TaskAssignment;
+use crate::swarm;
 
 /// The node that runs the task.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +17,11 @@ pub struct NodeNames<'a> {
 /// The text with the placeholders filled.
 pub fn fill(text: &str, task: &TaskAssignment, node: NodeNames<'_>) -> String {
     replace(text, |name| value(name, task, node))
+}
+
+/// Whether a text has braces that are none of the placeholders.
+pub fn has_unknown(text: &str) -> bool {
+    replace(text, |name| NAMES.contains(&name).then(String::new)).contains("{{")
 }
 
 /// The placeholders.
@@ -46,10 +52,12 @@ pub fn replace(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
 }
 
 fn value(name: &str, task: &TaskAssignment, node: NodeNames<'_>) -> Option<String> {
-    let service = || format!("{}_{}", task.stack, task.service);
+    let service = || swarm::service_name(&task.stack, &task.service, &task.spec.labels);
     // A task of a global service has no number in Swarm.
     let slot = || if task.spec.deploy.mode.is_global() { node.id.to_owned() } else { task.slot.to_string() };
     Some(match name {
+        // Services of stack files keep the value that they have always had.
+        ".Service.ID" if task.spec.labels.contains_key(swarm::LABEL) => swarm::service_id(&task.stack, &task.service),
         ".Service.ID" | ".Service.Name" => service(),
         ".Node.ID" => node.id.to_owned(),
         ".Node.Hostname" => node.hostname.to_owned(),

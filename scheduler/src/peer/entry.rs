@@ -110,8 +110,12 @@ fn require_alone(peers: &Peers) -> Result<(), ErrorDetail> {
 /// When the cluster is open already, or its address cannot be used.
 pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Result<(), ErrorDetail> {
     require_alone(&host.peers)?;
-    let advertise = if request.advertise.is_empty() {
-        SocketAddr::new(default_address()?, PORT)
+    let with_port = request.advertise.split_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
+    let (name, port) = with_port.unwrap_or((&request.advertise, PORT));
+    let advertise = if name.is_empty() {
+        SocketAddr::new(default_address()?, port)
+    } else if let Some(address) = interface::address_of(&interface::addresses(), name) {
+        SocketAddr::new(address, port)
     } else {
         place(&request.advertise, "--advertise-addr")?
     };

@@ -52,6 +52,12 @@ fn is_global(address: IpAddr) -> bool {
     }
 }
 
+/// The address of an interface, one of IPv4 if it has one.
+pub(super) fn address_of(all: &[Assigned], interface: &str) -> Option<IpAddr> {
+    let own = all.iter().filter(|it| it.interface == interface).map(|it| it.address);
+    own.filter(|it| is_global(*it) || it.is_loopback()).min_by_key(IpAddr::is_ipv6)
+}
+
 /// The interface that has an address.
 pub(super) fn with_address(all: &[Assigned], address: IpAddr) -> Option<&str> {
     all.iter().find(|assigned| assigned.address == address).map(|assigned| assigned.interface.as_str())

@@ -3,7 +3,7 @@
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
 use orch_core::plan::{Plan, Verb};
-use orch_core::{ApplyStack, Command};
+use orch_core::{ApplyStack, Command, PutService};
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::snapshot::Policy;
 
@@ -86,7 +86,14 @@ pub(super) async fn take_snapshots(server: &Server, command: &Command) -> Result
     let Some(data) = &server.data else { return Ok(Vec::new()) };
     match data.snapshots_before(command).await {
         // It leaves the data alone, and is needed most when something is broken.
-        Err(error) if matches!(command, Command::RollbackStack { .. } | Command::RollbackService { .. }) => {
+        Err(error)
+            if matches!(
+                command,
+                Command::RollbackStack { .. }
+                    | Command::RollbackService { .. }
+                    | Command::PutService(PutService { is_rollback: true, .. })
+            ) =>
+        {
             Ok(vec![format!("the rollback has no snapshot: {}", error.message)])
         }
         taken => taken.map(|()| Vec::new()),

@@ -32,6 +32,7 @@ pub(super) async fn check_managers(control: &Control, command: &Command) -> Resu
         Command::ApplyStack(request) => of_stack(&request.spec),
         Command::RunOneOff(request) => of_service(&request.one_off).or(request.spec.as_deref().and_then(of_stack)),
         Command::UpdateService(request) => of_service(&request.spec),
+        Command::PutService(request) => of_service(&request.spec),
         Command::CreateNetwork(request) => of_network(&request.definition.driver, &request.definition.driver_opts),
         Command::Encryption(_) => Some("encryption"),
         _ => None,

@@ -34,6 +34,9 @@ pub(super) async fn update(
     let Json(request) = body?;
     let id = server.control.read(|state| node_name::find(state, &name))?;
     let (update, role) = parse_update(id.clone(), request)?;
+    if update.version.is_some() {
+        super::rules::require_versions(&server.control).await?;
+    }
     if update != (UpdateNode { node: id.clone(), ..UpdateNode::default() }) {
         propose(&server, Command::UpdateNode(update)).await?;
     }
@@ -64,7 +67,8 @@ pub(super) fn parse_update(node: NodeId, request: NodeUpdate) -> Result<(UpdateN
             return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
         }
     };
-    Ok((UpdateNode { node, availability, labels: request.labels, remove_labels: request.remove_labels }, role))
+    let NodeUpdate { labels, remove_labels, version, .. } = request;
+    Ok((UpdateNode { node, availability, labels, remove_labels, version }, role))
 }
 
 /// Changes a node's role. A worker never votes, so a node leaves the log before it becomes a worker, and joins it before it becomes a

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use axum::Json;
 use axum::Router;
 use axum::extract::{Path, State as Inject};
-use orch_api::object::{ObjectCreate, ObjectUpdate, ObjectView};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::object::{ObjectCreate, ObjectLabels, ObjectUpdate, ObjectView};
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_core::{ChangeObject, Command, FileObject, NewObject, ObjectKind, State};
+use orch_core::{ChangeObject, Command, FileObject, LabelObject, NewObject, ObjectKind, State};
 
 use super::{Body, Injected, Refused, Reply, Server, not_found, propose};
 
@@ -19,11 +20,13 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .serve(&routes::CREATE_SECRET, create_secret)
         .serve(&routes::SECRET, secret)
         .serve(&routes::UPDATE_SECRET, change_secret)
+        .serve(&routes::LABEL_SECRET, label_secret)
         .serve(&routes::REMOVE_SECRET, remove_secret)
         .serve(&routes::CONFIGS, configs)
         .serve(&routes::CREATE_CONFIG, create_config)
         .serve(&routes::CONFIG, config)
         .serve(&routes::UPDATE_CONFIG, change_config)
+        .serve(&routes::LABEL_CONFIG, label_config)
         .serve(&routes::REMOVE_CONFIG, remove_config)
 }
 
@@ -72,6 +75,20 @@ async fn change(server: &Server, kind: ObjectKind, name: String, request: Object
     Ok(Json(ObjectView { changed, warnings: answer.warnings, ..view }))
 }
 
+async fn label(server: &Server, kind: ObjectKind, name: String, request: ObjectLabels) -> Reply<ObjectView> {
+    let ObjectLabels { labels, version, content } = request;
+    super::rules::require_versions(&server.control).await?;
+    // Compared here, so that the log gets no further copy. The version tells the state machine that it is still this content.
+    let differs = |it: &FileObject| it.version == version && content.is_some_and(|content| content != it.content);
+    if server.control.read(|state| state.objects(kind).get(&name).is_some_and(differs)) {
+        let word = kind.as_str();
+        let detail = ErrorDetail::new(ErrorCode::Invalid, format!("{word} {name} has other content"));
+        return Err(detail.with_hint(format!("`orch {word} update {name} FILE` changes it")).into());
+    }
+    propose(server, Command::LabelObject(LabelObject { kind, name: name.clone(), labels, version })).await?;
+    one(server, kind, &name)
+}
+
 async fn remove(server: &Server, kind: ObjectKind, name: String) -> Result<Json<()>, Refused> {
     propose(server, Command::RemoveObject { kind, name }).await?;
     Ok(Json(()))
@@ -115,6 +132,22 @@ async fn change_config(
     body: Body<ObjectUpdate>,
 ) -> Reply<ObjectView> {
     change(&server, ObjectKind::Config, name, body?.0).await
+}
+
+async fn label_secret(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<ObjectLabels>,
+) -> Reply<ObjectView> {
+    label(&server, ObjectKind::Secret, name, body?.0).await
+}
+
+async fn label_config(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<ObjectLabels>,
+) -> Reply<ObjectView> {
+    label(&server, ObjectKind::Config, name, body?.0).await
 }
 
 async fn remove_secret(Inject(server): Injected, Path(name): Path<String>) -> Reply<()> {

@@ -22,3 +22,9 @@ pub(super) async fn require(control: &Control, rule: fn(&State) -> bool, unknown
     Err(ErrorDetail::new(ErrorCode::Conflict, format!("a manager of an older version knows {unknown}"))
         .with_hint("upgrade all managers first; `orch node ls` shows their versions"))
 }
+
+pub(super) async fn require_versions(control: &Control) -> Result<(), ErrorDetail> {
+    // A single host gets its refusal from the state machine.
+    let is_known = |state: &State| state.has_versions() || !state.is_cluster();
+    require(control, is_known, "no versions of services, nodes, secrets and configs").await
+}

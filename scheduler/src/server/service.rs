@@ -18,7 +18,7 @@ use orch_spec::model::{Constraint, Duration, FailureAction, ServiceSpec, UpdateO
 use super::placement::unknown_to_a_manager;
 use super::{Asked, Body, Injected, Refused, Reply, image, not_found, propose, propose_with, response, view};
 
-fn find(state: &State, name: &str) -> Result<(String, String), Refused> {
+pub(super) fn find(state: &State, name: &str) -> Result<(String, String), Refused> {
     crate::service_name::find(state, name)?.ok_or_else(|| not_found("service", name))
 }
 
@@ -37,9 +37,9 @@ pub(super) async fn service(Inject(server): Injected, Path(name): Path<String>) 
     })
 }
 
-fn detail(state: &State, stack: &str, name: &str) -> Option<ServiceDetail> {
+pub(super) fn detail(state: &State, stack: &str, name: &str) -> Option<ServiceDetail> {
     let record = state.stacks.get(stack)?.services.get(name)?;
-    let service = view::stack(state, stack)?.services.into_iter().find(|service| service.name == name)?;
+    let service = view::service(state, stack, name, view::awaited(state, stack).any(|it| it == name))?;
     let mut tasks: Vec<&Task> = state.service_tasks(stack, name).collect();
     tasks.sort_by(|a, b| a.order().cmp(&b.order()));
     let revision = state.revision(record.revision);
@@ -56,6 +56,7 @@ fn detail(state: &State, stack: &str, name: &str) -> Option<ServiceDetail> {
         history: record.history.len(),
         vips,
         tasks: tasks.into_iter().map(|task| view::task(state, task)).collect(),
+        definition: None,
     })
 }
 

@@ -66,18 +66,20 @@ pub(crate) fn objects<'s>(state: &'s State, name: &str) -> (Vec<&'s Network>, Ve
     (state.networks.values().filter(uses).collect(), state.volumes.values().filter(mounts).collect())
 }
 
+/// The services of a stack for whose completion others wait.
+pub(crate) fn awaited<'s>(state: &'s State, stack: &str) -> impl Iterator<Item = &'s String> + use<'s> {
+    let services = state.stacks.get(stack).into_iter().flat_map(|stack| stack.services.values());
+    let needed = services.flat_map(|service| &state.revision(service.revision).spec.depends_on);
+    needed.filter(|(_, it)| it.condition == DependencyCondition::CompletedSuccessfully).map(|(name, _)| name)
+}
+
 /// A stack with everything that belongs to it.
 pub(crate) fn stack(state: &State, name: &str) -> Option<StackView> {
     let stack = state.stacks.get(name)?;
     let mut tasks: Vec<&Task> = state.stack_tasks(name).collect();
     tasks.sort_by(|a, b| a.order().cmp(&b.order()));
     let (networks, volumes) = objects(state, name);
-    let specs = stack.services.values().map(|service| &state.revision(service.revision).spec);
-    let waited = specs.flat_map(|spec| &spec.depends_on);
-    let awaited: BTreeSet<&String> = waited
-        .filter(|(_, d)| d.condition == DependencyCondition::CompletedSuccessfully)
-        .map(|(name, _)| name)
-        .collect();
+    let awaited: BTreeSet<&String> = awaited(state, name).collect();
     let services =
         stack.services.keys().filter_map(|service| self::service(state, name, service, awaited.contains(service)));
     Some(StackView {
@@ -475,6 +477,7 @@ pub(crate) fn node(state: &State, id: &NodeId, node: &Node) -> NodeView {
         faulty: state.faulty_services(node).cloned().collect(),
         certificate: certificate(state, id).to_owned(),
         unpublished: unpublished::of_node(id, node).map(str::to_owned).collect(),
+        settings_version: node.version,
     }
 }
 

@@ -168,8 +168,21 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
         ],
     ),
     (
+        Setup::Cluster,
+        &[
+            r#"socket POST /services/$stack_web/update {"TaskTemplate":{<"ForceUpdate":$count|"ContainerSpec":{"Hostname":"h$count"}>}} = service update $stack_web"#,
+            r#"socket POST /services/$stack_web/update {<"Mode":{"Replicated":{"Replicas":$count}}|"Labels":{"n":"$count"}|>} = service update $stack_web"#,
+            "socket POST /services/$stack_web/update?rollback=previous {} = service rollback $stack_web",
+            r#"socket POST /services/create {"Name":"$stack_$server","Labels":{"com.docker.stack.namespace":"$stack"},"TaskTemplate":{"ContainerSpec":{"Image":"none"}}} = service create $stack_$server"#,
+            "socket DELETE /services/$stack_$service = service rm $stack_$service",
+            r#"socket POST /secrets/users/update {"Labels":{"n":"$count"}} = secret label users"#,
+            "socket DELETE /secrets/users = secret rm users",
+        ],
+    ),
+    (
         Setup::Three,
         &[
+            r#"socket POST /nodes/host$host/update {"Availability":"<active|drain>"} = node update host$host"#,
             "orch volume mv $stack_data host$host",
             "orch volume mv $stack_data host$host",
             "orch volume pin <|--empty> $stack_data host$host --wait-timeout 20",

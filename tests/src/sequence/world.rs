@@ -63,6 +63,14 @@ pub(super) struct World {
     hint: Option<Command>,
 }
 
+/// Sets the fields that `changes` has, at any depth.
+fn overlay(document: &mut Value, changes: Value) {
+    match changes {
+        Value::Object(fields) => fields.into_iter().for_each(|(name, value)| overlay(&mut document[name], value)),
+        value => *document = value,
+    }
+}
+
 impl World {
     pub(super) fn new(setup: Setup) -> Self {
         let hosts = match setup {
@@ -284,7 +292,17 @@ impl World {
             self.hosts.host(command.host).path(format!("{RUN}/{}.sock", if is_docker { "docker" } else { "orch" }));
         let begun = Instant::now();
         let call = |path: &str, body: &str| call_at_socket(&socket, [words[0], path], &[], body, LIMIT);
-        let mut answer = call(words[1], words.get(2).unwrap_or(&""));
+        let is_of_swarm = is_docker && ["/services/", "/secrets/", "/nodes/"].iter().any(|it| words[1].starts_with(it));
+        let (mut path, mut body) = (words[1].to_owned(), (*words.get(2).unwrap_or(&"")).to_owned());
+        if let Some((object, query)) = words[1].split_once("/update").filter(|_| is_of_swarm) {
+            // The body has only the changes: clients of Swarm post what they have read, with its version.
+            let read = call_at_socket(&socket, ["GET", object], &[], "", LIMIT);
+            let mut read: Value = read.ok().and_then(|it| serde_json::from_str(&it.body).ok()).unwrap_or_default();
+            overlay(&mut read["Spec"], serde_json::from_str(&body).expect("a template has JSON"));
+            path = format!("{object}/update?version={}{}", read["Version"]["Index"], query.replace('?', "&"));
+            body = read["Spec"].to_string();
+        }
+        let mut answer = call(&path, &body);
         while let Ok(work) = &answer
             && let Some(stack) = words[1].strip_suffix("/snapshots")
             && let Ok(work) = serde_json::from_str::<Value>(&work.body)
@@ -299,12 +317,13 @@ impl World {
             Err(error) => Ok((End::Interrupted, error)),
             Ok(answer) => {
                 let end = match answer.status {
-                    200..400 if is_docker => End::Succeeded,
+                    200..400 if is_docker && !is_of_swarm => End::Succeeded,
                     200..400 => End::Accepted,
                     400..500 => End::Refused,
                     _ => End::Failed,
                 };
-                let has_warnings = !answer.body.contains(r#""warnings":[]"#) && answer.body.contains(r#""warnings""#);
+                let has_warnings = !answer.body.contains(r#""warnings":[]"#) && answer.body.contains(r#""warnings""#)
+                    || answer.body.contains(r#""Warnings":[""#);
                 Ok((end, format!("{}{}", if has_warnings { "warning: " } else { "" }, answer.body)))
             }
         }

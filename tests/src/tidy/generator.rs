@@ -160,6 +160,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "POST /v1/ingress*",
             "POST /v1/docker-socket",
             "POST /swarm/*",
+            "DELETE /nodes/{id}",
         ],
     ),
     (
@@ -168,7 +169,15 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
     ),
     (
         "is the code of secrets",
-        &["config create", "config update", "config rm", "POST /v1/configs*", "DELETE /v1/configs/{name}"],
+        &[
+            "config create",
+            "config update",
+            "config rm",
+            "POST /v1/configs*",
+            "DELETE /v1/configs/{name}",
+            "POST /configs/*",
+            "DELETE /configs/{id}",
+        ],
     ),
     (
         "changes a name or a limit of a standalone container, which the model does not follow",
@@ -198,6 +207,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "POST /v1/containers/run",
             "POST /v1/stacks/{name}/change",
             "POST /v1/stacks/{name}/run",
+            "PUT /v1/stacks/{name}/services/{service}",
             "POST /v1/stacks/{name}/renew",
             "POST /v1/stacks/{name}/work/{id}",
             "POST /v1/nodes/{id}",
@@ -219,7 +229,12 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
     ),
     (
         "is translated to a request of a command that is drawn",
-        &["POST /networks/create", "POST /networks/{id}/connect", "POST /networks/{id}/disconnect"],
+        &[
+            "POST /secrets/create",
+            "POST /networks/create",
+            "POST /networks/{id}/connect",
+            "POST /networks/{id}/disconnect",
+        ],
     ),
 ];
 

@@ -209,7 +209,8 @@ fn invalid_requests_of_docker_clients_get_errors_in_dockers_form() {
     let unknown_mode = json!({ "Image": "busybox", "HostConfig": { "PidMode": "hots" } });
     message(call(&host, "POST", "/containers/create", &unknown_mode), 400, "invalid PID mode: hots");
     message(call(&host, "GET", "/containers/json?filters=%5B", &Value::Null), 400, "invalid filter");
-    message(call(&host, "POST", "/services/create", &json!({})), 501, "orch up");
+    message(call(&host, "POST", "/services/create", &json!({})), 503, "not a swarm manager");
+    message(call(&host, "POST", "/swarm/join", &json!({})), 501, "orch cluster token worker");
     assert!(call(&host, "POST", "/build?version=2", &Value::Null).body.contains("the Dockerfile has no instructions"));
     message(call(&host, "POST", "/build", &json!("text")), 400, "unknown instruction");
     let broken = call_at_socket(&socket(&host), ["POST", "/networks/create"], &[], "{\"Name\":", WAIT_TIMEOUT);

@@ -33,6 +33,7 @@ mod secrets;
 mod security;
 mod servers;
 mod stack_data;
+mod swarm_api;
 mod swarm_rules;
 mod trusted_images;
 mod ui;

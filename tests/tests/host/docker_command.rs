@@ -72,7 +72,8 @@ fn faults_have_the_exit_codes_of_docker() {
     docker(&["run", "--rm", "busybox", "nosuch"]).code(127);
     docker(&["run", "--rm", "busybox", "/etc"]).code(126);
     docker(&["inspect", "-f", "{{.Nope}}", "busybox"]).code(1).says(&["no entry for key \"Nope\""]);
-    docker(&["stack", "deploy", "x"]).code(1).says(&["unknown command: docker stack", "orch up"]);
+    docker(&["stack", "deploy", "x"]).code(1).says(&["unknown command: docker stack", "orch -f FILE -p STACK up -d"]);
+    docker(&["stack", "rm", "x"]).code(1).says(&["orch -p STACK down"]);
     let other = host.invoke(&["ps"]).called("docker").env("DOCKER_HOST", "unix:///nowhere/docker.sock").run();
     other.code(1).says(&["unset DOCKER_HOST"]);
     host.leaves_no_trace();

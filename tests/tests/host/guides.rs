@@ -138,3 +138,10 @@ fn guide_fails_on_other_output_and_on_an_exit_code_that_it_does_not_show() {
     assert_eq!(check("$ false\n$ echo $?\n1"), Ok(()));
     assert!(check("$ true\n$ echo $?\n1").is_err());
 }
+
+#[test]
+fn guide_from_swarm_runs_as_shown() {
+    let host = Host::with_busybox();
+    orch_tests::docker_client::install(&host);
+    guide::run(&host, "docs/guides/swarm.md");
+}

@@ -11,6 +11,7 @@ fn export_reads_images_of_a_running_agent_and_starts_none() {
     host.orch(&["config", "--format", "helm"]).code(2).says(&["-o FOLDER"]);
     host.orch(&["config", "--format", "helm", "-o", "."]).code(2).says(&["not empty"]);
     host.orch(&["config", "--format", "helm", "--services"]).code(2).says(&["--services"]);
+    host.orch(&["config", "--format", "kubernetes", "-o", "./stack.yaml"]).code(2).says(&["a file of the stack"]);
     host.orch(&["config", "--with-secrets"]).code(2).says(&["--format"]);
     assert!(host.agent().is_none(), "an export has started an agent");
 

@@ -232,5 +232,5 @@ fn request(args: NodeUpdateArgs) -> Result<NodeUpdate, Failure> {
     });
     let remove_labels: BTreeSet<String> = args.label_rm.into_iter().collect();
     let (availability, role) = (availability.map(str::to_owned), role.map(str::to_owned));
-    Ok(NodeUpdate { availability, role, labels, remove_labels })
+    Ok(NodeUpdate { version: None, availability, role, labels, remove_labels })
 }

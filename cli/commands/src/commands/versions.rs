@@ -8,9 +8,6 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
 use orch_spec::model::{LIVE_KEYS, StackSpec};
 
-/// The newest rule that 0.2.0 knows.
-const RULES_OF_0_2: u32 = 26;
-
 /// Names the version of each node, and the managers for whose upgrade new behaviour waits. Empty on a worker, which does not know them.
 pub(super) fn lines(view: &ClusterView) -> Vec<String> {
     // The newest first. Two builds of one version may know different rules.
@@ -69,7 +66,7 @@ pub(super) async fn require_agent_for(client: &Client, spec: &StackSpec) -> Resu
     let policy = spec.snapshot_policy();
     if !policy.include.is_empty() || policy.verify.is_some() {
         let view = client.call(&routes::CLUSTER, [], &()).await?;
-        if view.versions.iter().any(|it| it.node == view.node && it.rules <= RULES_OF_0_2) {
+        if view.versions.iter().any(|it| it.node == view.node && it.rules <= orch_api::cluster::RULES_OF_0_2) {
             let text = "the agent runs an older orch without `include` and `verify` of `x-snapshots`";
             return Err(ErrorDetail::new(ErrorCode::Conflict, text)
                 .with_hint("upgrade or restart the agent first")

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use orch_kubernetes::{ImageSettings, Input, Objects, Project};
 use orch_spec::problem::Problem;
@@ -22,6 +23,12 @@ impl Project for Disk {
 }
 
 impl Loaded {
+    /// Whether the stack was read from this file.
+    pub(crate) fn has_file(&self, path: &Path) -> bool {
+        let Ok(wanted) = path.canonicalize() else { return false };
+        self.inner.files.iter().any(|(_, file)| Path::new(&file.path).canonicalize().is_ok_and(|it| it == wanted))
+    }
+
     /// The stack as objects of Kubernetes. Prints what is lost.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ use crate::refusal::{Answer, Refusal};
 use crate::version::Version;
 use crate::{Docker, any_case, platform};
 
-pub(super) mod service;
+pub(crate) mod service;
 
 /// `POST /containers/create`.
 pub(crate) async fn create(

@@ -61,7 +61,7 @@ pub(super) fn on_host(spec: &ServiceSpec, engine: &RuntimeConfig) -> ServiceSpec
 }
 
 /// The fields of `Config` that the service sets.
-pub(super) fn config(spec: &ServiceSpec) -> Value {
+pub(crate) fn config(spec: &ServiceSpec) -> Value {
     let variable = |(name, value): (&String, &Option<String>)| {
         value.as_ref().map_or_else(|| name.clone(), |value| format!("{name}={value}"))
     };
@@ -233,7 +233,7 @@ fn bind(mount: &MountSpec) -> Option<String> {
 }
 
 /// A mount as an entry of `Mounts`.
-fn mount(mount: &MountSpec) -> Option<Value> {
+pub(crate) fn mount(mount: &MountSpec) -> Option<Value> {
     let (kind, source, field, options) = match &mount.source {
         MountSource::Bind { path, create_host_path, propagation, recursive, selinux: _ } => {
             let is = |mode: &str| recursive.as_deref() == Some(mode);

@@ -35,6 +35,13 @@ pub(crate) fn is_named(network: &NetworkView, reference: &str) -> bool {
     network.name == reference || (!reference.is_empty() && id(network).starts_with(reference))
 }
 
+/// A network by name, id, or the beginning of the id. A whole id counts more than a name, which any client can choose.
+pub(crate) fn find_network<'n>(networks: &'n [NetworkView], reference: &str) -> Option<&'n NetworkView> {
+    let by_id = networks.iter().find(|network| id(network) == reference);
+    let by_name = || networks.iter().find(|network| network.name == reference);
+    by_id.or_else(by_name).or_else(|| networks.iter().find(|network| is_named(network, reference)))
+}
+
 /// Links as orch has them: alias → name. Also for a container that does not exist yet.
 pub(crate) async fn links(docker: &Docker, links: &[String]) -> BTreeMap<String, String> {
     let mut named = BTreeMap::new();

@@ -56,7 +56,8 @@ pub(crate) type Detailed = (ContainerView, Arc<Details>);
 impl Docker {
     /// All containers, running or not, without their details.
     pub(crate) async fn container_views(&self) -> Answer<Vec<ContainerView>> {
-        Ok(self.orch.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?)
+        let views = self.orch.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?;
+        Ok(self.with_swarms_labels(views).await)
     }
 
     /// All containers, the newest first.

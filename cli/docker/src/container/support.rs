@@ -215,7 +215,7 @@ fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
     Ok(warnings)
 }
 
-fn of_log(LogConfig { kind, config }: &LogConfig) -> Answer<Vec<Warning>> {
+pub(crate) fn of_log(LogConfig { kind, config }: &LogConfig) -> Answer<Vec<Warning>> {
     let logging = orch_spec::model::LoggingSpec { driver: Some(kind.clone()), options: config.clone() };
     if let Some(driver) = logging.log_driver().map_err(|error| Refusal::invalid(error.to_string()))? {
         let warning = |(option, why)| Warning::new(format!("the log option {option} has no effect: {why}"));
@@ -243,7 +243,7 @@ fn of_log(LogConfig { kind, config }: &LogConfig) -> Answer<Vec<Warning>> {
         .collect()
 }
 
-fn of_mount(mount: &Mount) -> Answer<()> {
+pub(crate) fn of_mount(mount: &Mount) -> Answer<()> {
     let Mount {
         kind,
         bind_options:

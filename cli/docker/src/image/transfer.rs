@@ -196,6 +196,22 @@ impl Pull {
 }
 
 impl Docker {
+    /// Pulls the image of a service. Returns why that has failed: a node may have the image. The pull goes on if its client gives up, so
+    /// that a second attempt is short.
+    pub(crate) async fn pull_for_service(self: &Arc<Self>, name: &str, headers: &HeaderMap) -> Answer<Option<Refusal>> {
+        let when = if name.contains('@') || name.starts_with("sha256:") { PullWhen::Missing } else { PullWhen::Always };
+        let image = PullImage { name: name.to_owned(), platform: String::new(), when };
+        let (docker, request) = (Arc::clone(self), PullRequest { logins: logins(headers, name)?, images: vec![image] });
+        let pull = tokio::spawn(async move {
+            let mut events = docker.orch.call(&routes::PULL_IMAGES, [], &request).await?;
+            while let Some(event) = events.next().await? {
+                event.error.map_or(Ok(()), |error| Err(Refusal::from(error)))?;
+            }
+            Ok(())
+        });
+        Ok(pull.await.unwrap_or(Ok(())).err())
+    }
+
     /// The layers of an image by the digests of their content.
     pub(crate) async fn layers_of(&self, image: &str) -> Vec<String> {
         let details = self.image(image).await.unwrap_or_default();

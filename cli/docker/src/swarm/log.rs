@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use crate::Docker;
 use crate::body::Query;
 use crate::container::log::{Format, part, text};
-use crate::filter::Filters;
 use crate::refusal::{Answer, Refusal};
 use crate::stream::{self, MULTIPLEXED, Source, put_frame};
 
@@ -32,16 +31,12 @@ pub(crate) async fn of_service(State(docker): State<Arc<Docker>>, Path(id): Path
 
 /// `GET /tasks/{id}/logs`.
 pub(crate) async fn of_task(State(docker): State<Arc<Docker>>, Path(id): Path<String>, query: Query) -> Answer {
-    let mut tasks = docker.services(&Filters::default()).await?.into_iter().flat_map(|service| service.tasks);
-    let task = tasks.find(|task| task.id.starts_with(&id));
-    logs(docker, vec![task.ok_or_else(|| Refusal::not_found(format!("task {id} not found")))?], None, &query)
+    let task = docker.task(&id).await?;
+    logs(docker, vec![task], None, &query)
 }
 
 async fn tasks_of(docker: &Docker, service: &str) -> Answer<Vec<TaskView>> {
-    match docker.orch.call(&routes::SERVICE, [service], &()).await.map_err(Refusal::from) {
-        Err(refusal) if refusal.is_not_found() => Err(Refusal::not_found(format!("service {service} not found"))),
-        detail => Ok(detail?.tasks),
-    }
+    Ok(docker.service(service).await?.detail.tasks)
 }
 
 /// The logs of these tasks. A follower of a service also gets those of its later tasks.
@@ -116,7 +111,7 @@ impl Reader {
 
 /// The docker command takes the name in front of each line from these.
 fn details(task: &TaskView) -> String {
-    let service = format!("{}_{}", task.stack, task.service);
+    let service = orch_spec::swarm::service_id(&task.stack, &task.service);
     let ids = [("node", &task.node), ("service", &service), ("task", &task.id)];
     ids.map(|(kind, id)| format!("com.docker.swarm.{kind}.id={}", escape(id))).join(",")
 }

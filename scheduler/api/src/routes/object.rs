@@ -4,7 +4,7 @@ use crate::control::{
     AddressRequest, AddressResponse, IndexResponse, NetworkCreate, NetworkView, VolumeCreate, VolumeView,
 };
 use crate::node::VolumeSummary;
-use crate::object::{ObjectCreate, ObjectUpdate, ObjectView};
+use crate::object::{ObjectCreate, ObjectLabels, ObjectUpdate, ObjectView};
 use crate::placement::{VolumeCopy, VolumePlacement, VolumeRemoval, VolumeRemoved};
 use crate::query::HolderQuery;
 use crate::route::{Json, Query};
@@ -47,6 +47,8 @@ routes! {
     SECRET: GET "/v1/secrets/{name}", () => ObjectView, Read, Closed, ControlPlane;
     /// Changes the content of a secret; services that use it are updated.
     UPDATE_SECRET: POST "/v1/secrets/{name}", Json<ObjectUpdate> => ObjectView, Deploy, Closed, ControlPlane;
+    /// Replaces the labels of a secret.
+    LABEL_SECRET: POST "/v1/secrets/{name}/labels", Json<ObjectLabels> => ObjectView, Deploy, Closed, ControlPlane;
     /// Removes a secret that no service uses.
     REMOVE_SECRET: DELETE "/v1/secrets/{name}", () => (), Deploy, Closed, ControlPlane;
     /// Configs.
@@ -57,6 +59,8 @@ routes! {
     CONFIG: GET "/v1/configs/{name}", () => ObjectView, Read, Closed, ControlPlane;
     /// Changes the content of a config; services that use it are updated.
     UPDATE_CONFIG: POST "/v1/configs/{name}", Json<ObjectUpdate> => ObjectView, Deploy, Closed, ControlPlane;
+    /// Replaces the labels of a config.
+    LABEL_CONFIG: POST "/v1/configs/{name}/labels", Json<ObjectLabels> => ObjectView, Deploy, Closed, ControlPlane;
     /// Removes a config that no service uses.
     REMOVE_CONFIG: DELETE "/v1/configs/{name}", () => (), Deploy, Closed, ControlPlane;
 }

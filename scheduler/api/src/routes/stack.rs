@@ -11,7 +11,7 @@ use crate::placement::TaskMoveRequest;
 use crate::query::{ClusterEventQuery, ServiceQuery, TaskQuery};
 use crate::release::{ReleaseDetail, ReleaseList, RollbackRequest};
 use crate::route::{Json, Lines, Query};
-use crate::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
+use crate::service::{ServiceDetail, ServicePut, ServiceUpdate, TaskExplanation};
 use crate::snapshot::{RenewRequest, SnapshotQuery, SnapshotRequest, SnapshotView, WorkView};
 
 routes! {
@@ -67,6 +67,10 @@ routes! {
     SERVICES: GET "/v1/services", Query<ServiceQuery> => Vec<ServiceView>, Read, Listed("/stack"), ControlPlane;
     /// One service with its tasks.
     SERVICE: GET "/v1/services/{id}", () => ServiceDetail, Read, Listed("/service/stack"), ControlPlane;
+    /// The same with its definition.
+    SERVICE_DEFINITION: GET "/v1/services/{id}/definition", () => ServiceDetail, Read, Listed("/service/stack"), ControlPlane;
+    /// Creates or replaces one service of a cluster. The rest of its stack stays as it is.
+    PUT_SERVICE: PUT "/v1/stacks/{name}/services/{service}", Json<ServicePut> => ApplyResponse, Deploy, Closed, ControlPlane;
     /// Removes a service.
     REMOVE_SERVICE: DELETE "/v1/services/{id}", () => ApplyResponse, Deploy, Service, ControlPlane;
     /// Updates a service and rolls the change out.

@@ -6,6 +6,9 @@ pub enum Unmet {
     /// The stack that the client has made is gone.
     #[error("stack {0} was removed meanwhile")]
     OtherStack(String),
+    /// A service, node, secret or config has changed since its client has read it.
+    #[error("{0} was changed meanwhile")]
+    OtherVersion(String),
     /// The request would remove more than its user has confirmed.
     #[error("container {0} would be removed, too, and was not in the list")]
     NotShown(String),
@@ -24,6 +27,7 @@ impl Unmet {
     pub(super) fn hint(&self) -> Option<&'static str> {
         match self {
             Self::NotShown(_) => Some("nothing was removed; repeat the command"),
+            Self::OtherVersion(_) => Some("read it again, and repeat the change"),
             Self::Running(_) => Some("stop it first, or use `rm -f`"),
             Self::OtherStack(_) | Self::NotRunning(_) | Self::Paused(_) => None,
         }

@@ -58,6 +58,7 @@ pub(crate) fn changed_settings(former: &Revision, planned: &Revision) -> Vec<&'s
         ("update_config", old.deploy.update_config != new.deploy.update_config),
         ("rollback_config", old.deploy.rollback_config != new.deploy.rollback_config),
         ("placement", old.deploy.placement != new.deploy.placement),
+        ("deploy.labels", old.deploy.labels != new.deploy.labels),
         ("depends_on", old.depends_on != new.depends_on),
     ];
     changes.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key).collect()
@@ -85,6 +86,7 @@ fn reduced(spec: &ServiceSpec) -> Value {
     spec.profiles.clear();
     spec.develop = None;
     spec.attach = None;
+    spec.drop_service_labels();
     spec.extensions.retain(|key, _| !orch_spec::model::LIVE_KEYS.contains(&key.as_str()));
     serde_json::to_value(&spec).unwrap_or(Value::Null)
 }

@@ -93,6 +93,12 @@ pub(super) fn plan_selected(
         }
     } else {
         services.iter().for_each(|service| drop(draft.stack.services.remove(service)));
+        let is_empty = draft.stack.services.is_empty()
+            && draft.stack.tasks.keys().all(|name| draft.tasks_of(name).iter().all(|it| it.is_retiring()));
+        if draft.stack.is_implicit && is_empty && former.is_none() {
+            draft.stack.removing = Some(Removing { volumes: false });
+            remove_networks(&mut draft, &downs);
+        }
     }
     let (mut volumes, mut notes) = (BTreeSet::new(), Vec::new());
     if selected.is_whole && takes_all_data {

@@ -60,7 +60,7 @@ pub(crate) fn ensure_networks(
     Ok(())
 }
 
-fn require_network(draft: &Draft<'_>, key: &str, name: &NetworkName) -> Result<(), Refusal> {
+pub(super) fn require_network(draft: &Draft<'_>, key: &str, name: &NetworkName) -> Result<(), Refusal> {
     match draft.network(name) {
         Some(network) if network.phase != NetworkPhase::Removing => Ok(()),
         _ => {
@@ -77,8 +77,29 @@ fn ensure_network(
     definition: NetworkDefinition,
     endpoints: usize,
 ) -> Result<(), Refusal> {
+    let stack = draft.stack.name.clone();
+    if draft.network(name).is_some_and(|it| draft.state.is_deployed_for(it, &stack)) {
+        // After a rollback or a restore, `docker stack rm` still removes it. `up` takes it over.
+        if draft.restored_images.is_some() {
+            return require_network(draft, key, name);
+        }
+        let network = draft.network_mut(name);
+        (network.stack, network.key) = (stack.clone(), key.to_owned());
+    }
+    // In a stack both reach all nodes, and each is the default of one client.
+    let spans = |driver: &str| matches!(driver, "overlay" | "bridge");
+    let is_alike = |it: &Network| {
+        let driver = &it.definition.driver;
+        it.stack == stack
+            && it.phase == NetworkPhase::Active
+            && *driver != definition.driver
+            && spans(driver)
+            && spans(&definition.driver)
+    };
+    if draft.state.has_versions() && draft.network(name).is_some_and(is_alike) {
+        draft.network_mut(name).definition.driver.clone_from(&definition.driver);
+    }
     let Some(present) = draft.network(name) else {
-        let stack = draft.stack.name.clone();
         return add_network(draft, &stack, key, name, definition, endpoints);
     };
     if present.stack != draft.stack.name {

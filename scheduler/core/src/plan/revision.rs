@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::model::{
-    ContentBytes, Data, FileObjectSpec, GrantSpec, MountSource, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
+    ContentBytes, Data, FileObjectSpec, GrantSpec, LIVE_KEYS, MountSource, NetworkMode, NetworkSpec, ServiceSpec,
+    StackSpec,
 };
 
 use super::draft::Draft;
@@ -78,7 +79,10 @@ pub(crate) fn with_live_keys(
 
 /// Digest of everything whose change requires new containers, including whether they get their devices and have a lease.
 fn hash(state: &State, spec: &ServiceSpec, stack: &StackSpec, needs_devices: bool, has_lease: bool) -> String {
-    let digest = if state.serves_routes() { spec.digest(stack).0 } else { spec.digest_without(&[], stack).0 };
+    let digest = match state.follows(rules::SERVICE_LABELS) {
+        true => spec.digest(stack).0,
+        false => spec.digest_without(if state.serves_routes() { &LIVE_KEYS } else { &[] }, stack).0,
+    };
     let further = match (needs_devices, has_lease) {
         (false, false) => return digest,
         (true, false) => "with devices",
@@ -263,8 +267,15 @@ pub(super) fn with_present_folders(state: &State, stack: &str, former: Revision)
     if spec == *former.spec { former } else { with_new_hash(state, Revision { spec: Arc::new(spec), ..former }) }
 }
 
+/// Gives the specifications with `deploy.labels` the digest that leaves them out, so that the next `up` keeps their containers.
+pub(crate) fn drop_labels_from_digests(state: &mut State) {
+    let labelled = state.revisions.iter().filter(|(_, it)| !it.spec.deploy.labels.is_empty());
+    let changed = Vec::from_iter(labelled.map(|(id, it)| (*id, Arc::new(with_new_hash(state, Revision::clone(it))))));
+    state.revisions.extend(changed);
+}
+
 /// Gives a changed specification the digest that an `up` with the same file would.
-fn with_new_hash(state: &State, applied: Revision) -> Revision {
+pub(super) fn with_new_hash(state: &State, applied: Revision) -> Revision {
     let mut stack = StackSpec::default();
     let spec = &applied.spec;
     // One file per grant, secrets first.

@@ -1,8 +1,9 @@
 //! Plans the return of a service to a former specification. Its rolling update then replaces the tasks.
 
 use super::draft::Draft;
-use super::{Moment, Planned, revision};
+use super::{Moment, Planned, publish, revision};
 use crate::policy::carry_policy;
+use crate::rules;
 use crate::state::{Former, Revision, State};
 
 /// The service exists.
@@ -17,6 +18,13 @@ pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, former: &For
         (service.revision, service.image_id) = (id, former.image_id.clone());
         service.generation += 1;
         service.history.pop_if(|last| last == former);
+    }
+    let revision = draft.revision(id).clone();
+    // A rollback must not get stuck.
+    if state.follows(rules::ROLLED_BACK_PORTS)
+        && let Err(refusal) = publish::ensure(&mut draft, name, &revision)
+    {
+        draft.warn(format!("service {name} keeps its present ports: {refusal}"));
     }
     draft.finish_unattended()
 }

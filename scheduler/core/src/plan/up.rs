@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{NetworkName, TaskId, TaskState};
 use orch_spec::model::{NetworkMode, ServiceSpec, StackSpec};
-use orch_spec::schedule;
+use orch_spec::{schedule, swarm};
 
 use super::desired::DesiredService;
 use super::draft::Draft;
@@ -24,7 +24,10 @@ use crate::state::{Revision, RevisionId, State, Task};
 const MAX_STACK_TASKS: u64 = 50_000;
 
 pub(crate) fn plan(state: &State, request: &ApplyStack, moment: Moment) -> Result<Planned, Refusal> {
-    plan_up_or_restore(state, request, None, moment)
+    check_not_hidden(state, &request.spec)?;
+    let mut planned = plan_up_or_restore(state, request, None, moment)?;
+    planned.records.stack.iter_mut().for_each(|stack| stack.is_implicit = false);
+    Ok(planned)
 }
 
 pub(crate) fn plan_up_or_restore(
@@ -55,6 +58,15 @@ pub(crate) fn plan_up_or_restore(
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
     task::check_ports(&mut draft)?;
     Ok(draft.finish_with(Targets::of_versions(&spec.name, selection.all)))
+}
+
+/// Refuses a stack file that would take a service without a stack for its orphan, only because of its name.
+fn check_not_hidden(state: &State, file: &StackSpec) -> Result<(), Clash> {
+    let services = state.stacks.get(&file.name).filter(|it| it.is_implicit).into_iter().flat_map(|it| &it.services);
+    let mut alone =
+        services.filter(|(name, it)| swarm::is_alone(&file.name, name, &state.revision(it.revision).spec.labels));
+    let other = alone.find(|(name, _)| !file.services.contains_key(*name));
+    other.map_or(Ok(()), |(name, _)| Err(Clash::Exists { kind: "service", name: name.clone() }))
 }
 
 fn has_fixed_identity(spec: &ServiceSpec) -> bool {
@@ -216,8 +228,11 @@ pub(crate) fn bring_up(
         if service.sends_logs() && !revision.sends_logs {
             draft.warn(format!("the log driver of service {name} has no effect until all managers are upgraded"));
         }
-        let is_new = !draft.stack.services.contains_key(name);
-        if is_new && crate::restart::differs_from_swarm(draft.state, service, awaited.contains(name.as_str())) {
+        let (present, is_awaited) = (draft.stack.services.get(name), awaited.contains(name.as_str()));
+        let was_of_swarm = present.is_some_and(|it| draft.revision(it.revision).spec.labels.contains_key(swarm::LABEL));
+        if present.is_none() && crate::restart::differs_from_swarm(draft.state, service, is_awaited)
+            || was_of_swarm && crate::restart::applies(draft.state, service, is_awaited)
+        {
             draft.warn(format!(
                 "service {name} has no restart policy: after exit code 0 it stays stopped, unlike in Swarm; `restart: always` changes that"
             ));
@@ -402,7 +417,16 @@ pub(super) fn replan(
         awaited: false,
         again: false,
     };
-    replicas::plan(draft, &desired, &mut Cascade::default())?;
+    let mut cascade = Cascade::default();
+    replicas::plan(draft, &desired, &mut cascade)?;
+    if draft.state.follows(rules::JOINED_FOLLOW)
+        && cascade.recreated.contains(name)
+        && super::replacement::has_joined_containers(draft, name)
+    {
+        for other in dependency_order(draft, &StackSpec::default(), &BTreeSet::new())?.iter().filter(|it| *it != name) {
+            plan_unselected(draft, other, &mut cascade)?;
+        }
+    }
     task::check_ports(draft)
 }
 

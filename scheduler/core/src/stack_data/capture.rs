@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{DesiredTask, NodeId, TaskState, anonymous_volume};
 use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, VolumeSpec};
-use orch_spec::{replicate, snapshot};
+use orch_spec::{replicate, snapshot, swarm};
 use orch_stamp::Claim;
 
 use crate::error::{DataFault, Refusal};
@@ -38,9 +38,12 @@ impl Stack {
     }
 }
 
-fn network_spec(stack: &Stack, network: &Network) -> NetworkSpec {
-    let (name, definition) = (network.name.0.clone(), network.planned().definition.clone());
-    if network.stack != stack.name {
+fn network_spec(state: &State, stack: &Stack, network: &Network) -> NetworkSpec {
+    let (name, mut definition) = (network.name.0.clone(), network.planned().definition.clone());
+    if state.is_deployed_for(network, &stack.name) {
+        // In a copy, it would name the original.
+        definition.labels.remove(swarm::NAMESPACE);
+    } else if network.stack != stack.name {
         return NetworkSpec { name, external: true, ..NetworkSpec::default() };
     }
     NetworkSpec {
@@ -168,7 +171,7 @@ impl State {
             revision.networks.iter().filter(|_| revision.spec.network_mode == orch_spec::model::NetworkMode::Stack);
         own.filter_map(|(key, name)| {
             let released = || self.releases.get(&stack.name)?.present()?.networks.get(key).cloned();
-            Some((key.clone(), self.networks.get(name).map(|it| network_spec(stack, it)).or_else(released)?))
+            Some((key.clone(), self.networks.get(name).map(|it| network_spec(self, stack, it)).or_else(released)?))
         })
     }
 

@@ -36,7 +36,7 @@ impl ObjectKind {
     }
 }
 
-/// A secret or config. Its name never changes; each change of its content creates a new version.
+/// A secret or config. Its name never changes; each change of its content or labels creates a new version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FileObject {
     /// Its name.

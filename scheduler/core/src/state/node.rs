@@ -93,6 +93,9 @@ pub struct Node {
     pub joined_at: u64,
     /// Index of the last entry that changed it.
     pub changed: u64,
+    /// Index of the last entry that changed its role, availability or labels; 0 = none has.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub version: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]

@@ -28,6 +28,23 @@ pub struct Releases {
     pub data: StackData,
     /// `down -v` has removed its data, and no release has followed.
     pub is_reset: bool,
+    /// The last writes of Swarm's clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub series: Option<Series>,
+}
+
+/// Writes of different services that have followed one another closely, as those of `docker stack deploy` do.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Series {
+    /// See [`PutService::connection`](crate::PutService::connection).
+    pub connection: u32,
+    /// The services, changed or not.
+    pub services: BTreeSet<String>,
+    /// The time of the last write, milliseconds since the epoch.
+    pub written_at: u64,
+    /// The number of the release that they have made.
+    pub release: Option<u64>,
 }
 
 /// One accepted change of a stack's specification or images.

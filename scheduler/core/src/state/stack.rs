@@ -36,6 +36,9 @@ pub struct Stack {
     /// Its settings beyond its services.
     #[serde(default, skip_serializing_if = "StackData::is_default")]
     pub data: StackData,
+    /// No stack file has made it, so it goes with its last service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_implicit: bool,
     /// Milliseconds since the epoch.
     pub created_at: u64,
     /// Index of the last entry that changed its services or files.

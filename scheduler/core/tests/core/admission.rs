@@ -6,10 +6,10 @@ use std::sync::Arc;
 use orch_core::security::SecurityCommand;
 use orch_core::{
     Act, Action, AttachTask, AutoUpdateCommand, AutoUpdateStep, Availability, BackupCommand, ChangeObject,
-    ClusterSettings, Command, DataCommand, DetachTask, Down, EncryptionCommand, IngressCommand, MemberChange, MoveTask,
-    Naming, NewNetwork, NewObject, NewVolume, NodeState, ObjectKind, Outcome, PlaceVolume, ReportOrder, ReserveAddress,
-    RestoreStack, RestoreTarget, RunOneOff, Scale, SetTaskDesired, StartRun, State, TaggedImage, TrustCommand,
-    UpOptions, UpdateNode, UpdateService, VolumeStep,
+    ClusterSettings, Command, DataCommand, DetachTask, Down, EncryptionCommand, IngressCommand, LabelObject,
+    MemberChange, MoveTask, Naming, NewNetwork, NewObject, NewVolume, NodeState, ObjectKind, Outcome, PlaceVolume,
+    PutService, ReportOrder, ReserveAddress, RestoreStack, RestoreTarget, RunOneOff, Scale, SetTaskDesired, StartRun,
+    State, TaggedImage, TrustCommand, UpOptions, UpdateNode, UpdateService, VolumeStep,
 };
 use orch_spec::assignment::{DesiredTask, NodeId, NodeReport, TaskId};
 use orch_spec::model::{ContentBytes, StackSpec};
@@ -176,7 +176,10 @@ impl Draw<'_> {
                 Command::CreateObject(NewObject { kind, name, content, labels: BTreeMap::new() })
             }
             Command::CreateObject(_) => Command::ChangeObject(ChangeObject { kind, name, content }),
-            Command::ChangeObject(_) => Command::RemoveObject { kind, name },
+            Command::ChangeObject(_) => {
+                Command::LabelObject(LabelObject { kind, name, labels: [(stack, service)].into(), version: 1 })
+            }
+            Command::LabelObject(_) => Command::RemoveObject { kind, name },
             Command::RemoveObject { .. } => Command::ReserveAddress(ReserveAddress {
                 network: "extra".into(),
                 holder: name,
@@ -219,7 +222,14 @@ impl Draw<'_> {
                     force: true,
                 })
             }
-            Command::UpdateService(_) => Command::RollbackService { stack, service },
+            Command::UpdateService(_) => {
+                let mut request = crate::put::unchanged(self.fleet, &service);
+                let spec = Arc::make_mut(&mut request.spec);
+                spec.image = self.one_of(["web:1", "web:4", "broken"]).to_owned();
+                spec.runtime = (self.dice.roll(8) == 0).then(|| "runsc".to_owned());
+                Command::PutService(PutService { is_rollback: coin, ..request })
+            }
+            Command::PutService(_) => Command::RollbackService { stack, service },
             Command::RollbackService { .. } => Command::RollbackStack { stack, release: coin.then_some(1) },
             Command::RollbackStack { .. } => Command::Ingress(IngressCommand::Renew("a.test".to_owned())),
             Command::Ingress(_) => {
@@ -306,6 +316,7 @@ fn guards_hold_whichever_command_makes_a_change() {
                     matches!(
                         it,
                         Command::ApplyStack(_)
+                            | Command::PutService(_)
                             | Command::RollbackService { .. }
                             | Command::RollbackStack { .. }
                             | Command::Data(_)

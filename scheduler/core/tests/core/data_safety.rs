@@ -264,7 +264,13 @@ impl World {
 
     fn set_availability(&mut self, node: NodeId, availability: Availability) {
         let (labels, remove_labels) = Default::default();
-        self.apply(Command::UpdateNode(UpdateNode { node, availability: Some(availability), labels, remove_labels }));
+        self.apply(Command::UpdateNode(UpdateNode {
+            version: None,
+            node,
+            availability: Some(availability),
+            labels,
+            remove_labels,
+        }));
     }
 
     /// `volume pin`, with `--empty` for this volume.
@@ -335,7 +341,13 @@ impl World {
         // The new leader's first change of a node places the tasks that waited in the backup.
         if let Some(node) = self.fleet.state.nodes.keys().next().cloned() {
             let labels = [("restored".to_owned(), self.fleet.state.index.to_string())].into();
-            self.apply(Command::UpdateNode(UpdateNode { node, availability: None, labels, remove_labels: [].into() }));
+            self.apply(Command::UpdateNode(UpdateNode {
+                version: None,
+                node,
+                availability: None,
+                labels,
+                remove_labels: [].into(),
+            }));
         }
         *self.seen.entry("restore").or_default() += 1;
     }

@@ -109,7 +109,7 @@ pub enum ConstraintOperator {
 }
 
 /// The name of a node's property as orch writes it: letter case does not count, but for the names of labels.
-pub(crate) fn property_name(text: &str) -> String {
+pub fn property_name(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
     match ["node.labels.", "engine.labels."].iter().find(|prefix| lower.starts_with(**prefix)) {
         Some(prefix) => format!("{prefix}{}", &text[prefix.len()..]),

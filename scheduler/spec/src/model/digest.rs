@@ -27,13 +27,16 @@ impl ServiceSpec {
     /// The digest of this service inside `stack`, which supplies the content of the granted secrets and configs.
     ///
     /// Left out, as Compose leaves them out, because they change no container: `build`, `pull_policy`, `scale`,
-    /// `deploy.replicas`, `depends_on`, `profiles`; and what only steers orch: placement, the update and rollback configuration.
+    /// `deploy.replicas`, `depends_on`, `profiles`; and what only steers orch: placement, the update and rollback configuration,
+    /// the labels of the service.
     /// Keys equal to their default do not count, so that a key added to orch later leaves all digests as they were.
     pub fn digest(&self, stack: &StackSpec) -> ServiceDigest {
-        self.digest_without(&LIVE_KEYS, stack)
+        let mut reduced = self.clone();
+        reduced.drop_service_labels();
+        reduced.digest_without(&LIVE_KEYS, stack)
     }
 
-    /// The digest that leaves out only these extensions.
+    /// The digest of former versions: it has the labels of the service, and leaves out only these extensions.
     pub fn digest_without(&self, extensions: &[&str], stack: &StackSpec) -> ServiceDigest {
         let mut reduced = self.clone();
         reduced.extensions.retain(|key, _| !extensions.contains(&key.as_str()));

@@ -35,6 +35,16 @@ const OTHERS: [(&str, &str); 14] = [
     ("checkpoint", "nothing: orch has no checkpoints"),
 ];
 
+/// The commands of `docker stack`, and what does the same.
+const STACK_COMMANDS: [(&[&str], &str); 6] = [
+    (&["deploy", "up"], "`orch -f FILE -p STACK up -d`; add `--remove-orphans` for `--prune`"),
+    (&["rm", "remove", "down"], "`orch -p STACK down`"),
+    (&["ls", "list"], "`orch ls`"),
+    (&["ps"], "`orch -p STACK ps`"),
+    (&["services"], "`orch service ls`"),
+    (&["config"], "`orch -f FILE config`"),
+];
+
 /// The command line with the short form of a command: `docker container ls` is `docker ps`.
 pub(super) fn short(typed: &[String]) -> Vec<String> {
     let mut at = 1;
@@ -101,10 +111,20 @@ pub(super) fn of_orch(words: &[String]) -> Result<Vec<String>, Failure> {
                 Exit::Failed,
                 format!("unknown command: docker {word} {}", verb.map_or("", String::as_str)).trim_end(),
             );
-            return Err(match OTHERS.iter().find(|(other, _)| *other == word) {
-                Some((_, instead)) => failure.hint(format!("orch has {instead}")),
-                None => failure.hint("`docker --help` and `orch --help` list what there is"),
-            });
+            let is_meant =
+                |verbs: &[&str]| word == "stack" && rest.first().is_some_and(|it| verbs.contains(&it.as_str()));
+            let of_stack = STACK_COMMANDS.iter().find(|(verbs, _)| is_meant(verbs)).map(|(_, instead)| instead);
+            return Err(
+                match of_stack.or(OTHERS.iter().find(|(other, _)| *other == word).map(|(_, instead)| instead)) {
+                    Some(instead) if matches!(word, "stack" | "service" | "node" | "secret" | "config" | "swarm") => {
+                        failure.hint(format!(
+                            "orch has {instead}. Docker's own client does it after `orch system docker-socket on`"
+                        ))
+                    }
+                    Some(instead) => failure.hint(format!("orch has {instead}")),
+                    None => failure.hint("`docker --help` and `orch --help` list what there is"),
+                },
+            );
         }
     };
     Ok([&[group.to_owned()], words].concat())
@@ -145,7 +165,7 @@ mod tests {
         assert_eq!(of_orch("build -t a .").unwrap(), "image build -t a .");
         assert_eq!(of_orch("compose -f a up -d").unwrap(), "-f a up -d");
         assert_eq!(of_orch("network create a").unwrap(), "network create a");
-        assert!(of_orch("stack deploy").unwrap_err().hint.contains("`orch up`"));
+        assert!(of_orch("stack deploy").unwrap_err().hint.contains("`orch -f FILE -p STACK up -d`"));
         assert_eq!(of_orch("foo").unwrap_err().message, "unknown command: docker foo");
     }
 }

@@ -107,7 +107,7 @@ fn positive(number: i64) -> Option<i64> {
 }
 
 /// A name without a value removes the image's variable.
-fn environment(env: &[String]) -> Answer<BTreeMap<String, Option<String>>> {
+pub(crate) fn environment(env: &[String]) -> Answer<BTreeMap<String, Option<String>>> {
     let pair = |text: &String| match text.split_once('=') {
         _ if text.is_empty() || text.starts_with('=') => {
             Err(Refusal::invalid(format!("invalid environment variable: {text}")))
@@ -139,7 +139,7 @@ fn source_container(text: &str) -> VolumesFrom {
     VolumesFrom { source: source.to_owned(), container: true, read_only: mode.split(',').any(|word| word == "ro") }
 }
 
-fn healthcheck(check: &request::Healthcheck, shell: &[String]) -> Answer<Healthcheck> {
+pub(crate) fn healthcheck(check: &request::Healthcheck, shell: &[String]) -> Answer<Healthcheck> {
     let test = match check.test.split_first() {
         None => HealthTest::Inherit,
         Some((kind, rest)) => match (kind.as_str(), rest) {
@@ -260,7 +260,7 @@ fn namespace(kind: &str, mode: &str) -> Answer<NamespaceMode> {
     })
 }
 
-fn logging(config: &request::LogConfig) -> Option<LoggingSpec> {
+pub(crate) fn logging(config: &request::LogConfig) -> Option<LoggingSpec> {
     let driver = Some(config.kind.clone()).filter(|driver| !driver.is_empty());
     let is_own = matches!(config.kind.as_str(), "" | "json-file" | "local" | "none");
     let logging = LoggingSpec { driver, options: config.config.clone() };
@@ -355,6 +355,18 @@ fn mount(spec: &mut ServiceSpec, request: &CreateRequest) -> Answer<()> {
         let options = options.split(',').filter(|option| !option.is_empty()).map(str::to_owned).collect();
         spec.tmpfs.push(TmpfsSpec { target: target.clone(), options });
     }
+    check_targets(spec)?;
+    for target in request.volumes.keys() {
+        let taken = spec.volumes.iter().any(|mount| mount.target == *target);
+        if !taken && !spec.tmpfs.iter().any(|tmpfs| tmpfs.target == *target) {
+            spec.volumes.push(MountSpec { target: target.clone(), ..MountSpec::default() });
+        }
+    }
+    Ok(())
+}
+
+/// Refuses mount points that are no absolute paths below `/`, or that two mounts have.
+pub(crate) fn check_targets(spec: &ServiceSpec) -> Answer<()> {
     let mut targets = BTreeSet::new();
     for target in spec.volumes.iter().map(|mount| &mount.target).chain(spec.tmpfs.iter().map(|tmpfs| &tmpfs.target)) {
         if !target.starts_with('/') {
@@ -365,12 +377,6 @@ fn mount(spec: &mut ServiceSpec, request: &CreateRequest) -> Answer<()> {
         }
         if !targets.insert(target) {
             return Err(Refusal::invalid(format!("Duplicate mount point: {target}")));
-        }
-    }
-    for target in request.volumes.keys() {
-        let taken = spec.volumes.iter().any(|mount| mount.target == *target);
-        if !taken && !spec.tmpfs.iter().any(|tmpfs| tmpfs.target == *target) {
-            spec.volumes.push(MountSpec { target: target.clone(), ..MountSpec::default() });
         }
     }
     Ok(())
@@ -416,7 +422,7 @@ fn bound(text: &str) -> Answer<MountSpec> {
     Ok(MountSpec { source, target: target.to_owned(), read_only: options.contains(&"ro") })
 }
 
-fn tmpfs_with_options(mount: &request::Mount) -> TmpfsSpec {
+pub(crate) fn tmpfs_with_options(mount: &request::Mount) -> TmpfsSpec {
     let tmpfs = &mount.tmpfs_options;
     let size = positive(tmpfs.size_bytes).map(|bytes| format!("size={bytes}"));
     let mode = tmpfs.mode.map(|mode| format!("mode={mode:o}"));
@@ -427,7 +433,21 @@ fn tmpfs_with_options(mount: &request::Mount) -> TmpfsSpec {
     }
 }
 
+/// A mount on this host.
 fn mounted(mount: &request::Mount) -> Answer<MountSpec> {
+    let spec = mounted_anywhere(mount)?;
+    // The agent puts its own socket in the place of Docker's.
+    let is_there = |path: &str| path.ends_with("/docker.sock") || std::path::Path::new(path).exists();
+    match &spec.source {
+        MountSource::Bind { path, create_host_path: false, .. } if !is_there(path) => Err(Refusal::invalid(format!(
+            "invalid mount config for type \"bind\": bind source path does not exist: {path}"
+        ))),
+        _ => Ok(spec),
+    }
+}
+
+/// A mount on a host that is not chosen yet.
+pub(crate) fn mounted_anywhere(mount: &request::Mount) -> Answer<MountSpec> {
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     if mount.target.is_empty() {
         return Err(Refusal::invalid("invalid mount config: field Target must not be empty"));
@@ -435,14 +455,6 @@ fn mounted(mount: &request::Mount) -> Answer<MountSpec> {
     let source = match mount.kind.as_str() {
         "bind" => {
             let options = &mount.bind_options;
-            // The agent puts its own socket in the place of Docker's.
-            let is_socket = mount.source.ends_with("/docker.sock");
-            if !options.create_mountpoint && !is_socket && !std::path::Path::new(&mount.source).exists() {
-                return Err(Refusal::invalid(format!(
-                    "invalid mount config for type \"bind\": bind source path does not exist: {}",
-                    mount.source
-                )));
-            }
             MountSource::Bind {
                 path: mount.source.clone(),
                 create_host_path: options.create_mountpoint,

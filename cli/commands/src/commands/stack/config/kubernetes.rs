@@ -38,6 +38,11 @@ pub(crate) async fn run(settings: &Settings, args: &Config) -> Result<Exit> {
         check_folder(args.output.as_deref())?;
     }
     let loaded = stack_file::load_with(settings, &args.only, Skip::default(), false)?;
+    if let Some(path) = args.output.as_ref().filter(|it| loaded.has_file(it)) {
+        return Err(Failure::usage(format!("{} is a file of the stack", path.display()))
+            .hint("name another one")
+            .into());
+    }
     let images = images(settings, &loaded.spec).await;
     let objects = loaded.to_kubernetes(settings, &images, args.with_secrets)?;
     if settings.quiet {

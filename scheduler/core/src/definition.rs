@@ -1,0 +1,217 @@
+//! The definition of a service: its specification with the full names of networks, volumes, secrets and configs in the place of keys.
+//!
+//! Clients of Swarm have no stack file, and so no keys. Keys must mean the same in all services of a stack, because snapshots and releases
+//! join the services to one file. So they are chosen here, where the whole stack is known.
+
+use std::collections::BTreeMap;
+
+use orch_spec::assignment::FileAssignment;
+use orch_spec::model::{
+    FileObjectSpec, GrantSpec, MountSource, NetworkAttachment, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
+    VolumeSpec,
+};
+use orch_spec::swarm;
+
+use crate::rules;
+use crate::state::{Network, Revision, Service, ServiceSettings, State};
+
+/// The name of a secret or config in a definition. One that a stack file has brought is no object, and its name is none that an object can have.
+fn file_name(stack: &str, key: &str, file: &FileAssignment) -> String {
+    if file.external { file.name.clone() } else { format!("{stack}/{key}") }
+}
+
+/// The files that containers get, with their keys.
+fn granted(revision: &Revision) -> impl Iterator<Item = (&String, &FileAssignment)> {
+    // One file per grant, secrets first.
+    revision.spec.secrets.iter().chain(&revision.spec.configs).map(|grant| &grant.source).zip(&revision.files)
+}
+
+fn volume_names(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut String> {
+    spec.volumes.iter_mut().filter_map(|mount| match &mut mount.source {
+        MountSource::Volume { name, .. } => name.as_mut(),
+        _ => None,
+    })
+}
+
+/// The specification with names in the place of keys.
+fn with_names(stack: &str, revision: &Revision) -> ServiceSpec {
+    let mut spec = ServiceSpec::clone(&revision.spec);
+    if matches!(spec.network_mode, NetworkMode::Stack | NetworkMode::Network(_)) {
+        let shared = revision.networks.iter().filter(|(key, _)| !swarm::is_own_network_key(key));
+        let attachment = |key| revision.spec.networks.get(key).cloned().unwrap_or_default();
+        spec.networks = shared.map(|(key, name)| (name.0.clone(), attachment(key))).collect();
+        spec.network_mode = NetworkMode::Stack;
+    }
+    for name in volume_names(&mut spec) {
+        name.clone_from(&revision.volumes[name.as_str()]);
+    }
+    for (grant, file) in spec.secrets.iter_mut().chain(&mut spec.configs).zip(&revision.files) {
+        (grant.source, grant.target) = (file_name(stack, &grant.source, file), file.target.clone());
+    }
+    spec
+}
+
+/// The keys of one kind of objects in a stack.
+struct Keys<'s> {
+    stack: &'s str,
+    /// Key and name. The first of equal ones counts.
+    known: Vec<(String, String)>,
+}
+
+impl Keys<'_> {
+    fn name(&self, key: &str) -> String {
+        self.known.iter().find(|(known, _)| known == key).map_or(key, |(_, name)| name).to_owned()
+    }
+
+    /// The key that the stack has for a name, or else a free one: that of a stack file, if possible.
+    fn key(&mut self, name: &str) -> String {
+        if let Some((key, _)) = self.known.iter().find(|(key, known)| known == name && self.name(key) == name) {
+            return key.clone();
+        }
+        let short = name.strip_prefix(self.stack).and_then(|rest| rest.strip_prefix('_'));
+        let mut key = short.filter(|it| orch_spec::name::is_plain(it)).unwrap_or(name).to_owned();
+        while self.known.iter().any(|(known, _)| *known == key) {
+            key.push('_');
+        }
+        self.known.push((key.clone(), name.to_owned()));
+        key
+    }
+}
+
+impl Service {
+    /// What users have set for it.
+    pub fn settings(&self) -> ServiceSettings {
+        ServiceSettings { revision: self.revision, image_id: self.image_id.clone(), replicas: self.replicas }
+    }
+}
+
+impl State {
+    /// Whether `docker stack deploy` has created a network for a stack. It belongs to none until an `up`.
+    pub(crate) fn is_deployed_for(&self, network: &Network, stack: &str) -> bool {
+        let label = network.definition.labels.get(swarm::NAMESPACE);
+        self.follows(rules::SWARM_WRITES) && network.stack.is_empty() && label.is_some_and(|it| it == stack)
+    }
+
+    /// The definition of a service of a stack. One without networks has a network to itself.
+    pub fn definition(&self, stack: &str, settings: &ServiceSettings) -> ServiceSpec {
+        let mut spec = with_names(stack, self.revision(settings.revision));
+        (spec.scale, spec.deploy.replicas) = (None, Some(settings.replicas));
+        spec
+    }
+
+    /// A stack file that has only the service of this definition. What is unchanged keeps its form, and so its digest.
+    ///
+    /// `previous`: the settings that a rollback returns to, whose definition this is.
+    pub(crate) fn file_of(
+        &self,
+        (stack, service): (&str, &str),
+        definition: &ServiceSpec,
+        previous: Option<&ServiceSettings>,
+    ) -> StackSpec {
+        let record = self.stacks.get(stack);
+        let present = previous.cloned().or_else(|| Some(record?.services.get(service)?.settings()));
+        let applied = present.as_ref().map(|it| &**self.revision(it.revision));
+        // A release still has the services that were removed one by one.
+        let released =
+            self.releases.get(stack).and_then(|it| it.present()).into_iter().flat_map(|it| it.services.values());
+        let others = record.into_iter().flat_map(|it| it.services.values()).map(|it| it.revision);
+        let others = others.chain(released.map(|it| it.revision)).map(|id| &**self.revision(id));
+        let revisions = Vec::from_iter(applied.into_iter().chain(others));
+
+        let mut file = StackSpec {
+            name: stack.to_owned(),
+            copy: record.and_then(|it| it.data.copy.clone()),
+            ..StackSpec::default()
+        };
+        let mut spec = definition.clone();
+        let former = applied.map(|it| (with_names(stack, it), &*it.spec));
+        let former = former.as_ref().map(|(named, keyed)| (named, *keyed));
+        if let Some(applied) = applied.filter(|_| present.is_some_and(|it| it.replicas == spec.replicas())) {
+            (spec.scale, spec.deploy.replicas) = (applied.spec.scale, applied.spec.deploy.replicas);
+        }
+        file.networks = self.key_networks((stack, service), &revisions, former, &mut spec);
+        file.volumes = self.key_volumes(stack, &revisions, former, &mut spec);
+        let kept = former.filter(|(named, _)| named.secrets == spec.secrets).map(|(_, keyed)| &keyed.secrets);
+        file.secrets = key_files(stack, true, (applied, &revisions), kept, &mut spec.secrets);
+        let kept = former.filter(|(named, _)| named.configs == spec.configs).map(|(_, keyed)| &keyed.configs);
+        file.configs = key_files(stack, false, (applied, &revisions), kept, &mut spec.configs);
+        file.services.insert(service.to_owned(), spec);
+        file
+    }
+
+    /// `former`: the present specification, with names and with keys.
+    fn key_networks(
+        &self,
+        (stack, service): (&str, &str),
+        revisions: &[&Revision],
+        former: Option<(&ServiceSpec, &ServiceSpec)>,
+        spec: &mut ServiceSpec,
+    ) -> BTreeMap<String, NetworkSpec> {
+        let used = revisions.iter().flat_map(|it| &it.networks);
+        let own = self.networks.values().filter(|it| it.stack == stack).map(|it| (&it.key, &it.name));
+        let mut keys =
+            Keys { stack, known: used.chain(own).map(|(key, name)| (key.clone(), name.0.clone())).collect() };
+        let is_same = |named: &ServiceSpec| named.networks == spec.networks && named.network_mode == spec.network_mode;
+        if let Some((_, keyed)) = former.filter(|(named, _)| is_same(named)) {
+            (spec.networks, spec.network_mode) = (keyed.networks.clone(), keyed.network_mode.clone());
+        } else if spec.networks.is_empty() && spec.network_mode == NetworkMode::Stack {
+            spec.networks.insert(swarm::own_network_key(service), NetworkAttachment::default());
+        } else {
+            spec.networks =
+                std::mem::take(&mut spec.networks).into_iter().map(|(name, it)| (keys.key(&name), it)).collect();
+        }
+        let network = |key: &String| match swarm::is_own_network_key(key) {
+            true => NetworkSpec { name: format!("{stack}_{key}"), ..NetworkSpec::default() },
+            false => NetworkSpec { name: keys.name(key), external: true, ..NetworkSpec::default() },
+        };
+        // A specification without networks has the default one.
+        let implicit =
+            revisions.first().filter(|_| spec.networks.is_empty() && spec.network_mode == NetworkMode::Stack);
+        let all = spec.networks.keys().chain(implicit.into_iter().flat_map(|it| it.networks.keys()));
+        all.map(|key| (key.clone(), network(key))).collect()
+    }
+
+    fn key_volumes(
+        &self,
+        stack: &str,
+        revisions: &[&Revision],
+        former: Option<(&ServiceSpec, &ServiceSpec)>,
+        spec: &mut ServiceSpec,
+    ) -> BTreeMap<String, VolumeSpec> {
+        let used = revisions.iter().flat_map(|it| &it.volumes);
+        let own = self.volumes.values().filter(|it| it.stack == stack).map(|it| (&it.key, &it.name));
+        let mut keys = Keys { stack, known: used.chain(own).map(|(key, name)| (key.clone(), name.clone())).collect() };
+        match former.filter(|(named, _)| named.volumes == spec.volumes) {
+            Some((_, keyed)) => spec.volumes.clone_from(&keyed.volumes),
+            None => volume_names(spec).for_each(|name| *name = keys.key(name)),
+        }
+        let volume = |key: &str| VolumeSpec { name: keys.name(key), external: true, ..VolumeSpec::default() };
+        volume_names(spec).map(|key| (key.clone(), volume(key))).collect()
+    }
+}
+
+/// The secrets or the configs of a stack file. Those that the service has already come with their content. `kept`: its grants, if they are unchanged.
+fn key_files(
+    stack: &str,
+    is_secret: bool,
+    (applied, revisions): (Option<&Revision>, &[&Revision]),
+    kept: Option<&Vec<GrantSpec>>,
+    grants: &mut Vec<GrantSpec>,
+) -> BTreeMap<String, FileObjectSpec> {
+    fn files(revision: &Revision, is_secret: bool) -> impl Iterator<Item = (&String, &FileAssignment)> {
+        granted(revision).chain(&revision.unmounted_secrets).filter(move |(_, file)| file.secret == is_secret)
+    }
+    let known = revisions.iter().flat_map(|it| files(it, is_secret));
+    let mut keys = Keys { stack, known: known.map(|(key, file)| (key.clone(), file_name(stack, key, file))).collect() };
+    match kept {
+        Some(kept) => grants.clone_from(kept),
+        None => grants.iter_mut().for_each(|grant| grant.source = keys.key(&grant.source)),
+    }
+    let external = |key: &str| FileObjectSpec { name: keys.name(key), external: true, ..FileObjectSpec::default() };
+    let mut objects: BTreeMap<_, _> = grants.iter().map(|it| (it.source.clone(), external(&it.source))).collect();
+    for (key, file) in applied.into_iter().flat_map(|it| files(it, is_secret)) {
+        let (name, external, content) = (file.name.clone(), file.external, Some((*file.content).clone()));
+        objects.insert(key.clone(), FileObjectSpec { name, external, content, ..FileObjectSpec::default() });
+    }
+    objects
+}
