@@ -176,6 +176,7 @@ fn writes_of_one_deploy_are_one_release() {
     assert_eq!(["a", "b", "c"].map(|it| unchanged(&fleet, it).spec.image.clone()), ["app:2", "app:2", "app:3"]);
     remove(&mut fleet, "c");
     deploy(&mut fleet, &[("a", "5"), ("b", "5")]);
+    fleet.pass(30_000);
     deploy(&mut fleet, &[("a", "6"), ("b", "6")]);
     fleet.apply(Command::RollbackStack { stack: "web".to_owned(), release: None }).result.expect("a rollback");
     assert_eq!(Vec::from_iter(fleet.state.stacks["web"].services.keys()), ["a", "b"], "a removed service stays so");
