@@ -407,6 +407,7 @@ mod tests {
             node("orch-stamp", &[]),
             node("orch-duration", &[]),
             node("orch-template", &[]),
+            node("orch-kubernetes", &[]),
             node("parser", &["io"]),
             node("io", &["mio"]),
         ]);

@@ -103,8 +103,9 @@ fn differences(client: &Client, call: &Call, expected: &dyn Fn(&Rule) -> Expecte
     let to_be_refused: Vec<(Rule, Refusal)> =
         rules().into_iter().filter_map(|rule| expected(&rule).map(|refusal| (rule, refusal))).collect();
     let request = |rule: &Rule| {
-        let path =
-            rule.path.replace("{name}", "x").replace("{id}", "x").replace("{digest}", "x").replace("{number}", "1");
+        let path = ["{name}", "{id}", "{digest}", "{service}"]
+            .iter()
+            .fold(rule.path.replace("{number}", "1"), |path, it| path.replace(it, "x"));
         Request { method: rule.method.clone(), path, body: "null".to_owned() }
     };
     let requests: Vec<Request> = to_be_refused.iter().map(|(rule, _)| request(rule)).collect();
