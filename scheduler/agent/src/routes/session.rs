@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use super::standard::{Input, forward_pipe, forward_terminal};
 use super::{Refusal, blocking, detail, find};
 use crate::Shared;
-use crate::task::{ContainerState, TaskError};
+use crate::task::{Activity, ContainerState, TaskError};
 
 /// Frames queued for one client. A client that does not read blocks its process, instead of filling the agent's memory.
 const MAX_QUEUED_FRAMES: usize = 64;
@@ -351,13 +351,19 @@ pub(super) async fn exit_code(shared: &Arc<Shared>, container: &ContainerId) -> 
 
 /// Waits until a container of `run --rm` is removed, so that the client's next command finds its name, ports and volumes free.
 async fn wait_until_removed(shared: &Shared, container: &ContainerId) {
-    /// Longer than any successful removal.
+    /// Ends the wait for a removal that fails or never begins. One that is at work gets more time: a container can have millions of files.
     const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
     let task = TaskId::from(container.0.as_str());
     let mut version = shared.version.subscribe();
     let exists = || shared.lock().locals.get(&task).is_some_and(|local| local.auto_remove);
-    let removed = async { while exists() && version.changed().await.is_ok() {} };
-    let _ = tokio::time::timeout(REMOVAL_TIMEOUT, removed).await;
+    let is_at_work =
+        || shared.lock().observed.tasks.get(&task).is_some_and(|it| it.activity == Some(Activity::Removing));
+    loop {
+        let removed = async { while exists() && version.changed().await.is_ok() {} };
+        if tokio::time::timeout(REMOVAL_TIMEOUT, removed).await.is_ok() || !is_at_work() {
+            return;
+        }
+    }
 }
 
 /// Waits until the start of a container fails; never returns if it succeeds.
