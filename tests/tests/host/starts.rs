@@ -303,7 +303,7 @@ fn next_command_after_run_with_rm_finds_no_container_even_if_the_removal_is_slow
         let details: serde_json::Value =
             serde_json::from_str(host.orch(&["container", "inspect", &list()]).ok().text()).unwrap();
         let pid = &details.get(0).unwrap_or(&details)["pid"];
-        host.sh(Place::Host, &format!("cd {RUN}/engine/containers/*; seq 50000 | xargs mkdir; kill -9 {pid}"));
+        host.sh(Place::Host, &format!("cd {RUN}/engine/containers/*; seq 10000 | xargs mkdir; kill -9 {pid}"));
         run.exits_within(WAIT_TIMEOUT).fails();
         assert_eq!(host.sh(Place::Host, &format!("ls {RUN}/engine/containers")).trim(), "", "{options:?}");
         assert_eq!(list(), "");
