@@ -93,7 +93,7 @@ pub fn export(input: &Input<'_>) -> Export {
         port::services(pod, &mut draft);
         network::policy(pod, &mut draft);
     }
-    placement::keep_with_volumes(&mut pods);
+    placement::keep_with_volumes(&mut pods, &mut draft);
     for pod in pods {
         workload::add(pod, &mut draft);
     }

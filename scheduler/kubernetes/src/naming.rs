@@ -129,10 +129,12 @@ pub(crate) fn provide_resolver(pod: &mut Pod<'_>, draft: &mut Draft) {
         });
         let key = inner.unwrap_or(bare);
         if key != word && spec.services.contains_key(key) && !spec.services.contains_key(word) {
+            let all =
+                if bare == word { "" } else { "; with `endpoint_mode: dnsrr`, that has the addresses of all its pods" };
             draft.advise(
                 at,
                 format!("`{word}` does not resolve in Kubernetes"),
-                format!("if it is a host name, write `{key}`"),
+                format!("if it is a host name, write `{key}`{all}"),
             );
         }
         if word == RESOLVER && pod.group.owner().spec.network_mode != NetworkMode::Host {

@@ -1,6 +1,6 @@
 //! On which nodes a pod may run.
 
-use orch_spec::model::{Constraint, ConstraintOperator, PlacementSpec};
+use orch_spec::model::{Constraint, ConstraintOperator, PlacementSpec, PortSpec, PublishMode};
 
 use crate::draft::Draft;
 use crate::name;
@@ -52,7 +52,17 @@ pub(crate) fn add(service: &Service<'_>, pod: &mut Pod<'_>, draft: &mut Draft) {
             ConstraintOperator::Missing => "DoesNotExist",
         };
         match node_label(key).filter(|_| values.iter().all(|it| name::is_value(it))) {
-            Some(label) => require(pod, label, operator, values),
+            Some(label) => {
+                require(pod, label, operator, values);
+                if ![HOSTNAME, OS, ARCHITECTURE].contains(&label) && matches!(operator, "In" | "Exists") {
+                    let hint = format!("kubectl label node NODE {label}={}", values.first().map_or("", String::as_str));
+                    draft.advise(
+                        at.key("constraints").item(index),
+                        format!("the pod waits for a node with the label `{label}`"),
+                        hint,
+                    );
+                }
+            }
             None => {
                 let text = format!("`{constraint}` is left out: nodes of Kubernetes have no such label");
                 draft.advise(at.key("constraints").item(index), text, "label the nodes, and use `node.labels.NAME`");
@@ -76,8 +86,15 @@ pub(crate) fn add(service: &Service<'_>, pod: &mut Pod<'_>, draft: &mut Draft) {
     draft.leave_out(at, why, &[("max_replicas_per_node", *max_replicas_per_node > 1)]);
 }
 
+/// Whether a node can run only one pod of this kind.
+pub(crate) fn is_one_per_node(pod: &Pod<'_>) -> bool {
+    let is_on_node = |port: &PortSpec| port.mode == PublishMode::Host && port.published.is_some();
+    let mut specs = pod.group.members.iter().map(|it| it.spec);
+    specs.any(|it| it.deploy.placement.max_replicas_per_node == 1 || it.ports.iter().any(is_on_node))
+}
+
 /// Keeps pods that share a claim on one node, as orch does: another node could not attach it.
-pub(crate) fn keep_with_volumes(pods: &mut [Pod<'_>]) {
+pub(crate) fn keep_with_volumes(pods: &mut [Pod<'_>], draft: &mut Draft) {
     // Each pod joins the set of the first pod with which it is connected by claims.
     let mut sets: Vec<usize> = (0..pods.len()).collect();
     for (one, other) in (0..pods.len()).flat_map(|one| (0..one).map(move |other| (one, other))) {
@@ -90,6 +107,21 @@ pub(crate) fn keep_with_volumes(pods: &mut [Pod<'_>]) {
         let is_shared =
             sets.iter().filter(|it| *it == set).count() > 1 || pods[index].group.owner().spec.replicas() > 1;
         let Some(claim) = pods[*set].claims.first().filter(|_| is_shared).cloned() else { continue };
+        let owner = pods[index].group.owner();
+        if owner.spec.replicas() > 1 && is_one_per_node(&pods[index]) {
+            let text = "only one replica can run: all need the node of their claim, and a node takes only one";
+            draft.advise(
+                owner.at.path("deploy.replicas"),
+                text,
+                "a StatefulSet with `volumeClaimTemplates` gives each its own",
+            );
+        }
+        // The first pod chooses the node of the claim, so each needs a node that suits all.
+        for other in (0..pods.len()).filter(|other| sets[*other] == *set) {
+            for rule in pods[other].list("nodeAffinity").to_vec() {
+                pods[index].push("nodeAffinity", rule);
+            }
+        }
         let selector = map! { "matchLabels" => map! { CLAIMS_LABEL => &claim } };
         pods[index].push("podAffinity", map! { "topologyKey" => HOSTNAME, "labelSelector" => selector });
         pods[index].metadata.labels.insert(CLAIMS_LABEL.to_owned(), claim);

@@ -118,6 +118,10 @@ impl<'a> Pod<'a> {
         }
     }
 
+    pub(crate) fn list(&self, list: &str) -> &[Value] {
+        self.lists.get(list).map_or(&[], Vec::as_slice)
+    }
+
     pub(crate) fn take(&mut self, list: &str) -> Vec<Value> {
         self.lists.remove(list).unwrap_or_default()
     }

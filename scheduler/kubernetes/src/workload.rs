@@ -8,6 +8,7 @@ use orch_spec::schedule::{self, Overlap, Schedule};
 
 use crate::dependency;
 use crate::draft::{Draft, Metadata, NAME_LABEL, STACK_LABEL};
+use crate::placement;
 use crate::pod::Pod;
 use crate::probe::seconds;
 use crate::stack::Service;
@@ -104,10 +105,13 @@ fn update(pod: &Pod<'_>, draft: &mut Draft) -> Value {
             0 => "100%".into(),
             number => limited(number).into(),
         };
-        let (surge, unavailable) = match order.unwrap_or_default() {
-            UpdateOrder::StartFirst => (step, 0.into()),
-            UpdateOrder::StopFirst => (0.into(), step),
-        };
+        let (is_start_first, has_no_room) = (order == Some(UpdateOrder::StartFirst), placement::is_one_per_node(pod));
+        draft.leave_out(
+            at,
+            "a new pod cannot run beside the old one on its node",
+            &[("order", is_start_first && has_no_room)],
+        );
+        let (surge, unavailable) = if is_start_first && !has_no_room { (step, 0.into()) } else { (0.into(), step) };
         map! { "rollingUpdate" => map! { "maxSurge" => surge, "maxUnavailable" => unavailable } }
     } else {
         let keys = [("order", order == Some(UpdateOrder::StartFirst)), ("parallelism", parallelism.is_some())];

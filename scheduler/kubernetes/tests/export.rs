@@ -115,6 +115,11 @@ fn each_loss_is_named_with_its_line() {
 }
 
 #[test]
+fn placement_rules_leave_each_pod_a_node() {
+    check("placement", true);
+}
+
+#[test]
 fn what_would_not_run_or_be_open_is_refused_with_its_place() {
     check("refused", true);
 }
