@@ -49,6 +49,7 @@ impl From<Refusal> for Refused {
     fn from(refusal: Refusal) -> Self {
         let reason = match refusal {
             Refusal::Selection(_) => Some(Reason::InvalidFile),
+            Refusal::Alive { .. } | Refusal::MayRun { .. } => Some(Reason::NodeIsUp),
             Refusal::Unmet(Unmet::OtherStack(_)) => Some(Reason::OtherStack),
             Refusal::Unmet(Unmet::OtherVersion(_)) => Some(Reason::OtherVersion),
             _ => None,

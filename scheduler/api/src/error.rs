@@ -63,6 +63,8 @@ pub enum Reason {
     OtherStack,
     /// The object has changed since its client has read it.
     OtherVersion,
+    /// A node is up, or may still run containers, and holds no data that a removal would give up.
+    NodeIsUp,
     /// A path in a container does not exist, or leads through a file.
     PathMissing,
     /// A path in a container is on a read-only file system.

@@ -147,11 +147,15 @@ pub(crate) fn admit(
         protection::check_runtimes(effects)?;
         effects.check_objects()?;
         data::check_hidden_files(effects)?;
+        data::check_copy(effects)?;
     }
     if origin == Origin::Restore
         || matches!(origin, Origin::Rollback | Origin::AutomaticRollback) && state.has_releases()
     {
         answer.warnings.extend(routes::lost_restrictions(effects));
+    }
+    if origin == Origin::Specification && checks_effects {
+        answer.warnings.extend(data::lost_failovers(effects));
     }
     Ok((Admitted(records), answer))
 }

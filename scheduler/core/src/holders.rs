@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
 use crate::rules;
-use crate::state::{AnonymousVolume, Former, HandOver, NodeState, Service, SnapshotPhase, State, Task};
+use crate::state::{AnonymousVolume, Former, HandOver, NodeState, Service, SnapshotPhase, State, Task, Volume};
 
 /// The last ready releases of a deployed stack that keep their images.
 const RELEASES_WITH_IMAGES: usize = 3;
@@ -189,6 +189,15 @@ impl State {
             }
         }
         declared
+    }
+
+    /// The services of other stacks that keep a volume through the `down -v` of its own, also without tasks.
+    pub(crate) fn foreign_holders(&self, volume: &Volume) -> Vec<String> {
+        let others = self.stacks.values().filter(|it| it.name != volume.stack && it.removing.is_none());
+        let services = others.flat_map(|stack| stack.services.iter().map(move |(name, it)| (stack, name, it)));
+        let mounts = |it: &Service| self.revision(it.revision).volumes.values().any(|name| *name == volume.name);
+        let holders = services.filter(|(.., it)| mounts(it) && self.follows(rules::ADMISSION));
+        holders.map(|(stack, name, _)| format!("service {}_{name}", stack.name)).collect()
     }
 
     /// What keeps a prune on one node from removing a volume with its record, and so on all nodes.

@@ -45,6 +45,11 @@ pub(crate) fn local_volumes<'s>(state: &'s State, revision: &'s Revision) -> imp
     })
 }
 
+/// Whether tasks stop when their node no longer suits them, and no other takes them. Users of Swarm remove a node's label to stop its tasks.
+pub(crate) fn stops_on_unsuitable_node(state: &State, spec: &ServiceSpec) -> bool {
+    state.has_versions() && spec.labels.contains_key(orch_spec::swarm::LABEL)
+}
+
 impl State {
     /// A service whose mounts a task inherits (`volumes_from`), and that has replicas, but none on this node.
     pub(crate) fn missing_source<'s>(&self, stack: &str, spec: &'s ServiceSpec, node: &NodeId) -> Option<&'s String> {

@@ -68,7 +68,7 @@ impl<'e> Occasion<'e> {
             },
             Command::PutService(write) => {
                 let origin = if write.is_rollback { ReleaseOrigin::Rollback } else { ReleaseOrigin::ServiceUpdate };
-                // No file ever follows that would drop the services that its client has removed.
+                // Its client removes services one by one, and may never apply a file that drops them.
                 Self { write: Some(write), file: Some(BTreeSet::new()), ..by(origin) }
             }
             Command::UpdateService(_) => by(ReleaseOrigin::ServiceUpdate),
@@ -181,6 +181,9 @@ impl State {
     }
 
     fn record_release(&mut self, moment: Moment, name: &str, occasion: &Occasion<'_>, initiator: &str) {
+        if occasion.write.is_some() {
+            self.add_pruned_services(name);
+        }
         let Some(stack) = self.stacks.get(name).filter(|stack| stack.removing.is_none()) else { return };
         let present = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);
         let (former, mut networks) = present.map(|it| (it.services.clone(), it.networks.clone())).unwrap_or_default();
@@ -219,10 +222,17 @@ impl State {
             releases.later_snapshot = snapshot;
         }
         let returns_to = is_release.then(|| self.note_return(&mut releases, &services, occasion.target)).flatten();
+        // A later write of a series may bring back a service that the first one has found removed.
+        let before = releases.kept.iter().rev().nth(1).map(|it| it.services.clone()).filter(|_| !former.is_empty());
+        let of_series =
+            before.filter(|_| is_release && occasion.write.is_some()).map(|it| self.differences(&it, &services));
         if let Some(present) = releases.kept.last_mut().filter(|_| is_release || changed.is_empty()) {
             (present.services, present.networks, present.folders) = (services, networks, folders);
             present.returns_to = returns_to.or(present.returns_to);
-            present.changes.extend(changes::describe(&differences));
+            match of_series {
+                Some(all) => present.changes = changes::describe(&all),
+                None => present.changes.extend(changes::describe(&differences)),
+            }
             present.unproved.extend(changed);
             if is_release && occasion.origin == ReleaseOrigin::FailureAction && returns_to.is_none() {
                 // No user has chosen this mixture of versions, so no way back leads to it.

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, NodeId, TaskId, TaskState};
-use orch_spec::swarm;
 
 use crate::admit::admit_continuation;
 use crate::dependency::namespace_services;
@@ -117,12 +116,7 @@ fn relocation(state: &State, task: &Task) -> Option<Relocation> {
         {
             (false, !fixed, None)
         }
-        // Users of Swarm remove a node's label to stop its tasks.
-        Some(node)
-            if state.has_versions()
-                && spec.labels.contains_key(swarm::LABEL)
-                && !place::meets(state, spec, id, node) =>
-        {
+        Some(node) if place::stops_on_unsuitable_node(state, spec) && !place::meets(state, spec, id, node) => {
             (false, false, None)
         }
         Some(_)

@@ -567,6 +567,9 @@ impl<'s> Settling<'s> {
             if !volume.users.is_empty() || !volume.error.is_empty() {
                 continue;
             }
+            if !volume.removing && !self.state.foreign_holders(volume).is_empty() {
+                continue;
+            }
             // Data on a node that is down is removed when the node returns; the stack does not wait for it.
             left |= volume.nodes.is_empty() || volume.nodes.iter().any(|node| answers.contains(node));
             if !volume.removing {

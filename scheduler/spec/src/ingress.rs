@@ -357,6 +357,14 @@ impl ServiceSpec {
         self.extensions.insert(KEY.to_owned(), Data::List(routes.iter().map(Route::to_data).collect()));
     }
 
+    /// Writes the ports of the routes of `present` into them, if a change of `ports` has left no single port for them to follow.
+    pub fn keep_routed_ports(&mut self, present: &Self) {
+        let is_open = self.tcp_ports().len() != 1 && present.tcp_ports().len() == 1;
+        if is_open && self.extensions.get(KEY).is_some_and(|it| present.extensions.get(KEY) == Some(it)) {
+            present.routes().iter().for_each(|routes| self.set_routes(routes));
+        }
+    }
+
     fn each_route(&self) -> impl Iterator<Item = Result<Route, Mistake>> {
         let values = self.extensions.get(KEY).map_or(&[][..], items);
         let ports = if values.is_empty() { BTreeSet::new() } else { self.tcp_ports() };

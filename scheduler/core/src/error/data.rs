@@ -28,6 +28,8 @@ pub enum DataFault {
     IsNoCopy { stack: String, original: String },
     #[error("stack {stack} would have the address {address} of stack {other}")]
     Address { stack: String, other: String, address: std::net::Ipv4Addr },
+    #[error("service {service} cannot {what}: stack {stack} is a copy")]
+    NotInCopy { service: String, stack: String, what: String },
     #[error("{what}, and a time to live would remove data that was meant to stay")]
     Lasting { what: String },
     #[error("volume {volume} has files, and `driver_opts` would hide them")]
@@ -62,7 +64,7 @@ impl Hint for DataFault {
                     .to_owned()
             }
             Self::OnNode { .. } => {
-                "`orch snapshot push` saves them, and `orch snapshot rm` or --force gives them up".to_owned()
+                "`orch snapshot push` saves them, and `orch snapshot rm` or orch's --force gives them up".to_owned()
             }
             Self::Hidden { .. } => "remove the options to keep its data, or give the volume another `name`".to_owned(),
             Self::NoTarget { .. } => "give the volume its former key in the stack file".to_owned(),
@@ -71,6 +73,7 @@ impl Hint for DataFault {
             Self::NoSpecification { .. } => "`orch up --from NAME` starts the stack with that data".to_owned(),
             Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),
             Self::IsNoCopy { .. } | Self::Address { .. } => "give the copy another name with --copy".to_owned(),
+            Self::NotInCopy { .. } => "put the change into the stack file: `orch up --copy` adapts it".to_owned(),
             Self::Lasting { .. } => "`--copy NAME` runs a second stack with volumes of its own".to_owned(),
         })
     }

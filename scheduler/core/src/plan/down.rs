@@ -193,9 +193,10 @@ fn remove_volumes(
     is_repeated: bool,
 ) -> BTreeSet<String> {
     let (state, mut removed) = (draft.state, BTreeSet::new());
-    for Volume { name, users, error, .. } in names.iter().filter_map(|name| state.volumes.get(name)) {
+    for volume @ Volume { name, users, error, .. } in names.iter().filter_map(|name| state.volumes.get(name)) {
         let staying = users.iter().filter_map(|id| draft.task(id)).filter(|task| !task.is_retiring());
         let staying: Vec<String> = staying.map(|task| task.container_name.clone()).collect();
+        let staying = if staying.is_empty() { state.foreign_holders(volume) } else { staying };
         if !staying.is_empty() {
             draft.warn(format!("volume {name} is kept: it is still used by {}", staying.join(", ")));
             continue;

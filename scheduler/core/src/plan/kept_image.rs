@@ -51,12 +51,28 @@ pub(super) fn deployed_instead(
     Some((Revision::clone(state.revision(deployed.revision)), deployed.image_id))
 }
 
+/// The image for a write that names the same one as before: the deployed one, if the name now means one that a rollback has taken back.
+pub(super) fn unless_taken_back(draft: &mut Draft<'_>, name: &str, planned: &Revision, named: String) -> String {
+    let (state, image) = (draft.state, &planned.spec.image);
+    let present = draft.stack.services.get(name).filter(|it| state.revision(it.revision).spec.image == *image);
+    let Some((present, number)) = present.map(|it| it.image_id.clone()).zip(taken_back(draft, name, &named)) else {
+        return named;
+    };
+    draft.warn(format!(
+        "service {name} keeps its image: {image} means that of release {number}, which was taken back; --force deploys it"
+    ));
+    present
+}
+
+/// The release in which a service had this image, if a rollback has taken it back.
+fn taken_back(draft: &Draft<'_>, name: &str, image_id: &str) -> Option<u64> {
+    let mut images = draft.state.releases.get(&draft.stack.name).into_iter().flat_map(Releases::taken_back_images);
+    images.find(|(service, image, _)| *service == name && *image == image_id).map(|(.., release)| release.number)
+}
+
 /// Warns if an `up` deploys an image that a rollback has taken back.
 pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, image_id: &str) {
-    let releases = draft.state.releases.get(&draft.stack.name).filter(|_| draft.restored_images.is_none());
-    let mut taken_back = releases.into_iter().flat_map(Releases::taken_back_images);
-    if let Some((.., release)) = taken_back.find(|(service, image, _)| *service == name && *image == image_id) {
-        let number = release.number;
+    if let Some(number) = taken_back(draft, name, image_id).filter(|_| draft.restored_images.is_none()) {
         draft.warn(format!("service {name} repeats release {number}, which was taken back: it gets that image again"));
     }
 }

@@ -3,12 +3,12 @@
 //! Nothing is planned here: [`relocate`](crate::relocate) replaces such tasks, whether the file or the node has changed. But the plan must
 //! mention it.
 
-use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
 
 use super::Verb;
 use super::desired::DesiredService;
 use super::draft::Draft;
-use crate::place::{self, NodeCheck, Obstacle};
+use crate::place::{self, NodeCheck, Obstacle, stops_on_unsuitable_node};
 
 /// Adds an operation for each kept task that will be replaced on another node, and a warning if no node can take it.
 pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService<'_>, kept: &[TaskId]) {
@@ -30,25 +30,36 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
                 draft.state.nodes.iter().any(|(id, node)| id != home && check.obstacle(id, node, None).is_none());
             match fits {
                 true => moves.push((task.id.clone(), format!("{} {}", name(node, home), missed.on_one()))),
-                false => stuck = Some(missed),
+                false => stuck = Some((missed, home)),
             }
         }
     }
     for (task, cause) in moves {
         draft.task_operation(Verb::Recreate, &task, cause);
     }
-    if let Some(missed) = stuck {
-        let wish = match missed {
-            Obstacle::Constraint(constraint) => format!("meets `{constraint}` and"),
-            _ => "of its platform".to_owned(),
-        };
-        draft.warn(format!(
-            "service {}: no other node {wish} has room, so its tasks stay where they are",
-            desired.service
-        ));
+    if let Some((missed, home)) = stuck {
+        draft.warn(no_other_node(draft, desired, &missed, home));
     }
 }
 
-fn name(node: &crate::state::Node, id: &orch_spec::assignment::NodeId) -> String {
+/// Says why the tasks on `home` cannot move, and what becomes of them.
+fn no_other_node(draft: &Draft<'_>, desired: &DesiredService<'_>, missed: &Obstacle, home: &NodeId) -> String {
+    let (state, revision, service) = (draft.state, draft.revision(desired.revision), desired.service);
+    let result = if stops_on_unsuitable_node(state, &revision.spec) { "stop" } else { "stay where they are" };
+    let is_here = |name: &&String| state.volumes[*name].pinned.as_ref() == Some(home);
+    if let Some(volume) = place::local_volumes(state, revision).find(is_here) {
+        let (node, missed) = (state.hostname(home), missed.on_one());
+        return format!(
+            "service {service}: volume {volume} is on {node}, which {missed}, so its tasks {result}; `orch volume mv {volume} NODE` moves it"
+        );
+    }
+    let wish = match missed {
+        Obstacle::Constraint(constraint) => format!("meets `{constraint}` and"),
+        _ => "of its platform".to_owned(),
+    };
+    format!("service {service}: no other node {wish} has room, so its tasks {result}")
+}
+
+fn name(node: &crate::state::Node, id: &NodeId) -> String {
     if node.facts.hostname.is_empty() { id.0.clone() } else { node.facts.hostname.clone() }
 }

@@ -11,8 +11,9 @@ use super::{Moment, Planned, kept_image, objects, revision, up};
 use crate::command::PutService;
 use crate::error::{Clash, Missing, Refusal, SpecFault, Unmet};
 use crate::operation::Targets;
+use crate::place;
 use crate::policy::carry_policy;
-use crate::state::{ObjectKind, Revision, Rollout, RolloutRules, RolloutState, ServiceSettings, State};
+use crate::state::{ObjectKind, Revision, Rollout, RolloutRules, RolloutState, ServiceSettings, State, Volume};
 
 pub(crate) fn plan(state: &State, request: &PutService, moment: Moment) -> Result<Planned, Refusal> {
     let PutService { stack, service: name, spec, .. } = request;
@@ -23,13 +24,17 @@ pub(crate) fn plan(state: &State, request: &PutService, moment: Moment) -> Resul
     let previous = check_version(state, request)?;
     let mut file = state.file_of((stack, name), spec, previous);
     renew_contents(state, request, &mut file);
+    if let Some(version) = state.service_version(stack, name).filter(|_| previous.is_none()) {
+        let present = &state.revision(version.settings.revision).spec;
+        file.services.values_mut().for_each(|it| it.keep_routed_ports(present));
+    }
     let file = revision::fill_external(state, &Arc::new(file));
     let mut draft = up::start_draft(state, &file, &[], moment)?;
     draft.stack.is_implicit |= !state.stacks.contains_key(stack);
     if spec.image.is_empty() {
         return Err(SpecFault::Options(format!("service {name} has no image")).into());
     }
-    crate::place::check_constraints(name, spec)?;
+    place::check_constraints(name, spec)?;
 
     let present = draft.stack.services.get(name).cloned();
     let mut revision = revision::resolve(state, &file, name, &file.services[name])?;
@@ -53,17 +58,37 @@ pub(crate) fn plan(state: &State, request: &PutService, moment: Moment) -> Resul
     ensure_networks(&mut draft, &file, &revision, replicas)?;
     ensure_volumes(&mut draft, request, &file, &revision, replicas)?;
 
+    if present.is_none() {
+        check_room(&draft, name, &revision)?;
+    } else if revision.spec.is_scheduled() {
+        draft.warn(format!(
+            "service {name} runs on its schedule, so no run begins now: wait for none (--detach), or use `orch job run`"
+        ));
+    }
+
     let image_id = match (previous, draft.stack.services.get_mut(name)) {
         (Some(previous), Some(service)) => {
             service.reject_image_for(&previous.image_id);
             previous.image_id.clone()
         }
         (_, Some(service)) if request.image_id.is_empty() => service.image_id.clone(),
-        _ => kept_image::choose_image(&mut draft, name, &revision, request.image_id.clone(), request.force),
+        _ => {
+            let mut named =
+                kept_image::choose_image(&mut draft, name, &revision, request.image_id.clone(), request.force);
+            if !request.force {
+                named = kept_image::unless_taken_back(&mut draft, name, &revision, named);
+            }
+            kept_image::warn_of_repetition(&mut draft, name, &named);
+            named
+        }
     };
     // In Swarm every update of a job runs it again.
     let force = request.force || spec.deploy.mode.is_job();
     up::replan(&mut draft, name, revision, replicas, &image_id, force)?;
+    // As in Swarm, a new service does not get the anonymous volumes that a removed one of its name has left.
+    if present.is_none() && !state.slot_homes(stack, name).is_empty() {
+        draft.replicas_of(name).iter().for_each(|id| draft.task_mut(id).renew_anonymous_volumes = true);
+    }
     if let Some((previous, present)) = previous.zip(present) {
         let mut history = present.history;
         history.pop_if(|last| last.revision == previous.revision);
@@ -75,12 +100,15 @@ pub(crate) fn plan(state: &State, request: &PutService, moment: Moment) -> Resul
 
 /// Removes the contents of secrets and configs that are to come from their objects. As with the image, only new containers get a newer one.
 fn renew_contents(state: &State, request: &PutService, file: &mut StackSpec) {
-    let replaces = !request.is_rollback && (request.force || !request.image_id.is_empty());
+    let replaces = request.force || !request.image_id.is_empty();
+    let version = state.service_version(&request.stack, &request.service);
     for (kind, objects) in [(ObjectKind::Secret, &mut file.secrets), (ObjectKind::Config, &mut file.configs)] {
         for object in objects.values_mut().filter(|it| it.external) {
-            // A restored service keeps one without an object. A rollback brings back none that a user has removed.
-            let exists = state.objects(kind).contains_key(&object.name);
-            object.content.take_if(|_| if exists { replaces } else { request.is_rollback });
+            // A restored service keeps one without an object. A rollback brings back none that a user has removed, also if a newer one has
+            // its name.
+            let stored = state.objects(kind).get(&object.name);
+            let is_removed = stored.is_none_or(|it| version.is_some_and(|version| it.created_at > version.updated_at));
+            object.content.take_if(|_| if request.is_rollback { is_removed } else { replaces && stored.is_some() });
         }
     }
 }
@@ -104,7 +132,10 @@ fn check_version<'s>(state: &'s State, request: &PutService) -> Result<Option<&'
 fn check_free(state: &State, request: &PutService, name: String) -> Result<(), Refusal> {
     let is_alone = swarm::is_alone(&request.stack, &request.service, &request.spec.labels);
     let id = format!("{}_{}", request.stack, request.service);
-    for stack in state.stacks.values().filter(|it| it.removing.is_none()) {
+    if is_alone && is_name_of_stack(state, &request.stack) {
+        return Err(Clash::Exists { kind: "stack", name: request.stack.clone() }.into());
+    }
+    for stack in state.stacks.values().filter(|it| it.removing.is_none() && !it.services.is_empty()) {
         let mut has_one_alone = false;
         for (service, record) in &stack.services {
             let labels = &state.revision(record.revision).spec.labels;
@@ -121,6 +152,16 @@ fn check_free(state: &State, request: &PutService, name: String) -> Result<(), R
         }
     }
     Ok(())
+}
+
+/// Whether a stack that may not be deployed has this name: clients are bound to it, or it has kept data and releases.
+fn is_name_of_stack(state: &State, stack: &str) -> bool {
+    let releases = state.releases.get(stack).filter(|it| !it.is_reset);
+    let mut released = releases.and_then(|it| it.present()).into_iter().flat_map(|it| &it.services);
+    let has_volumes = state.volumes.values().any(|it| it.stack == stack);
+    state.security.clients.values().any(|it| it.stacks.contains(stack))
+        || has_volumes
+            && released.any(|(name, it)| !swarm::is_alone(stack, name, &state.revision(it.revision).spec.labels))
 }
 
 fn ensure_networks(draft: &mut Draft<'_>, file: &StackSpec, revision: &Revision, replicas: u32) -> Result<(), Refusal> {
@@ -171,6 +212,31 @@ fn ensure_volumes(
                 "all replicas run on the node of volume {name}; in Swarm each node has a volume of its own"
             ));
         }
+    }
+    Ok(())
+}
+
+/// Refuses a new service that needs a volume of its own on each node, as Swarm has them. Its tasks would wait indefinitely, and
+/// `docker stack deploy` shows no warning of a creation.
+fn check_room(draft: &Draft<'_>, service: &str, revision: &Revision) -> Result<(), SpecFault> {
+    let (state, spec) = (draft.state, &revision.spec);
+    let suitable = state.nodes.iter().filter(|(id, node)| place::meets(state, spec, id, node));
+    let suitable = Vec::from_iter(suitable.map(|(id, _)| id));
+    let volumes = revision.volumes.values().filter_map(|name| draft.volume(name));
+    for Volume { name, pinned, .. } in volumes.filter(|it| it.driver_opts.is_empty() && !spec.deploy.mode.is_global()) {
+        let limit = spec.deploy.placement.max_replicas_per_node;
+        let why = match pinned {
+            _ if suitable.len() > 1 && (1..spec.replicas()).contains(&limit) => {
+                "has one place, so its replicas cannot spread; a global service has a volume on each node".to_owned()
+            }
+            Some(home) if !suitable.is_empty() && !suitable.contains(&home) => format!(
+                "is on {}, which its placement excludes; `orch volume mv {name} {}` moves it, or give the service a volume of its own",
+                state.hostname(home),
+                state.hostname(suitable[0])
+            ),
+            _ => continue,
+        };
+        return Err(SpecFault::Options(format!("service {service}: volume {name} {why}")));
     }
     Ok(())
 }

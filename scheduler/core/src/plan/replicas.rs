@@ -51,6 +51,7 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     } else {
         scale_down(draft, desired, &mut present);
     }
+    retry_failed_tasks(draft, desired, &mut present);
     for (id, reason) in &present {
         if reason.is_some() {
             super::left_behind::by_replacement(draft, id, &revision);
@@ -94,6 +95,28 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
     if is_global { global::add_missing(draft, desired) } else { scale_up(draft, desired, present.len()) }?;
     super::left_behind::by_return(draft, desired.service);
     Ok(())
+}
+
+/// Whether a task has paused the last update of its service. It may look ready between two crashes.
+fn has_paused_update(draft: &Draft<'_>, service: &str, id: &TaskId) -> bool {
+    let rollout = before(draft, service).and_then(|it| it.rollout.as_ref());
+    draft.state.has_releases() && rollout.is_some_and(|it| it.state == RolloutState::Paused && it.failed.contains(id))
+}
+
+/// A paused update goes on with the tasks that have paused it, so that the same failure costs no further replica.
+fn retry_failed_tasks(
+    draft: &Draft<'_>,
+    desired: &DesiredService<'_>,
+    present: &mut [(TaskId, Option<RecreateReason>)],
+) {
+    if present.iter().any(|(_, reason)| reason.as_ref().is_some_and(|it| !it.at_once)) {
+        for (_, reason) in present.iter_mut().filter(|(id, _)| has_paused_update(draft, desired.service, id)) {
+            reason.get_or_insert_with(|| RecreateReason {
+                text: "it failed in the last update".to_owned(),
+                at_once: false,
+            });
+        }
+    }
 }
 
 /// Calls off the replacement of tasks that still serve and have the wanted version, as after a migration that has failed.
@@ -315,19 +338,29 @@ fn recreate_reason(
     changes: &mut Changes,
 ) -> Option<RecreateReason> {
     let task = draft.task(id)?;
+    let mut differences = || {
+        let cached = changes.entry(task.revision);
+        let mut reasons = cached.or_insert_with(|| diff::explain_changes(draft.revision(task.revision), new)).clone();
+        if !task.image_id.is_empty() && !desired.image_id.is_empty() && task.image_id != desired.image_id {
+            let (from, to) = (short(&task.image_id), short(desired.image_id));
+            reasons.push(format!("image {} changed ({from} → {to})", new.spec.image));
+        }
+        reasons
+    };
+    let mut at_once_for = |cause: String| RecreateReason::at_once(diff::join(&[vec![cause], differences()].concat()));
     // Joined containers cannot outlive the namespace, whatever the options.
     if let Some(parent) = task.namespace_parents().find(|parent| draft.task(parent).is_none_or(Task::is_retiring)) {
         let name = draft.task(parent).map_or("a container", |parent| parent.container_name.as_str());
-        return RecreateReason::at_once(format!("it joins a namespace of {name}, which is recreated"));
+        return at_once_for(format!("it joins a namespace of {name}, which is recreated"));
     }
     if let Some(parent) = namespace_services(&new.spec).find(|parent| cascade.recreated.contains(*parent)) {
-        return RecreateReason::at_once(format!("it joins a namespace of service {parent}, which is recreated"));
+        return at_once_for(format!("it joins a namespace of service {parent}, which is recreated"));
     }
     let replaced = |name: &&orch_spec::assignment::NetworkName| {
         draft.network(name).is_none_or(|network| network.displaces(&task.id))
     };
     if let Some(network) = task.networks().find(replaced) {
-        return RecreateReason::at_once(format!("network {network} is recreated"));
+        return at_once_for(format!("network {network} is recreated"));
     }
     let is_completed = draft.completed.contains(desired.service);
     if is_completed && !(stays_exited(task) && task.status.exit_code == Some(0)) {
@@ -357,16 +390,7 @@ fn recreate_reason(
     if desired.force {
         return Some(RecreateReason { text: "recreation was requested".to_owned(), at_once: false });
     }
-    let cached = changes.entry(task.revision);
-    let mut reasons = cached.or_insert_with(|| diff::explain_changes(draft.revision(task.revision), new)).clone();
-    if !task.image_id.is_empty() && !desired.image_id.is_empty() && task.image_id != desired.image_id {
-        reasons.push(format!(
-            "image {} changed ({} → {})",
-            new.spec.image,
-            short(&task.image_id),
-            short(desired.image_id)
-        ));
-    }
+    let mut reasons = differences();
     // The volumes of another container are resolved when a container is created.
     let volume_sources = new.spec.volumes_from.iter().filter(|from| !from.container);
     reasons.extend(
@@ -402,7 +426,8 @@ pub(crate) fn restart_cause(spec: &ServiceSpec, cascade: &Cascade) -> Option<Str
     })
 }
 
-/// Removes surplus replicas from `present`: outdated ones first, then the highest numbers.
+/// Removes surplus replicas from `present`: outdated ones first, then the highest numbers. In the middle of an update, those that are not
+/// ready go before all: the outdated ones may be the last that serve.
 fn scale_down(
     draft: &mut Draft<'_>,
     desired: &DesiredService<'_>,
@@ -421,8 +446,14 @@ fn scale_down(
         };
         desired.keep && draft.state.follows(rules::AS_COMPOSE) && draft.task(id).is_some_and(differs)
     };
-    let mut surplus_tasks: Vec<(bool, u32, TaskId)> =
-        present.iter().map(|(id, reason)| (reason.is_some() || is_outdated(id), slot(id), id.clone())).collect();
+    let versions = present.iter().filter_map(|(id, _)| draft.task(id)).map(|it| (it.revision, &it.image_id));
+    let is_updating = draft.state.has_releases() && BTreeSet::from_iter(versions).len() > 1;
+    let is_idle = |id: &TaskId| {
+        is_updating && (!draft.task(id).is_some_and(Task::is_ready) || has_paused_update(draft, desired.service, id))
+    };
+    let rank =
+        |(id, reason): &(TaskId, Option<_>)| ((is_idle(id), reason.is_some() || is_outdated(id)), slot(id), id.clone());
+    let mut surplus_tasks = Vec::from_iter(present.iter().map(rank));
     surplus_tasks.sort();
     let surplus_tasks: Vec<TaskId> = surplus_tasks.into_iter().rev().take(surplus).map(|(_, _, id)| id).collect();
     for id in &surplus_tasks {

@@ -18,7 +18,7 @@ use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::operation::Targets;
 use crate::policy::carry_policy;
 use crate::rules;
-use crate::state::{Revision, RevisionId, State, Task};
+use crate::state::{Revision, RevisionId, RolloutState, Service, State, Task};
 
 /// More containers would not fit into the largest network either.
 const MAX_STACK_TASKS: u64 = 50_000;
@@ -312,7 +312,12 @@ fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, i
     let present = draft.stack.services.get(name);
     let present_image = present.map(|service| service.image_id.clone()).unwrap_or_default();
     let former = present.filter(|service| !service.orphan).map(|service| draft.revision(service.revision));
-    let settings = former.map(|former| diff::changed_settings(former, &resolved)).unwrap_or_default();
+    let mut settings =
+        Vec::from_iter(former.iter().flat_map(|it| diff::changed_settings(it, &resolved)).map(str::to_owned));
+    // It has no container whose recreation would show the change.
+    if let Some(former) = former.filter(|it| it.spec.is_scheduled() && draft.state.has_releases()) {
+        settings.extend(diff::explain_changes(former, &resolved));
+    }
     let follows_same_tag = resolved.updates_itself && former.is_some_and(|it| it.spec.image == resolved.spec.image);
     let revision = draft.intern(resolved, present.map(|service| service.revision));
     if !settings.is_empty() {
@@ -359,7 +364,11 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
     let mut draft = Draft::new(state, &request.stack, moment);
     let applied = state.revision(present.revision);
     let replicas = request.replicas.unwrap_or(present.replicas);
-    let revision = revision::with_service(state, applied, &request.spec);
+    let mut spec = Arc::clone(&request.spec);
+    if state.follows(rules::ROUTE_KEYS) {
+        Arc::make_mut(&mut spec).keep_routed_ports(&applied.spec);
+    }
+    let revision = revision::with_service(state, applied, &spec);
     let revision =
         revision::with_live_keys(state, name, revision, |key| {
             applied.unmounted_secrets.get(key).cloned().ok_or_else(|| {
@@ -401,6 +410,13 @@ pub(super) fn replan(
     image_id: &str,
     force: bool,
 ) -> Result<(), Refusal> {
+    // Another number of replicas gives a paused update no new try.
+    let is_scale = |it: &Service| {
+        it.rollout.as_ref().is_some_and(|it| it.state == RolloutState::Paused)
+            && (it.replicas != replicas && it.image_id == image_id && !force)
+            && diff::explain_changes(draft.revision(it.revision), &revision).is_empty()
+    };
+    let keep = draft.state.has_releases() && draft.stack.services.get(name).is_some_and(is_scale);
     let revision = enter(draft, name, revision, replicas, image_id);
     let resolved = draft.revision(revision).clone();
     publish::ensure(draft, name, &resolved)?;
@@ -410,7 +426,7 @@ pub(super) fn replan(
         image_id,
         replicas,
         force,
-        keep: false,
+        keep,
         start: true,
         ungated: false,
         renew_anonymous_volumes: false,

@@ -1,7 +1,10 @@
 //! `docker stack deploy` writes one service after the other, on one connection. Its writes are one release, with one snapshot before them.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::command::PutService;
-use crate::state::{Releases, Series};
+use crate::state::{Former, Releases, Series, State};
 
 /// From one write to the next request of a series, milliseconds. In between, the client asks a registry for the digest of an image.
 /// A program such as Portainer may keep its connection for much longer.
@@ -30,5 +33,36 @@ impl Releases {
         (series.connection, series.written_at) = (write.connection, now_ms);
         series.release = self.present().filter(|it| it.index == index).map(|it| it.number).or(series.release);
         self.series = (!write.is_rollback).then_some(series);
+    }
+}
+
+impl State {
+    /// `docker stack deploy --prune` removes services before its first write, and so before the snapshot of its release. That gets their
+    /// specifications from the present release, so that `undo` brings them back.
+    pub(super) fn add_pruned_services(&mut self, stack: &str) {
+        let Some(releases) = self.releases.get(stack).filter(|it| !it.is_reset) else { return };
+        let Some(((id, _), release)) = releases.fresh_snapshot.clone().zip(releases.present()) else { return };
+        let has_volumes =
+            |it: &Former| self.revision(it.revision).volumes.values().all(|it| self.volumes.contains_key(it));
+        if !release.services.values().all(has_volumes) {
+            return;
+        }
+        let whole = self.content_of_release(stack, release);
+        let Some(snapshot) = self.snapshots.get_mut(&id) else { return };
+        let content = Arc::make_mut(&mut snapshot.content);
+        let spec = Arc::make_mut(&mut content.spec);
+        add_missing(&mut content.replicas, &whole.replicas);
+        add_missing(&mut content.images, &whole.images);
+        add_missing(&mut spec.services, &whole.spec.services);
+        add_missing(&mut spec.networks, &whole.spec.networks);
+        add_missing(&mut spec.volumes, &whole.spec.volumes);
+        add_missing(&mut spec.secrets, &whole.spec.secrets);
+        add_missing(&mut spec.configs, &whole.spec.configs);
+    }
+}
+
+fn add_missing<T: Clone>(to: &mut BTreeMap<String, T>, from: &BTreeMap<String, T>) {
+    for (key, value) in from {
+        to.entry(key.clone()).or_insert_with(|| value.clone());
     }
 }

@@ -8,6 +8,7 @@ use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, V
 use orch_spec::{replicate, snapshot, swarm};
 use orch_stamp::Claim;
 
+use crate::dependency::namespace_services;
 use crate::error::{DataFault, Refusal};
 use crate::prospect::Prospect;
 use crate::state::{
@@ -121,6 +122,19 @@ impl State {
         self.has_ended(stack, name, revision) && !is_needed()
     }
 
+    /// Whether a service shares the namespaces or volumes of one that was removed. No restore could create its containers.
+    fn has_lost_its_source(&self, stack: &Stack, revision: &Revision) -> bool {
+        let (mut unseen, mut seen) = (vec![revision], BTreeSet::new());
+        while let Some(Revision { spec, .. }) = unseen.pop() {
+            let volume_sources = spec.volumes_from.iter().filter(|it| !it.container).map(|it| it.source.as_str());
+            for source in namespace_services(spec).chain(volume_sources).filter(|it| seen.insert(*it)) {
+                let Some(service) = stack.services.get(source) else { return self.follows(crate::rules::OWN_DATA) };
+                unseen.push(self.revision(service.revision));
+            }
+        }
+        false
+    }
+
     fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
         let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
         let has_ended = |task: &Task| {
@@ -188,16 +202,13 @@ impl State {
         spec.secrets.clone_from(&stack.data.secrets);
         let folders = self.folder_parts(stack);
         let has_folder = |folder: Option<String>| folders.iter().any(|part| Some(&part.name) == folder.as_ref());
-        for (name, service, revision) in
-            self.file_services(stack).filter(|(name, _, it)| !self.is_finished_tool(stack, name, it))
-        {
+        let is_saved =
+            |name: &str, it: &Revision| !self.is_finished_tool(stack, name, it) && !self.has_lost_its_source(stack, it);
+        for (name, service, revision) in self.file_services(stack).filter(|(name, _, it)| is_saved(name, it)) {
             let mut own = (*revision.spec).clone();
             // `up --no-deps` has not deployed them.
             own.depends_on.retain(|needed, _| {
-                stack
-                    .services
-                    .get(needed)
-                    .is_some_and(|it| !self.is_finished_tool(stack, needed, self.revision(it.revision)))
+                stack.services.get(needed).is_some_and(|it| is_saved(needed, self.revision(it.revision)))
             });
             spec.networks.extend(self.networks_of_service(stack, revision));
             // One file per grant, secrets first.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
-use orch_spec::model::{MountSource, StackSpec};
+use orch_spec::model::StackSpec;
 use orch_spec::snapshot::Cause;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
@@ -347,14 +347,7 @@ impl State {
     fn may_replace(&self, records: &Records, stack: &Stack, volume: &Volume) -> bool {
         let present = self.stacks.get(&stack.name).into_iter().flat_map(|it| it.services.values());
         let revision = |it: &Service| records.revisions.get(&it.revision).unwrap_or_else(|| self.revision(it.revision));
-        let writes = |revision: &Revision| {
-            revision.spec.volumes.iter().any(|mount| match &mount.source {
-                MountSource::Volume { name: Some(key), .. } => {
-                    !mount.read_only && revision.volumes.get(key) == Some(&volume.name)
-                }
-                _ => false,
-            })
-        };
+        let writes = |revision: &Revision| revision.written_volumes().any(|name| *name == volume.name);
         let is_own = volume.stack == stack.name || !self.volumes.contains_key(&volume.name);
         !self.follows(rules::OWN_DATA)
             || is_own
@@ -469,7 +462,9 @@ impl State {
         let elsewhere = volume.pinned.clone().filter(|node| *node != part.node && !is_per_node);
         if elsewhere.is_some() && is_there {
             let host = &part.hostname;
-            let why = format!("{host} has a second copy of it; `orch volume rm --node {host} {name}` removes that");
+            let why = format!(
+                "{host} has a second copy of it, which may have newer data; `orch volume pin {name} {host}` chooses that one, and `orch volume rm --node {host} {name}` removes it"
+            );
             return Err(DataFault::Volume { volume: name.clone(), why }.into());
         }
         // Reports lag: only the exchange shows whether the node had data.

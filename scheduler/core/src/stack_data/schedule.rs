@@ -106,7 +106,9 @@ impl State {
 
     /// The `x-snapshots` of a stack whose schedule may run now.
     pub(super) fn running_schedule(&self, stack: &Stack) -> Option<Policy> {
-        let is_at_rest = stack.removing.is_none() && self.check_not_restoring(&stack.name).is_ok();
+        // Snapshots of a stack whose last service was removed would push out all that can bring it back.
+        let is_deployed = stack.removing.is_none() && !(stack.services.is_empty() && self.records_backups());
+        let is_at_rest = is_deployed && self.check_not_restoring(&stack.name).is_ok();
         stack.data.scheduled().filter(|_| is_at_rest && stack.data.hold != Some(ScheduleHold::Everything))
     }
 

@@ -55,7 +55,8 @@ impl State {
 
     /// The status of a stack with a schedule at a time, milliseconds since the epoch.
     pub fn backup_status(&self, stack: &Stack, now_ms: u64) -> Option<BackupStatus> {
-        let (policy, name, data) = (stack.data.scheduled()?, &stack.name, &stack.data);
+        let (policy, name, data) =
+            (stack.data.scheduled().filter(|_| !stack.services.is_empty())?, &stack.name, &stack.data);
         let newest = self.newest_scheduled(stack, &policy);
         let missing = self.missing_mounts(stack, &policy, newest.as_ref());
         let noun = if policy.repo.is_some() { "backup" } else { "snapshot" };

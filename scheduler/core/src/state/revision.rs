@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use orch_spec::assignment::{FileAssignment, NetworkName};
 use orch_spec::ingress::Route;
-use orch_spec::model::ServiceSpec;
+use orch_spec::model::{MountSource, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
 /// The id of a specification.
@@ -53,6 +53,14 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// The names of the named volumes that its containers can write to.
+    pub(crate) fn written_volumes(&self) -> impl Iterator<Item = &String> {
+        self.spec.volumes.iter().filter(|it| !it.read_only).filter_map(|mount| match &mount.source {
+            MountSource::Volume { name: Some(key), .. } => self.volumes.get(key),
+            _ => None,
+        })
+    }
+
     /// The secrets and configs of its containers and of its routes.
     pub fn all_files(&self) -> impl Iterator<Item = &FileAssignment> {
         self.files.iter().chain(self.unmounted_secrets.values())

@@ -8,13 +8,16 @@ use orch_core::{
     Answer, ChangeObject, Command, Down, MemberChange, NewNetwork, NewObject, ObjectKind, PutService, Refusal,
     RolloutState, Scale, Unmet, UpdateNode,
 };
-use orch_spec::assignment::TaskId;
+use orch_spec::assignment::{Health, TaskId};
 use orch_spec::load::{LoadRequest, ReadError, Source, load};
-use orch_spec::model::{ContentBytes, GrantSpec, MountSource, MountSpec, ServiceSpec, VolumeSpec};
+use orch_spec::model::{
+    ContentBytes, CopyOf, GrantSpec, MountSource, MountSpec, NetworkMode, ServiceSpec, StackSpec, VolumeSpec,
+};
 use orch_spec::swarm;
 
 use crate::cluster::{file, images, rollout, up};
 use crate::fleet::Fleet;
+use crate::world::stack;
 
 /// The request that writes a service of the stack `web` back as it is.
 pub(crate) fn unchanged(fleet: &Fleet, service: &str) -> PutService {
@@ -325,8 +328,13 @@ fn former_settings_keep_no_secret_and_the_rollback_that_needs_it_is_refused() {
     let grant = GrantSpec { source: name.clone(), target: "/word".to_owned(), ..GrantSpec::default() };
     change(&mut fleet, "app", |spec| spec.secrets.push(grant)).expect("it can be created");
     change(&mut fleet, "app", |spec| spec.secrets.clear()).expect("it can be changed");
-    fleet.apply(Command::RemoveObject { kind, name }).result.expect("no service uses it");
+    fleet.apply(Command::RemoveObject { kind, name: name.clone() }).result.expect("no service uses it");
     assert!(roll_back(&mut fleet, "app").expect_err("its secret is gone").to_string().contains("secret word"));
+    fleet.pass(1_000);
+    let fresh = NewObject { kind, name, content: Arc::new(ContentBytes(vec![2])), labels: BTreeMap::new() };
+    fleet.apply(Command::CreateObject(fresh)).result.expect("a secret");
+    roll_back(&mut fleet, "app").expect("a secret has the name");
+    assert_eq!(fleet.state.revision(fleet.state.stacks["web"].services["app"].revision).files[0].content.0, [2]);
 }
 
 #[test]
@@ -384,4 +392,259 @@ fn rollback_of_a_service_brings_its_published_ports_back() {
     assert_eq!((images(&fleet, "app"), ports[0].published, ports[0].target), (vec!["app:1".to_owned()], 8080, 80));
     let version = fleet.state.service_version("web", "app").expect("a version");
     assert_eq!(version.previous, None, "no rollback leads to the version that has failed");
+}
+
+#[test]
+fn warning_of_a_constraint_names_the_volume_that_holds_the_tasks_and_says_that_they_stop() {
+    let mut fleet = Fleet::new(2);
+    change(&mut fleet, "db", |spec| {
+        spec.labels.insert(swarm::LABEL.to_owned(), swarm::IN_STACK.to_owned());
+        mount(spec, "web_data");
+    })
+    .expect("a new service");
+    let home = fleet.state.nodes[&fleet.running("db")[0].1].facts.hostname.clone();
+    let elsewhere = format!("node.hostname!={home}").parse().expect("a constraint");
+    let warnings =
+        change(&mut fleet, "db", |spec| spec.deploy.placement.constraints = vec![elsewhere]).expect("a write").warnings;
+    assert!(warnings[0].starts_with(&format!("service db: volume web_data is on {home}, which ")), "{warnings:?}");
+    assert!(warnings[0].ends_with("so its tasks stop; `orch volume mv web_data NODE` moves it"), "{warnings:?}");
+    assert_eq!(fleet.running("db"), []);
+}
+
+#[test]
+fn new_service_does_not_get_the_anonymous_volumes_of_a_removed_one() {
+    let mut fleet = Fleet::new(1);
+    let renews = |fleet: &mut Fleet| {
+        change(fleet, "db", |_| {}).expect("it can be created");
+        fleet.tasks("db").last().expect("a task").renew_anonymous_volumes
+    };
+    assert!(!renews(&mut fleet));
+    let containers = fleet.hosts.values_mut().flat_map(|it| it.containers.values_mut());
+    containers.for_each(|(_, status)| status.anonymous_volumes = vec!["/data".to_owned()]);
+    change(&mut fleet, "other", |_| {}).expect("it can be created");
+    fleet.hosts.values_mut().for_each(|it| it.linked = false);
+    remove(&mut fleet, "db");
+    assert!(renews(&mut fleet));
+}
+
+#[test]
+fn down_keeps_a_volume_that_a_service_of_another_stack_mounts_without_tasks() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "{services: {db: {image: db, volumes: ['data:/d', 'own:/o']}}, volumes: {data: {}, own: {}}}");
+    let other =
+        "{services: {tool: {image: tool, scale: 0, volumes: ['web_data:/d']}}, volumes: {web_data: {external: true}}}";
+    fleet.up(&Arc::new(stack("other", other))).expect("it can be brought up");
+    let down = Down { stack: "web".to_owned(), volumes: true, ..Down::default() };
+    let answer = fleet.apply(Command::RemoveStack(down)).result.expect("it can be removed");
+    fleet.settle();
+    assert_eq!(answer.warnings, ["volume web_data is kept: it is still used by service other_tool"]);
+    assert_eq!(Vec::from_iter(fleet.state.volumes.keys()), ["web_data"]);
+    assert_eq!(Vec::from_iter(fleet.state.stacks.keys()), ["other"]);
+}
+
+#[test]
+fn snapshot_leaves_out_the_services_that_need_the_namespace_of_a_removed_one() {
+    let mut fleet = Fleet::new(1);
+    up(
+        &mut fleet,
+        "services:
+  vpn: {image: app}
+  side: {image: app, network_mode: 'service:vpn'}
+  debug: {image: app, pid: 'service:side'}
+  web: {image: app, depends_on: [side]}",
+    );
+    remove(&mut fleet, "vpn");
+    let saved = fleet.state.content_of(&fleet.state.stacks["web"]).spec;
+    assert_eq!(Vec::from_iter(saved.services.keys()), ["web"]);
+    Fleet::new(1).up(&saved).expect("it can be brought up");
+}
+
+#[test]
+fn plan_names_the_changes_of_a_service_whose_network_is_recreated() {
+    let text = |it: bool| {
+        format!("{{services: {{app: {{image: app, tty: {it}}}}}, networks: {{default: {{internal: {it}}}}}}}")
+    };
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, &text(false));
+    let plan = fleet.plan(&file(&text(true))).expect("a plan").plan.to_string();
+    assert!(plan.contains("network web_default is recreated; tty "), "{plan}");
+}
+
+#[test]
+fn no_write_lets_a_copy_reach_its_original() {
+    let mut fleet = Fleet::new(1);
+    let text = "{services: {app: {image: app, volumes: ['data:/d']}}, volumes: {data: {}}}";
+    up(&mut fleet, text);
+    let copy = Some(CopyOf { original: "web".to_owned(), name: "fix".to_owned() });
+    fleet.up(&Arc::new(StackSpec { copy, ..stack("web-fix", text) })).expect("a copy");
+    let port = file("services: {app: {image: app, ports: ['80:80']}}").services["app"].ports.clone();
+    let mut write = |edit: &dyn Fn(&mut ServiceSpec)| {
+        let version = fleet.state.service_version("web-fix", "app").expect("a version");
+        let (mut spec, version) = (fleet.state.definition("web-fix", &version.settings), Some(version.index));
+        edit(&mut spec);
+        let (stack, service) = ("web-fix".to_owned(), "app".to_owned());
+        let request = PutService { stack, service, spec: Arc::new(spec), version, ..PutService::default() };
+        put(&mut fleet, request).map_or_else(|refusal| refusal.to_string(), |_| String::new())
+    };
+    assert!(write(&|spec| mount(spec, "web_data")).contains("cannot write to the volume web_data"));
+    assert!(write(&|spec| spec.ports.clone_from(&port)).contains("cannot publish a port"));
+    let on_host = write(&|spec| (spec.network_mode, spec.networks) = (NetworkMode::Host, BTreeMap::new()));
+    assert!(on_host.contains("cannot use the network of the host"), "{on_host}");
+    let read_only = write(&|spec| {
+        mount(spec, "web_data");
+        spec.volumes[1].read_only = true;
+    });
+    assert_eq!(read_only, "");
+}
+
+#[test]
+fn route_keeps_its_port_when_that_is_no_longer_the_only_published_one() {
+    let ports =
+        |list: &str| file(&format!("services: {{app: {{image: app, ports: [{list}]}}}}")).services["app"].ports.clone();
+    for (list, routed) in [("", 8000), ("'8100:8000', '9100:9000'", 8000), ("'8100:7000'", 7000)] {
+        let mut fleet = Fleet::new(1);
+        up(&mut fleet, "services: {app: {image: app, ports: ['8100:8000'], x-ingress: {host: a.test, tls: none}}}");
+        change(&mut fleet, "app", |spec| spec.ports = ports(list)).expect("it can be changed");
+        assert_eq!(unchanged(&fleet, "app").spec.routes().expect("its routes")[0].port, Some(routed), "{list}");
+    }
+}
+
+/// Updates the service `app`, whose first new task is unhealthy.
+fn pause_update(fleet: &mut Fleet, replicas: u32) {
+    up(fleet, &format!("services: {{app: {{image: 'app:1', scale: {replicas}, healthcheck: {{test: 'true'}}}}}}"));
+    fleet.sick.insert("app".to_owned());
+    change(fleet, "app", |spec| "app:2".clone_into(&mut spec.image)).expect("it is admitted");
+    assert_eq!(rollout(fleet, "app").0, RolloutState::Paused);
+}
+
+#[test]
+fn scaling_down_in_a_paused_update_keeps_the_tasks_that_serve() {
+    for with_scale in [true, false] {
+        let mut fleet = Fleet::new(2);
+        pause_update(&mut fleet, 3);
+        let serving =
+            BTreeSet::from_iter(fleet.state.tasks.values().filter(|it| it.is_ready()).map(|it| it.id.clone()));
+        if with_scale {
+            let scale = Scale { stack: "web".to_owned(), services: [("app".to_owned(), 2)].into(), ..Scale::default() };
+            fleet.apply(Command::Scale(scale)).result.expect("it can be scaled");
+            fleet.settle();
+        } else {
+            change(&mut fleet, "app", |spec| spec.deploy.replicas = Some(2)).expect("it can be scaled");
+        }
+        assert_eq!((serving.len(), tasks(&fleet)), (2, serving), "{with_scale}");
+    }
+}
+
+#[test]
+fn new_service_is_refused_if_the_place_of_its_volume_keeps_tasks_from_running() {
+    let mut fleet = Fleet::new(2);
+    change(&mut fleet, "backup", |spec| mount(spec, "data")).expect("it can be created");
+    let home = fleet.state.nodes[&fleet.running("backup")[0].1].facts.hostname.clone();
+    let elsewhere = change(&mut fleet, "db", |spec| {
+        mount(spec, "data");
+        spec.deploy.placement.constraints = vec![format!("node.hostname!={home}").parse().expect("a constraint")];
+    });
+    assert!(elsewhere.expect_err("it cannot run").to_string().contains("`orch volume mv data "));
+    let spread = change(&mut fleet, "queue", |spec| {
+        mount(spec, "other");
+        (spec.deploy.replicas, spec.deploy.placement.max_replicas_per_node) = (Some(2), 1);
+    });
+    assert!(spread.expect_err("one cannot run").to_string().contains("a global service"));
+}
+
+#[test]
+fn plan_shows_the_change_of_a_scheduled_job() {
+    let text = |word: &str| {
+        format!(
+            "services: {{job: {{image: app, user: {word}, deploy: {{mode: replicated-job}}, x-schedule: '@yearly'}}}}"
+        )
+    };
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, &text("a"));
+    let plan = fleet.plan(&file(&text("b"))).expect("a plan").plan;
+    assert_eq!(plan.settings, ["change settings of service job: user changed (a → b)"]);
+}
+
+#[test]
+fn release_of_a_deploy_names_only_what_differs_from_the_one_before() {
+    let mut fleet = Fleet::new(1);
+    for has_terminal in [false, true] {
+        for service in ["a", "b"] {
+            change(&mut fleet, service, |spec| spec.tty = has_terminal && service == "a").expect("it can be created");
+        }
+        ["a", "b"].iter().for_each(|service| remove(&mut fleet, service));
+    }
+    assert_eq!(fleet.state.releases["web"].kept.last().expect("a release").changes, ["a: tty"]);
+}
+
+#[test]
+fn paused_update_stays_so_through_a_scale_and_its_retry_costs_no_further_replica() {
+    let mut fleet = Fleet::new(2);
+    pause_update(&mut fleet, 2);
+    // Between two failures, a task looks ready.
+    let containers = fleet.hosts.values_mut().flat_map(|it| it.containers.values_mut());
+    containers.for_each(|(_, it)| it.health = Health::Healthy);
+    fleet.settle();
+    let generation = fleet.state.stacks["web"].services["app"].generation;
+    for replicas in [2, 3] {
+        change(&mut fleet, "app", |spec| spec.deploy.replicas = Some(replicas)).expect("it is admitted");
+        let old = images(&fleet, "app").iter().filter(|it| *it == "app:1").count();
+        assert_eq!((rollout(&fleet, "app").0, old), (RolloutState::Paused, 1));
+        assert_eq!(fleet.state.stacks["web"].services["app"].generation, generation + 1);
+    }
+}
+
+#[test]
+fn write_keeps_the_image_of_a_rollback_unless_it_is_forced() {
+    let mut fleet = Fleet::new(1);
+    let write = |fleet: &mut Fleet, id: &str, user: &str, force: bool| {
+        let mut request = PutService { image_id: id.to_owned(), force, ..unchanged(fleet, "app") };
+        let spec = Arc::make_mut(&mut request.spec);
+        (spec.image, spec.user) = ("app".to_owned(), Some(user.to_owned()));
+        let warnings = put(fleet, request).expect("a write").warnings.join(" ");
+        fleet.pass(30_000);
+        fleet.settle();
+        (fleet.state.stacks["web"].services["app"].image_id.clone(), warnings.contains("taken back"))
+    };
+    write(&mut fleet, "good", "a", false);
+    write(&mut fleet, "bad", "a", false);
+    fleet.apply(Command::RollbackStack { stack: "web".to_owned(), release: None }).result.expect("a rollback");
+    assert_eq!(write(&mut fleet, "bad", "b", false), ("good".to_owned(), true));
+    assert_eq!(write(&mut fleet, "bad", "b", true), ("bad".to_owned(), true));
+}
+
+#[test]
+fn service_without_a_stack_does_not_take_over_a_stack_that_is_down() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "{services: {db: {image: db, volumes: ['data:/d']}}, volumes: {data: {}}}");
+    fleet.apply(Command::RemoveStack(Down { stack: "web".to_owned(), ..Down::default() })).result.expect("a removal");
+    fleet.settle();
+    let alone =
+        change(&mut fleet, "web", |spec| drop(spec.labels.insert(swarm::LABEL.to_owned(), swarm::ALONE.to_owned())));
+    assert!(alone.expect_err("the name is taken").to_string().contains("stack web"));
+}
+
+#[test]
+fn write_warns_when_a_volume_loses_its_failover() {
+    let mut fleet = Fleet::new(2);
+    up(&mut fleet, "{services: {db: {image: db, volumes: ['data:/d']}}, volumes: {data: {x-replicate: 10s}}}");
+    let warnings = change(&mut fleet, "db", |spec| mount(spec, "cache")).expect("a write").warnings;
+    assert_eq!(
+        warnings,
+        ["volume web_data cannot fail over: service db also mounts cache, which has no `x-replicate`"]
+    );
+}
+
+#[test]
+fn schedule_of_snapshots_rests_while_a_stack_has_no_service() {
+    let mut fleet = Fleet::new(1);
+    up(
+        &mut fleet,
+        "{x-snapshots: {schedule: 1h}, services: {db: {image: db, volumes: ['data:/d']}}, volumes: {data: {}}}",
+    );
+    let is_due = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"]).is_some();
+    remove(&mut fleet, "db");
+    assert!(!is_due(&fleet));
+    change(&mut fleet, "db", |spec| mount(spec, "web_data")).expect("it can be created again");
+    assert!(is_due(&fleet));
 }
