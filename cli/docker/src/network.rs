@@ -21,7 +21,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::body::{self, Query};
-use crate::container::endpoint::{find_network, hash, id, links, mac, shown_settings};
+use crate::container::endpoint::{endpoints, find_network, hash, id, links, mac, shown_settings};
 use crate::container::list::is_alive;
 use crate::container::record::{own_labels, project_labels};
 use crate::container::request::EndpointSettings;
@@ -312,6 +312,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
             format!("only one instance of \"{driver}\" network is allowed"),
         ));
     }
+    if driver == "overlay" && enable_ipv4 == Some(false) {
+        return Err(Refusal::invalid("IPv4 cannot be disabled in a Swarm scoped network"));
+    }
     let subnets = |is_ipv6: bool| config.iter().filter(|pool| pool.subnet.contains(':') == is_ipv6).count();
     let unsupported = [
         (scope == "swarm" && driver != "overlay", "networks of this scope", "the driver `overlay` spans nodes"),
@@ -504,8 +507,31 @@ pub(crate) async fn connect(
     let body::Json(request) = body;
     let network = docker.network(&reference).await?;
     let view = docker.container(&request.container).await?;
-    join(&docker, &view, &network, &request.endpoint_config).await?;
+    if view.networks.contains_key(&network.name) && !is_alive(&view) {
+        join_again(&docker, &view, &network, &request.endpoint_config).await?;
+    } else {
+        join(&docker, &view, &network, &request.endpoint_config).await?;
+    }
     Ok(StatusCode::OK.into_response())
+}
+
+/// Gives a container that does not run other settings on one of its networks. After a refusal, it has its former ones.
+async fn join_again(
+    docker: &Docker,
+    view: &ContainerView,
+    network: &NetworkView,
+    settings: &EndpointSettings,
+) -> Answer<()> {
+    let mut shown = endpoints(docker, view, &*docker.details(&view.id).await?, std::slice::from_ref(network));
+    let former = &mut shown[&network.name];
+    former.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+    let former = any_case::read(former).unwrap_or_default();
+    docker.disconnect(view, network).await?;
+    let joined = join(docker, view, network, settings).await;
+    if joined.is_err() {
+        join(docker, view, network, &EndpointSettings { driver_opts: BTreeMap::new(), ..former }).await?;
+    }
+    joined
 }
 
 impl Docker {
@@ -560,8 +586,12 @@ async fn join(docker: &Docker, view: &ContainerView, network: &NetworkView, sett
     } else {
         docker.orch.call(&routes::CONNECT_TASK, [&view.task], &wanted).await.map(drop)
     };
+    let is_attached = view.networks.contains_key(&network.name) && is_alive(view);
     connected.map_err(Refusal::from).map_err(|refusal| match refusal.status {
-        StatusCode::CONFLICT if view.networks.contains_key(&network.name) => Refusal::new(
+        StatusCode::CONFLICT if is_attached && network.driver == "overlay" => {
+            Refusal::conflict(format!("{} is already attached to network {}", view.name, network.name))
+        }
+        StatusCode::CONFLICT if is_attached => Refusal::new(
             StatusCode::FORBIDDEN,
             format!("endpoint with name {} already exists in network {}", view.name, network.name),
         ),

@@ -118,6 +118,50 @@ fn stack_is_deployed_again_unchanged_and_removed_without_its_data() {
 }
 
 #[test]
+fn service_gets_its_task_back_when_its_container_is_killed_stopped_or_removed() {
+    let hosts = with_clients(Hosts::cluster(&[]));
+    let host = hosts.host(1);
+    docker(host, &format!("service create {QUICK} --name app busybox sleep 999"));
+    let run = || docker(host, "ps -q | xargs -r docker inspect -f '{{.Id}} {{.State.StartedAt}}'");
+    for command in ["kill", "stop", "rm -f"] {
+        let before = run();
+        docker(host, &format!("{command} $(docker ps -q -f name=app[.]1)"));
+        eventually(WAIT_TIMEOUT, "it runs again", || {
+            let now = run();
+            if now.is_empty() || now == before { Err(format!("after {command}: {now}")) } else { Ok(()) }
+        });
+    }
+}
+
+#[test]
+fn undo_brings_back_a_pruned_service_and_force_gives_up_no_snapshot() {
+    let hosts = with_clients(Hosts::cluster(&["worker"]));
+    let host = hosts.host(1);
+    let service = |name: &str| {
+        format!(
+            "  {name}: {{image: busybox, init: true, command: [httpd, -f], volumes: ['{name}:/d'], deploy: {{placement: {{constraints: [node.role == worker]}}}}}}\n"
+        )
+    };
+    let file = |services: String| format!("services:\n{services}volumes: {{web: {{}}, db: {{}}}}\n");
+    host.write("stack.yaml", &(file(service("web") + &service("db")) + "name: shop\nx-snapshots: {before_up: true}"));
+    host.orch(&["up", "--wait"]).ok();
+    host.write("swarm.yml", &file(service("web")));
+    docker(host, "stack deploy --quiet --detach --prune --resolve-image never -c swarm.yml shop");
+    assert_eq!(docker(host, "service ls --format '{{.Name}}'"), "shop_web");
+    host.orch(&["undo"]).ok();
+    assert_eq!(docker(host, "service ls --format '{{.Name}}'"), "shop_db\nshop_web");
+
+    docker_client::run(host, "docker node rm --force host2").code(1).says(&["holds volume shop_db, shop_web"]);
+    host.orch(&["snapshot", "create", "kept"]).ok();
+    host.orch(&["down", "-v"]).ok();
+    docker_client::run(host, "docker node rm --force host2").code(1).says(&["shop/kept"]);
+    for name in host.orch(&["snapshot", "ls", "--format", "{{.Name}}"]).ok().text().lines() {
+        host.orch(&["snapshot", "rm", name]).ok();
+    }
+    docker(host, "node rm --force host2");
+}
+
+#[test]
 fn client_waits_for_updates_rollbacks_and_jobs() {
     let hosts = with_clients(Hosts::cluster(&[]));
     let host = hosts.host(1);

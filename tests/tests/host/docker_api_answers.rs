@@ -81,6 +81,27 @@ fn api_connects_a_further_network_that_is_created_before_the_start() {
 }
 
 #[test]
+fn api_gives_a_created_container_other_settings_on_its_network() {
+    let host = host();
+    create_network(&host, "own");
+    create(&host, "app", &sleeping(json!({ "NetworkMode": "own" })), 201);
+    let connect = |settings: Value, status| {
+        call(
+            &host,
+            ["POST", "/networks/own/connect"],
+            &json!({ "Container": "app", "EndpointConfig": settings }),
+            status,
+        )
+    };
+    connect(json!({ "Aliases": ["second"] }), 200);
+    connect(json!({ "Aliases": ["third"], "IPAMConfig": { "IPv4Address": "none" } }), 400);
+    start(&host, "app", 204);
+    assert!(connect(json!({}), 403).contains("already exists"));
+    assert_eq!(get(&host, "/containers/app/json")["NetworkSettings"]["Networks"]["own"]["Aliases"], json!(["second"]));
+    host.orch(&["container", "exec", "app", "ping", "-c", "1", "second"]).ok();
+}
+
+#[test]
 fn api_lists_the_links_to_a_container_that_a_filter_selects() {
     let host = host();
     create(&host, "db", &sleeping(json!({ "Annotations": { "a": "b" } })), 201);

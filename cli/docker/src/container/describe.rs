@@ -131,8 +131,8 @@ pub(super) fn host_config(spec: &ServiceSpec) -> Value {
         "PortBindings": ports,
         "LogConfig": log.map(|log| json!({ "Type": log.driver.as_deref().unwrap_or_default(), "Config": log.options })),
         "Annotations": filled(&spec.annotations),
-        "CapAdd": spec.cap_add,
-        "CapDrop": spec.cap_drop,
+        "CapAdd": capabilities(&spec.cap_add),
+        "CapDrop": capabilities(&spec.cap_drop),
         "Dns": spec.dns,
         "DnsOptions": spec.dns_opt,
         "DnsSearch": spec.dns_search,
@@ -156,6 +156,12 @@ pub(super) fn host_config(spec: &ServiceSpec) -> Value {
         config.extend(limits);
     }
     without_nulls(config)
+}
+
+/// Capabilities as Docker's clients write them.
+pub(crate) fn capabilities(names: &[String]) -> Vec<String> {
+    let is_complete = |name: &str| name == "ALL" || name.starts_with("CAP_");
+    names.iter().map(|it| if is_complete(it) { it.clone() } else { format!("CAP_{it}") }).collect()
 }
 
 fn limits(spec: &ServiceSpec) -> Value {

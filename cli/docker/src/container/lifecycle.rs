@@ -36,6 +36,11 @@ const DONE: StatusCode = StatusCode::NO_CONTENT;
 impl Docker {
     async fn control(&self, view: &ContainerView, operation: Operation, request: &StopRequest) -> Answer<()> {
         match operation.action(request).filter(|_| !view.stack.is_empty()) {
+            // Users of Swarm end a container to get a fresh one.
+            Some(action @ (Action::Stop | Action::Kill)) if self.is_kept_running(view).await? => {
+                let timeout = if action == Action::Kill { Some(0) } else { request.timeout };
+                self.act_on_task(view, Action::Restart, ActOptions { timeout, ..request.into() }).await
+            }
             Some(action) => self.act_on_task(view, action, request.into()).await,
             None => self.act(view, operation.call(&view.id, request)).await,
         }
@@ -278,7 +283,11 @@ impl Docker {
         } else {
             let options =
                 ActOptions { timeout: Some(0), remove_volumes: volumes, stop: force, ..ActOptions::default() };
+            let is_replaced = self.is_kept_running(view).await?;
             self.act_on_task(view, Action::Remove, options).await?;
+            if is_replaced {
+                self.replace_task(view).await?;
+            }
         }
         self.records.forget(&view.id);
         Ok(())

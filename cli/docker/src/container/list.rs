@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use super::endpoint;
 use super::record::{Details, own_labels};
 pub(crate) use super::state::{health, is_alive, state};
+use super::swarm_label;
 use crate::Docker;
 use crate::body::Query;
 use crate::filter::{Filters, name_matches};
@@ -114,7 +115,10 @@ impl Docker {
             let publishes =
                 |port: &PublishedPort| is_in_range(&published, &format!("{}/{}", port.published, port.protocol));
             let keep = filters.any("id", |id| view.id.starts_with(id))
-                && filters.any("name", |name| name_matches(&view.name, name))
+                && filters.any("name", |name| {
+                    name_matches(&view.name, name)
+                        || swarm_label::slot_name(&view.labels).is_some_and(|it| name_matches(it, name))
+                })
                 && filters.any("status", |status| status == state(view))
                 && filters.any("exited", |code| {
                     view.exit_code.is_some_and(|exit| code.parse() == Ok(exit)) && state(view) == "exited"

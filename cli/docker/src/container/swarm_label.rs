@@ -8,6 +8,11 @@ pub(crate) fn task_name(service: &str, slot: impl std::fmt::Display, id: &str) -
     format!("{service}.{slot}.{id}")
 }
 
+/// `SERVICE.SLOT.`, with which Swarm's name of a container begins. Scripts find containers by it. The ID after it would match by chance.
+pub(crate) fn slot_name(labels: &BTreeMap<String, String>) -> Option<&str> {
+    labels.get("com.docker.swarm.task.name")?.strip_suffix(labels.get("com.docker.swarm.task.id")?)
+}
+
 /// Adds Swarm's labels to those of a container on this node, if it is a task of a service.
 pub(crate) fn add(labels: &mut BTreeMap<String, String>, node: &str) {
     let own = |key: &str| labels.get(&format!("orch.{key}")).cloned();

@@ -4,7 +4,7 @@
 //! where the client's differs from that does the service change, so `x-egress`, hooks and the address of a port outlive every write.
 
 use orch_api::service::ServicePut;
-use orch_spec::model::{GrantSpec, NetworkMode, PortSpec, ServiceSpec};
+use orch_spec::model::{GrantSpec, NetworkMode, PortSpec, PullPolicy, ServiceSpec};
 use orch_spec::{egress, swarm};
 use serde_json::{Value, json};
 
@@ -50,6 +50,10 @@ pub(super) fn update(
     if wanted.deploy.mode != present.deploy.mode {
         return Err(Refusal::not_implemented("service mode change is not allowed"));
     }
+    // Docker's client adds the digest by itself, and a service with `x-auto-update` must follow its tag.
+    if present.auto_update().is_ok_and(|it| it.is_some()) {
+        wanted.image.truncate(wanted.image.find('@').unwrap_or(wanted.image.len()));
+    }
     if is_same_image(&wanted.image, &present.image) {
         wanted.image.clone_from(&present.image);
     }
@@ -65,6 +69,12 @@ pub(super) fn update(
     let described = describe(&spec, place);
     spelling::store(&mut spec, &written, &described);
     Ok((ServicePut { spec, volumes, resolves_image, force, ..ServicePut::default() }, warnings))
+}
+
+/// Whether a request needs a pull first. A registry may have another image under the name of one that a stack file builds.
+pub(super) fn pulls(put: &ServicePut, present: Option<&ServiceSpec>) -> bool {
+    let is_built = present.is_some_and(|it| it.build.is_some() && it.image == put.spec.image);
+    put.resolves_image && !is_built && put.spec.pull_policy != Some(PullPolicy::Never)
 }
 
 /// The request for a return to the previous specification. It creates no volume: the former data would be missing. It keeps the

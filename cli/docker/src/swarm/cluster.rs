@@ -108,6 +108,10 @@ impl Docker {
         });
         if cluster.role == "manager" {
             shown["Cluster"] = to_json(&cluster, 0);
+            if cluster.leader.is_empty() {
+                shown["Error"] =
+                    json!("The swarm does not have a leader. More than half of the managers must be online.");
+            }
         }
         shown
     }

@@ -112,8 +112,6 @@ fn container(spec: &ServiceSpec, place: Place<'_>) -> Container {
     let (text, mut config) = (|text: &Option<String>| text.clone().unwrap_or_default(), describe::config(spec));
     let hosts =
         spec.extra_hosts.iter().flat_map(|(name, all)| all.iter().map(move |address| format!("{address} {name}")));
-    let capabilities =
-        |names: &[String]| names.iter().map(|it| if it == "ALL" { it.clone() } else { format!("CAP_{it}") }).collect();
     let secret = |grant: &GrantSpec| {
         let name = grant.target.strip_prefix(SECRETS_FOLDER).unwrap_or(&grant.target);
         Secret {
@@ -162,8 +160,8 @@ fn container(spec: &ServiceSpec, place: Place<'_>) -> Container {
         configs: spec.configs.iter().map(config_of).collect(),
         isolation: String::new(),
         sysctls: spec.sysctls.clone(),
-        capability_add: capabilities(&spec.cap_add),
-        capability_drop: capabilities(&spec.cap_drop),
+        capability_add: describe::capabilities(&spec.cap_add),
+        capability_drop: describe::capabilities(&spec.cap_drop),
         ulimits: spec.ulimits.iter().map(ulimit).collect(),
         oom_score_adj: spec.oom_score_adj.unwrap_or(0),
     }

@@ -7,6 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use orch_api::control::{NodeState, NodeView};
+use orch_api::error::Reason;
 use orch_api::query::ForceQuery;
 use orch_api::routes;
 use orch_api::service::NodeUpdate;
@@ -20,9 +21,14 @@ use crate::body::{self, Query};
 use crate::filter::{Filters, has_label};
 use crate::refusal::{Answer, Refusal};
 
-fn to_json(node: &NodeView) -> Value {
+/// `leaderless`: the node that answers, if it has no leader. The recorded states of the others may be outdated then.
+fn to_json(node: &NodeView, leaderless: Option<&String>) -> Value {
     let (os, architecture) = node.platform.split_once('/').unwrap_or(("linux", ""));
-    let state = if node.state == NodeState::Down { "down" } else { "ready" };
+    let state = match node.state {
+        NodeState::Down => "down",
+        _ if leaderless.is_some_and(|own| *own != node.id) => "unknown",
+        _ => "ready",
+    };
     let mut shown = json!({
         "ID": node.id,
         "Version": version(node.settings_version),
@@ -45,6 +51,11 @@ fn to_json(node: &NodeView) -> Value {
 }
 
 impl Docker {
+    /// This node, if it has no leader.
+    async fn leaderless(&self) -> Option<String> {
+        self.cluster().await.filter(|it| it.leader.is_empty()).map(|it| it.node)
+    }
+
     /// A node by its ID, its host name, or the beginning of its ID.
     async fn node(&self, reference: &str) -> Answer<NodeView> {
         let mut nodes = self.orch.call(&routes::NODES, [], &()).await?;
@@ -72,13 +83,13 @@ pub(crate) async fn list(State(docker): State<Arc<Docker>>, query: Query) -> Ans
             && filters.get("node.label").iter().all(|label| has_label(&node.labels, label))
             && filters.labels(&node.engine_labels.clone().into_iter().chain(node.labels.clone()).collect())
     };
-    let nodes = docker.orch.call(&routes::NODES, [], &()).await?;
-    Ok(Json(Vec::from_iter(nodes.iter().filter(matches).map(to_json))).into_response())
+    let (nodes, leaderless) = (docker.orch.call(&routes::NODES, [], &()).await?, docker.leaderless().await);
+    Ok(Json(Vec::from_iter(nodes.iter().filter(matches).map(|it| to_json(it, leaderless.as_ref())))).into_response())
 }
 
 /// `GET /nodes/{id}`.
 pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(reference): Path<String>) -> Answer {
-    Ok(Json(to_json(&docker.node(&reference).await?)).into_response())
+    Ok(Json(to_json(&docker.node(&reference).await?, docker.leaderless().await.as_ref())).into_response())
 }
 
 /// The body of `POST /nodes/{id}/update`.
@@ -119,14 +130,21 @@ pub(crate) async fn update(
 pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(reference): Path<String>, query: Query) -> Answer {
     docker.require_manager().await?;
     let node = docker.node(&reference).await?;
-    // Scripts for Swarm force every removal, and mean only a node that is up. orch's force also gives up the node's volumes.
-    let volumes = docker.orch.call(&routes::VOLUMES, [], &()).await?;
-    if let Some(volume) = volumes.iter().find(|it| it.node == node.id && !it.removing).filter(|_| query.flag("force")) {
-        let (host, name) = (&node.hostname, &volume.name);
+    // Scripts for Swarm force every removal, and mean only a node that is up. orch's force also gives up the node's data.
+    let mut volumes = docker.orch.call(&routes::VOLUMES, [], &()).await?;
+    volumes.retain(|it| it.node == node.id && !it.removing && query.flag("force"));
+    if !volumes.is_empty() {
+        let (host, names) = (&node.hostname, Vec::from_iter(volumes.into_iter().map(|it| it.name)).join(", "));
         return Err(Refusal::conflict(format!(
-            "node {host} holds volume {name}: `orch volume mv` moves it, and `orch node rm --force {host}` gives it up"
+            "node {host} holds volume {names}: move each with `orch volume mv`, or remove it; `orch node rm --force {host}` gives up all of them, and the node's snapshots"
         )));
     }
-    docker.orch.call(&routes::REMOVE_NODE, [&node.id], &ForceQuery { force: query.flag("force") }).await?;
+    let remove = async |force| {
+        docker.orch.call(&routes::REMOVE_NODE, [&node.id], &ForceQuery { force }).await.map_err(Refusal::from)
+    };
+    match remove(false).await {
+        Err(refusal) if refusal.reason == Some(Reason::NodeIsUp) && query.flag("force") => remove(true).await?,
+        removed => removed?,
+    };
     Ok(StatusCode::OK.into_response())
 }

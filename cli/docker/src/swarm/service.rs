@@ -13,7 +13,7 @@ use orch_api::error::Reason;
 use orch_api::query::ServiceQuery;
 use orch_api::routes;
 use orch_api::service::{ServiceDefinition, ServiceDetail, ServicePut};
-use orch_spec::model::DeployMode;
+use orch_spec::model::{DeployMode, ServiceSpec};
 use orch_spec::swarm;
 use serde_json::{Value, json};
 
@@ -196,13 +196,20 @@ impl Docker {
         self.defined(&id).await?.ok_or_else(|| missing(reference))
     }
 
-    /// Sends a request, after the pull of its image. Returns warnings.
-    async fn put(self: &Arc<Self>, place: Place<'_>, mut put: ServicePut, headers: &HeaderMap) -> Answer<Vec<String>> {
+    /// Sends a request, after the pull of its image. Returns warnings. `present`: the specification that it changes.
+    async fn put(
+        self: &Arc<Self>,
+        place: Place<'_>,
+        mut put: ServicePut,
+        present: Option<&ServiceSpec>,
+        headers: &HeaderMap,
+    ) -> Answer<Vec<String>> {
         if put.spec.image.is_empty() {
             return Err(Refusal::invalid("ContainerSpec: image reference must be provided"));
         }
         let began = Instant::now();
-        let not_pulled = if put.resolves_image { self.pull_for_service(&put.spec.image, headers).await? } else { None };
+        let not_pulled =
+            if change::pulls(&put, present) { self.pull_for_service(&put.spec.image, headers).await? } else { None };
         put.pull_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         match self.orch.call(&routes::PUT_SERVICE, [place.stack, place.service], &put).await {
             Ok(applied) => {
@@ -296,7 +303,7 @@ pub(crate) async fn create(
     let place = Place { stack: &stack, service: &service, is_alone, restarts: true, networks: &networks };
     let (put, judged) = change::create(document, place)?;
     let put = ServicePut { connection, ..put };
-    let warnings = listed([unknown, judged, docker.put(place, put, &headers).await?]);
+    let warnings = listed([unknown, judged, docker.put(place, put, None, &headers).await?]);
     Ok((StatusCode::CREATED, Json(json!({ "ID": swarm::service_id(&stack, &service), "Warnings": warnings })))
         .into_response())
 }
@@ -325,7 +332,7 @@ pub(crate) async fn update(
         (Some(other), _) => return Err(Refusal::invalid(format!("unrecognized rollback option {other}"))),
     };
     let put = ServicePut { version: Some(*version), connection, ..put };
-    let warnings = listed([unknown, judged, docker.put(place, put, &headers).await?]);
+    let warnings = listed([unknown, judged, docker.put(place, put, Some(spec), &headers).await?]);
     Ok(Json(json!({ "Warnings": warnings })).into_response())
 }
 

@@ -10,7 +10,7 @@ use axum::response::IntoResponse;
 use orch_api::control::{NetworkView, TaskView};
 use orch_api::query::TaskQuery;
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, Health};
+use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DeployMode;
 use orch_spec::swarm;
 use serde_json::{Value, json};
@@ -46,6 +46,7 @@ fn to_json(task: &TaskView, networks: &[NetworkView]) -> Value {
         .filter(|code| *code != 0 && state(task) == "failed")
         .map(|code| format!("task: non-zero exit ({code})"));
     let errors = [status.error.clone(), task.blocked.clone()].into_iter().chain(waits).chain(unhealthy).chain(exit);
+    let has_ended = status.state == TaskState::Exited && !status.again && !status.sleeping;
     let changed = time(status.finished_at.max(status.started_at).unwrap_or(task.created_at));
     json!({
         "ID": task.id,
@@ -68,7 +69,7 @@ fn to_json(task: &TaskView, networks: &[NetworkView]) -> Value {
             },
             "PortStatus": { "Ports": Vec::from_iter(ports) },
         },
-        "DesiredState": if task.desired == DesiredTask::Running { "running" } else { "shutdown" },
+        "DesiredState": if task.desired == DesiredTask::Running && !has_ended { "running" } else { "shutdown" },
         "NetworksAttachments": Vec::from_iter(attachments),
     })
 }

@@ -13,7 +13,7 @@ pub(super) fn state(task: &TaskView) -> &'static str {
         TaskState::Running if matches!(task.status.health, Health::Starting | Health::Unhealthy) => "starting",
         TaskState::Running | TaskState::Paused | TaskState::Stopping => "running",
         TaskState::Exited if task.desired != DesiredTask::Running => "shutdown",
-        TaskState::Exited if task.status.exit_code == Some(0) => "complete",
+        TaskState::Exited | TaskState::Restarting if task.status.exit_code == Some(0) => "complete",
         TaskState::Restarting | TaskState::Failed | TaskState::Exited => "failed",
         TaskState::Removed => "remove",
     }

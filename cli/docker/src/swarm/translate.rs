@@ -11,7 +11,7 @@ use orch_spec::model::{
     FailureAction, GrantSpec, NanoCpus, NetworkAttachment, NetworkMode, PortRange, PortSpec, SeccompProfile,
     ServiceSpec, UpdateConfig, UpdateOrder, VolumeSpec, property_name,
 };
-use orch_spec::{job, placeholder, swarm};
+use orch_spec::{egress, job, placeholder, swarm};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -23,7 +23,7 @@ use super::document::{
 };
 use super::mount::Mounted;
 use crate::any_case::is_set;
-use crate::container::create::service::{check_targets, environment, healthcheck, logging};
+use crate::container::create::service::{capabilities, check_targets, environment, healthcheck, logging};
 use crate::container::{endpoint, request, support};
 use crate::refusal::{Answer, Refusal};
 
@@ -180,7 +180,7 @@ impl Translation {
             working_dir: text(dir),
             user: text(user),
             group_add: groups.clone(),
-            init: init.filter(|is_on| *is_on),
+            init: *init,
             stop_signal: text(stop_signal),
             tty: *tty,
             stdin_open: *open_stdin,
@@ -356,6 +356,12 @@ pub(super) fn judge_changes(written: &Document, present: &Document) -> Answer<Ve
             return Err(Refusal::invalid("invalid memory value: Must be at least 4MiB"));
         }
     }
+    if written.labels.get(egress::LABEL).is_some_and(|it| present.labels.get(egress::LABEL) != Some(it)) {
+        let label = egress::LABEL;
+        return Err(Refusal::invalid(format!(
+            "{label} limits containers only as their label: use --container-label, or `labels` outside of `deploy`"
+        )));
+    }
     let rolls_back = |of: &Document| of.rollback_config.as_ref().is_some_and(|it| it.failure_action == "rollback");
     if rolls_back(written) && !rolls_back(present) {
         return Err(Refusal::invalid("the failure action of a rollback is pause or continue"));
@@ -382,10 +388,6 @@ fn extra_hosts(lines: &[String]) -> Answer<BTreeMap<String, Vec<String>>> {
         words[1..].iter().for_each(|name| hosts.entry((*name).to_owned()).or_default().push(address.to_owned()));
     }
     Ok(hosts)
-}
-
-fn capabilities(names: &[String]) -> Vec<String> {
-    names.iter().map(|name| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned()).collect()
 }
 
 fn secret(Secret { file, secret_id, secret_name }: &Secret) -> Answer<GrantSpec> {

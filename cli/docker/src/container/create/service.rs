@@ -56,8 +56,8 @@ pub(in crate::container) fn spec(request: &CreateRequest) -> Answer<ServiceSpec>
         restart: restart(host)?,
         stop_signal: text(&request.stop_signal),
         stop_grace_period: request.stop_timeout.map(Duration::from_secs),
-        cap_add: host.cap_add.clone(),
-        cap_drop: host.cap_drop.clone(),
+        cap_add: capabilities(&host.cap_add),
+        cap_drop: capabilities(&host.cap_drop),
         privileged: host.privileged,
         security_opt: security(host)?,
         device_cgroup_rules: host.device_cgroup_rules.clone(),
@@ -104,6 +104,11 @@ fn has_no_system_paths(host: &HostConfig) -> bool {
 
 fn positive(number: i64) -> Option<i64> {
     (number > 0).then_some(number)
+}
+
+/// Capabilities as a stack file has them.
+pub(crate) fn capabilities(names: &[String]) -> Vec<String> {
+    names.iter().map(|name| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned()).collect()
 }
 
 /// A name without a value removes the image's variable.

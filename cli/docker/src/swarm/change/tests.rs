@@ -251,6 +251,10 @@ fn label_limits_egress_but_not_that_of_a_stack_file() {
     assert_eq!(limited.egress_label().as_deref(), Some("a.test b.test"));
     assert_eq!(changed(&limited, &labels(json!({ "orch.egress": "" }))).unwrap().egress(), Ok(Some(Vec::new())));
     assert_eq!(changed(&limited, &labels(json!({}))).unwrap().egress(), Ok(None));
+    assert!(
+        created(&[("Labels", json!({ "orch.egress": "a.test" }))]).is_err(),
+        "a label of the service limits nothing"
+    );
     assert!(changed(&definitions(GUARDED).remove(0), &labels(json!({ "orch.egress": "*" }))).is_err());
 }
 
@@ -317,4 +321,22 @@ fn field_without_an_effect_is_refused_or_warned_of_and_not_shown() {
     }
     let isolated = definitions("services: {web: {image: web, network_mode: none}}").remove(0);
     assert!(changed(&isolated, &[("TaskTemplate/Networks", json!([{ "Target": "a" }]))]).is_err());
+}
+
+#[test]
+fn update_pulls_no_image_that_the_stack_file_builds_or_never_pulls() {
+    for (key, is_pulled) in [("tty: true", true), ("build: .", false), ("pull_policy: never", false)] {
+        let present = definitions(&format!("services: {{web: {{image: web, {key}}}}}")).remove(0);
+        let spec = changed(&present, &[("TaskTemplate/ContainerSpec/Env", json!(["A=1"]))]).unwrap();
+        let put = ServicePut { spec, resolves_image: true, ..ServicePut::default() };
+        assert_eq!(pulls(&put, Some(&present)), is_pulled, "{key}");
+    }
+}
+
+#[test]
+fn service_that_updates_itself_follows_the_tag_of_an_image_with_a_digest() {
+    let present =
+        definitions("services: {web: {image: 'web:1', x-auto-update: 1h, healthcheck: {test: 'true'}}}").remove(0);
+    let image = json!(format!("web:2@sha256:{}", "0".repeat(64)));
+    assert_eq!(changed(&present, &[("TaskTemplate/ContainerSpec/Image", image)]).unwrap().image, "web:2");
 }
