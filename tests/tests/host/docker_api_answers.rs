@@ -98,6 +98,11 @@ fn api_gives_a_created_container_other_settings_on_its_network() {
     start(&host, "app", 204);
     assert!(connect(json!({}), 403).contains("already exists"));
     assert_eq!(get(&host, "/containers/app/json")["NetworkSettings"]["Networks"]["own"]["Aliases"], json!(["second"]));
+    let old = get(&host, "/v1.44/containers/app/json");
+    assert_eq!(
+        old["NetworkSettings"]["Networks"]["own"]["Aliases"],
+        json!(["second", old["Id"].as_str().expect("an ID")[..12]])
+    );
     host.orch(&["container", "exec", "app", "ping", "-c", "1", "second"]).ok();
 }
 

@@ -22,6 +22,7 @@ use super::record::{Details, own_labels};
 use crate::Docker;
 use crate::body::Query;
 use crate::refusal::Answer;
+use crate::version::Version;
 use crate::wording::in_dockers_words;
 
 /// Docker's value for a time that has not come.
@@ -37,11 +38,12 @@ const EXIT_KEPT_FOR_COMPOSE: Duration = Duration::from_secs(30);
 pub(crate) async fn inspect(
     State(docker): State<Arc<Docker>>,
     Path(reference): Path<String>,
+    version: Version,
     query: Query,
     headers: HeaderMap,
 ) -> Answer {
     let is_compose = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"compose/"));
-    match existing(&docker, &reference, &query).await {
+    match existing(&docker, &reference, version, &query).await {
         // An attached Compose inspects each container that has exited, and crashes if that is gone. orch often removes it sooner.
         Err(refusal) if refusal.is_not_found() && is_compose => {
             let exit = docker.events.recent_exit(&reference, EXIT_KEPT_FOR_COMPOSE).ok_or(refusal)?;
@@ -64,12 +66,15 @@ fn removed(id: &str, exit: &BTreeMap<String, String>) -> Value {
     })
 }
 
-async fn existing(docker: &Docker, reference: &str, query: &Query) -> Answer {
+async fn existing(docker: &Docker, reference: &str, version: Version, query: &Query) -> Answer {
     let view = docker.container(reference).await?;
     let details = docker.details(&view.id).await?;
     let networks = docker.networks().await?;
     let live = docker.inspected(&view.id).await?;
     let mut document = document(docker, &view, &details, &networks, &live);
+    if version < Version(45) {
+        add_short_id(&mut document, view.id.get(..12).unwrap_or_default());
+    }
     if query.flag("size") {
         let (own, image) = docker.sizes().await?.of(&view);
         document["SizeRw"] = json!(own);
@@ -78,13 +83,23 @@ async fn existing(docker: &Docker, reference: &str, query: &Query) -> Answer {
     Ok(Json(document).into_response())
 }
 
+/// Former versions of the API list the short ID among the aliases of each network that has names.
+fn add_short_id(document: &mut Value, id: &str) {
+    let endpoints = document["NetworkSettings"]["Networks"].as_object_mut().into_iter().flat_map(Map::values_mut);
+    for endpoint in endpoints.filter(|it| it["DNSNames"].is_array()) {
+        let aliases = endpoint["Aliases"].as_array().into_iter().flatten().filter(|it| **it != id).cloned();
+        endpoint["Aliases"] = aliases.chain([json!(id)]).collect();
+    }
+}
+
 /// `GET /containers/{id}/{alias}/json`: the container behind a link.
 pub(crate) async fn inspect_link(
     State(docker): State<Arc<Docker>>,
     Path((owner, alias)): Path<(String, String)>,
+    version: Version,
     query: Query,
 ) -> Answer {
-    existing(&docker, &format!("{owner}/{alias}"), &query).await
+    existing(&docker, &format!("{owner}/{alias}"), version, &query).await
 }
 
 fn document(
