@@ -116,8 +116,11 @@ impl State {
         if !self.objects(kind).contains_key(name) {
             return Err(Missing::Object { kind: word, name: name.to_owned() }.into());
         }
-        let users: Vec<String> =
-            self.object_users(kind, name).iter().map(|(stack, service)| format!("service {stack}_{service}")).collect();
+        let named = |(stack, service): &(String, String)| {
+            let labels = &self.revision(self.stacks[stack].services[service].revision).spec.labels;
+            format!("service {}", orch_spec::swarm::service_name(stack, service, labels))
+        };
+        let users: Vec<String> = self.object_users(kind, name).iter().map(named).collect();
         if !users.is_empty() {
             return Err(Refusal::InUse { kind: word, name: name.to_owned(), users });
         }
