@@ -174,6 +174,8 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             r#"socket POST /services/$stack_web/update {<"Mode":{"Replicated":{"Replicas":$count}}|"Labels":{"n":"$count"}|>} = service update $stack_web"#,
             "socket POST /services/$stack_web/update?rollback=previous {} = service rollback $stack_web",
             r#"socket POST /services/create {"Name":"$stack_$server","Labels":{"com.docker.stack.namespace":"$stack"},"TaskTemplate":{"ContainerSpec":{"Image":"none"}}} = service create $stack_$server"#,
+            r#"socket POST /services/create {"Name":"$stack_side","Labels":{"com.docker.stack.namespace":"$stack"},"Mode":{"Replicated":{"Replicas":<0|1>}},"TaskTemplate":{"ContainerSpec":{"Image":"busybox","Init":true,"Command":["sleep","infinity"],"Mounts":[<|{"Type":"volume","Source":"$volume","Target":"/read","ReadOnly":true}>]}}} = service create $stack_side"#,
+            "socket DELETE /services/$stack_side = service rm $stack_side",
             "socket DELETE /services/$stack_$service = service rm $stack_$service",
             r#"socket POST /secrets/users/update {"Labels":{"n":"$count"}} = secret label users"#,
             "socket DELETE /secrets/users = secret rm users",
