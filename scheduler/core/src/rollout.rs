@@ -317,17 +317,17 @@ fn keep_former_tasks(state: &mut State, stack: &str, name: &str, former: &Former
     }
 }
 
-/// Slots with an outdated task: unavailable ones and those that are only tried again first, then by number.
+/// Slots with an outdated task: unavailable ones first, then those that are only tried again, then by number.
 fn outdated_slots(state: &State, stack: &str, name: &str) -> Vec<u32> {
     let Some(service) = state.stacks.get(stack).and_then(|stack| stack.services.get(name)) else { return Vec::new() };
     let out_of_date =
         state.service_tasks(stack, name).filter(|task| task.is_replica() && task.generation < service.generation);
     let is_retried =
         |task: &Task| state.has_releases() && task.revision == service.revision && task.image_id == service.image_id;
-    let mut slots: Vec<(bool, u32)> =
-        out_of_date.map(|task| (availability::is_available(state, task) && !is_retried(task), task.slot)).collect();
+    let mut slots: Vec<_> =
+        out_of_date.map(|task| (availability::is_available(state, task), !is_retried(task), task.slot)).collect();
     slots.sort();
-    slots.into_iter().map(|(_, slot)| slot).collect()
+    slots.into_iter().map(|(.., slot)| slot).collect()
 }
 
 /// Selects the slots that can be replaced now: at most `parallelism` at a time, and no available one while that many others are

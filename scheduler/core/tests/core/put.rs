@@ -648,3 +648,16 @@ fn schedule_of_snapshots_rests_while_a_stack_has_no_service() {
     change(&mut fleet, "db", |spec| mount(spec, "web_data")).expect("it can be created again");
     assert!(is_due(&fleet));
 }
+
+#[test]
+fn forced_update_begins_with_the_replica_that_is_not_available() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "services: {app: {image: app, scale: 2, healthcheck: {test: 'true'}}}");
+    let (before, last) = (tasks(&fleet), fleet.tasks("app")[1].id.clone());
+    let containers = fleet.hosts.values_mut().filter_map(|it| it.containers.get_mut(&last));
+    containers.for_each(|(_, it)| it.health = Health::Unhealthy);
+    fleet.settle();
+    let request = PutService { force: true, ..unchanged(&fleet, "app") };
+    put(&mut fleet, request).expect("a write");
+    assert!(before.is_disjoint(&tasks(&fleet)));
+}
