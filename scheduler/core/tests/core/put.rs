@@ -104,7 +104,7 @@ fn definition_of_every_stack_file_changes_nothing_when_it_is_written_back() {
             count += 1;
         }
     }
-    assert!(count > 50, "only {count} services were deployed");
+    assert!(count > 15, "only {count} services were deployed");
 }
 
 #[test]

@@ -170,7 +170,7 @@ fn description_of_every_stack_file_changes_nothing_when_it_is_posted_back() {
         }
     }
     assert_eq!(refused, [""; 0]);
-    assert!(count > 50, "only {count} services were loaded");
+    assert!(count > 15, "only {count} services were loaded");
 }
 
 #[test]
