@@ -8,6 +8,7 @@ pub(crate) mod tunnel;
 
 use std::io;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use rtnetlink::packet_core::{NetlinkSerializable, Parseable};
@@ -22,12 +23,15 @@ use rtnetlink::{AddressMessageBuilder, LinkBridge, LinkMessageBuilder, LinkUnspe
 
 use crate::address::{Mac, Prefix};
 use crate::namespace::Namespace;
-use crate::netlink::{Batch, CREATE, DUMP, EXCL, NetlinkError, NetlinkSocket, consistent};
+use crate::netlink::{Batch, CREATE, DUMP, EXCL, MODULE_LOAD_TIMEOUT, NetlinkError, NetlinkSocket, consistent};
 
 use std::os::fd::AsRawFd;
 
 /// Index of `lo` in every namespace.
 pub(crate) const LOOPBACK_INDEX: u32 = 1;
+
+/// Each attempt starts modprobe.
+const MODULE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An interface as observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,6 +77,8 @@ pub(crate) struct VethPair<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct LinkBatch {
     batch: Batch,
+    /// The requests that create bridges and veth pairs. The kernel loads their modules at the first one.
+    creations: Vec<usize>,
 }
 
 impl LinkBatch {
@@ -96,12 +102,23 @@ impl LinkBatch {
         });
     }
 
+    fn push_creation(&mut self, message: LinkMessage) {
+        self.creations.push(self.len());
+        self.push(&RouteNetlinkMessage::NewLink(message), CREATE | EXCL);
+    }
+
+    /// Whether it has created nothing because the kernel does not know the type of interface.
+    fn lacks_module(&self, errors: &[NetlinkError]) -> bool {
+        let is_unknown = |at: &usize| errors.iter().any(|it| it.request == *at && it.errno == Errno::EOPNOTSUPP);
+        self.creations.iter().all(is_unknown)
+    }
+
     /// Creates a bridge, up. With an explicit MAC, as otherwise it would change with the ports.
     pub(crate) fn add_bridge(&mut self, name: &str, mac: Mac, mtu: u32) {
         // Without a querier multicast is flooded anyway. With snooping, each change of a port would restart a timer of every port.
         let bridge = LinkMessageBuilder::<LinkBridge>::new(name).mcast_snooping(false);
         let message = bridge.address(mac.0.to_vec()).mtu(mtu).up().build();
-        self.push(&RouteNetlinkMessage::NewLink(message), CREATE | EXCL);
+        self.push_creation(message);
     }
 
     /// Creates a veth pair whose other end is created inside the namespace: moving it there later takes 20 ms of waiting for RCU. Both
@@ -123,7 +140,7 @@ impl LinkBatch {
             .append_extra_attribute(LinkAttribute::NumRxQueues(1))
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
             .build();
-        self.push(&RouteNetlinkMessage::NewLink(message), CREATE | EXCL);
+        self.push_creation(message);
         self.set_port(pair.host_name, pair.isolated, &pair.alias);
     }
 
@@ -254,6 +271,13 @@ impl LinkSocket {
 
     /// Sends all requests and returns the error of each one that failed.
     pub(crate) fn send(&mut self, batch: LinkBatch) -> Result<(), Vec<NetlinkError>> {
+        let start = Instant::now();
+        while !batch.creations.is_empty() && start.elapsed() < MODULE_LOAD_TIMEOUT {
+            match self.socket.send(batch.batch.clone()) {
+                Err(errors) if batch.lacks_module(&errors) => std::thread::sleep(MODULE_POLL_INTERVAL),
+                outcome => return outcome,
+            }
+        }
         self.socket.send(batch.batch)
     }
 

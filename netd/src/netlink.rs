@@ -74,8 +74,12 @@ impl NetlinkError {
     }
 }
 
+/// Time for a slow machine to load a kernel module. Meanwhile other requests for it fail with `EOPNOTSUPP`: busybox's modprobe does not wait
+/// for a module that another one loads. A kernel without the module is reported that much later.
+pub(crate) const MODULE_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A batch of requests.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     /// Where each request starts.

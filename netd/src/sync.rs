@@ -13,6 +13,7 @@ use crate::config::{
 };
 use crate::error::{NetdError, NetdErrors};
 use crate::link::{LinkBatch, ObservedLink};
+use crate::netlink::MODULE_LOAD_TIMEOUT;
 use crate::nft::ruleset::Set;
 use crate::nft::table::{Change, TableError};
 use crate::nft::{self, Element, Family};
@@ -27,8 +28,6 @@ const NSFS: FsType = FsType(0x6e73_6673);
 /// How long to wait for the table's owner to exit: an agent that was just killed, or a child between fork and exec that shares its socket
 /// for a moment.
 const TABLE_OWNER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for a slow machine to load a kernel module. A kernel without nftables is reported that much later.
-const MODULE_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to try again meanwhile.
 const TABLE_OWNER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -318,7 +317,7 @@ impl Sandboxes {
                 Err(TableError::Owned { .. }) if start.elapsed() < TABLE_OWNER_TIMEOUT => {
                     std::thread::sleep(TABLE_OWNER_POLL_INTERVAL);
                 }
-                // The kernel may still be loading nf_tables: busybox's modprobe does not wait for a module that another one loads.
+                // The kernel may still be loading nf_tables.
                 Err(TableError::Refused { source, .. })
                     if source.errno == nix::errno::Errno::EOPNOTSUPP && start.elapsed() < MODULE_LOAD_TIMEOUT =>
                 {
