@@ -223,9 +223,9 @@ impl State {
         }
         let returns_to = is_release.then(|| self.note_return(&mut releases, &services, occasion.target)).flatten();
         // A later write of a series may bring back a service that the first one has found removed.
-        let before = releases.kept.iter().rev().nth(1).map(|it| it.services.clone()).filter(|_| !former.is_empty());
-        let of_series =
-            before.filter(|_| is_release && occasion.write.is_some()).map(|it| self.differences(&it, &services));
+        let is_series = is_release && occasion.write.is_some() && !former.is_empty();
+        let before = releases.kept.iter().rev().nth(1).filter(|_| is_series);
+        let of_series = before.map(|it| self.differences(&it.services, &services));
         if let Some(present) = releases.kept.last_mut().filter(|_| is_release || changed.is_empty()) {
             (present.services, present.networks, present.folders) = (services, networks, folders);
             present.returns_to = returns_to.or(present.returns_to);

@@ -448,11 +448,12 @@ fn scale_down(
     };
     let versions = present.iter().filter_map(|(id, _)| draft.task(id)).map(|it| (it.revision, &it.image_id));
     let is_updating = draft.state.has_releases() && BTreeSet::from_iter(versions).len() > 1;
-    let is_idle = |id: &TaskId| {
+    let is_failing = |id: &TaskId| {
         is_updating && (!draft.task(id).is_some_and(Task::is_ready) || has_paused_update(draft, desired.service, id))
     };
-    let rank =
-        |(id, reason): &(TaskId, Option<_>)| ((is_idle(id), reason.is_some() || is_outdated(id)), slot(id), id.clone());
+    let rank = |(id, reason): &(TaskId, Option<_>)| {
+        ((is_failing(id), reason.is_some() || is_outdated(id)), slot(id), id.clone())
+    };
     let mut surplus_tasks = Vec::from_iter(present.iter().map(rank));
     surplus_tasks.sort();
     let surplus_tasks: Vec<TaskId> = surplus_tasks.into_iter().rev().take(surplus).map(|(_, _, id)| id).collect();

@@ -37,8 +37,8 @@ impl Releases {
 }
 
 impl State {
-    /// `docker stack deploy --prune` removes services before its first write, and so before the snapshot of its release. That gets their
-    /// specifications from the present release, so that `undo` brings them back.
+    /// `docker stack deploy --prune` removes services before its first write, and so before the snapshot of its release. This adds their
+    /// specifications from the present release to that snapshot, so that `undo` brings them back.
     pub(super) fn add_pruned_services(&mut self, stack: &str) {
         let Some(releases) = self.releases.get(stack).filter(|it| !it.is_reset) else { return };
         let Some(((id, _), release)) = releases.fresh_snapshot.clone().zip(releases.present()) else { return };
