@@ -3,8 +3,11 @@
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-/// How often a condition is polled: often enough not to delay a test, rarely enough to cost little.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// The pause between two polls is this part of the time waited so far. Most polls run a command, so a long wait at a fixed short interval
+/// would take the CPU from what it waits for.
+const POLL_PAUSE_DIVISOR: u32 = 8;
+const MIN_POLL_PAUSE: Duration = Duration::from_millis(10);
+const MAX_POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long most operations may take on a slow, loaded machine. Catches hangs; promises no speed. Other limits derive from it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -15,12 +18,12 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// When the timeout expires first, with the last error.
 #[track_caller]
 pub fn eventually<T, E: Display>(timeout: Duration, what: &str, mut condition: impl FnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + timeout;
+    let began = Instant::now();
     loop {
         match condition() {
             Ok(value) => return value,
-            Err(seen) if Instant::now() >= deadline => panic!("{what}: not within {timeout:?}; last seen: {seen}"),
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
+            Err(seen) if began.elapsed() >= timeout => panic!("{what}: not within {timeout:?}; last seen: {seen}"),
+            Err(_) => std::thread::sleep((began.elapsed() / POLL_PAUSE_DIVISOR).clamp(MIN_POLL_PAUSE, MAX_POLL_PAUSE)),
         }
     }
 }
