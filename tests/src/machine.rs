@@ -29,24 +29,21 @@ const PROCESS_1: &str = concat!(
 # The neighbour is the upstream DNS server.
 echo 'nameserver 198.51.100.2' >/run/resolv.conf
 mount --bind /run/resolv.conf /etc/resolv.conf
-ip link set lo up
 unshare --net sleep infinity &
 lan=$!
 until [ "$(readlink /proc/$lan/ns/net)" != "$(readlink /proc/self/ns/net)" ]; do :; done
-ip link add lan0 type veth peer name lan0 netns "$lan"
 # No link-local addresses: they would appear some time after everything else.
-ip link set lan0 addrgenmode none
-ip address add 198.51.100.1/24 dev lan0
-ip address add fd00:1ab::1/64 dev lan0 nodad
-ip link set lan0 up
-ip route add default via 198.51.100.2
-inside="nsenter --net=/proc/$lan/ns/net ip"
-$inside link set lo up
-$inside link set lan0 addrgenmode none
-$inside address add 198.51.100.2/24 dev lan0
-$inside address add fd00:1ab::2/64 dev lan0 nodad
-$inside link set lan0 up
-$inside route add default via 198.51.100.1
+configure() {
+	echo "link set lo up
+link set lan0 addrgenmode none
+address add 198.51.100.$1/24 dev lan0
+address add fd00:1ab::$1/64 dev lan0 nodad
+link set lan0 up
+route add default via 198.51.100.$2"
+}
+ip link add lan0 type veth peer name lan0 netns "$lan"
+configure 1 2 | ip -batch -
+configure 2 1 | nsenter --net="/proc/$lan/ns/net" ip -batch -
 # Until the kernel has detected the carrier, routes are marked linkdown and IPv6 routes are missing.
 until ip -6 route show table local | grep -q 'ff00::/8 dev lan0' && ! ip route | grep -q linkdown; do sleep 0.01; done
 # Standard input closes when the test ends; until then, `wait` reaps orphans, as every process 1 must.
