@@ -1,5 +1,6 @@
 //! Membership changes, one at a time, and transfers of the leadership.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use orch_core::Command;
@@ -196,16 +197,16 @@ impl Replica {
         left.is_empty() || reachable.count() > left.len() / 2
     }
 
-    /// The active voter with most of the log.
+    /// The active voter with most of the log. Raft's own `recent_active` is false for all after each check of the quorum, until they answer again.
     fn successor(&self) -> Option<u64> {
         let tracker = self.raw.raft.prs();
         let voters = tracker.iter().filter(|(id, progress)| {
             **id != self.identity.id
                 && tracker.conf().voters().contains(**id)
-                && progress.recent_active
+                && self.silence(**id) < ELECTION_TICKS as u64
                 && progress.state == ProgressState::Replicate
         });
-        voters.max_by_key(|(id, progress)| (progress.matched, **id)).map(|(id, _)| *id)
+        voters.max_by_key(|(id, progress)| (progress.matched, Reverse(self.silence(**id)), **id)).map(|(id, _)| *id)
     }
 
     pub(super) fn hand_over(&mut self) -> Option<NodeId> {

@@ -443,6 +443,19 @@ fn leader_with_a_stalled_disk_hands_over_to_a_faster_voter_only() {
 }
 
 #[test]
+fn leader_finds_a_successor_between_a_check_of_the_quorum_and_the_next_answers() {
+    for ticks in 0..=ELECTION_TICKS {
+        let mut stage = of_three();
+        let last = stage.replica.raft().raft_log.last_index();
+        for _ in 0..=ticks {
+            stage.others_have(last);
+            stage.replica.tick();
+        }
+        assert!(stage.replica.step_aside().is_some(), "after {ticks} ticks");
+    }
+}
+
+#[test]
 fn unfetched_snapshot_is_offered_again_after_a_timeout() {
     let mut stage = with_learner();
     // The learner has no entries.
