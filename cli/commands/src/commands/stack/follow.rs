@@ -99,7 +99,8 @@ pub(crate) async fn follow(client: &Client, settings: &Settings, what: &Follow) 
         };
         let is_whole = matches!(change, StackChange::Stack { .. });
         let steps = observed.fold(change);
-        let untouched = observed.tasks.values().filter(|task| is_whole && !what.touches(task));
+        let untouched =
+            is_whole.then(|| observed.tasks.values()).into_iter().flatten().filter(|task| !what.touches(task));
         let untouched: BTreeSet<String> = untouched.map(|task| format!("container {}", task.container_name)).collect();
         for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
             progress.show(step);
