@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
 use bytes::Bytes;
-use orch_core::{Assignments, State};
-use orch_spec::assignment::{Assignment, NodeId};
+use orch_core::{Assignments, Security, State};
+use orch_spec::assignment::{NodeId, Parts};
 use tokio::sync::watch;
 
 use crate::error::{ProposeError, StartError};
@@ -32,18 +32,18 @@ pub(crate) enum ApplyTask {
         /// The node.
         node: NodeId,
         /// The receiver of the assignments.
-        assignments: watch::Sender<Arc<Assignment>>,
+        assignments: watch::Sender<Arc<Parts>>,
     },
 }
 
 /// Runs until all senders of tasks are dropped.
 pub(crate) fn run(shared: Arc<Shared>, term: u64, tasks: &Receiver<ApplyTask>, events: &Sender<Message>) {
-    let assignments = {
+    let (assignments, security) = {
         let state = shared.state.read();
         shared.time.advance_to(state.time);
-        Assignments::new(&state)
+        (Assignments::new(&state), state.security.clone())
     };
-    let mut applier = Applier { shared, assignments, nodes: HashMap::new(), checked: None, term };
+    let mut applier = Applier { shared, assignments, security, nodes: HashMap::new(), checked: None, term };
     let done = catch_unwind(AssertUnwindSafe(|| {
         while let Ok(task) = tasks.recv() {
             applier.take(task, events)?;
@@ -61,7 +61,9 @@ pub(crate) fn run(shared: Arc<Shared>, term: u64, tasks: &Receiver<ApplyTask>, e
 struct Applier {
     shared: Arc<Shared>,
     assignments: Assignments,
-    nodes: HashMap<NodeId, watch::Sender<Arc<Assignment>>>,
+    /// As it was published last.
+    security: Security,
+    nodes: HashMap<NodeId, watch::Sender<Arc<Parts>>>,
     /// The decoded raft snapshot: its index, term and state.
     checked: Option<(u64, u64, State)>,
     /// The term of the last applied entry.
@@ -103,8 +105,8 @@ impl Applier {
                 let _ = events.send(Message::Applied(applied));
             }
             ApplyTask::Connect { node, assignments } => {
-                self.nodes.insert(node.clone(), assignments);
-                self.publish_to(&node);
+                publish_to(&self.shared.state.read(), &self.assignments, &node, &assignments);
+                self.nodes.insert(node, assignments);
             }
         }
         Ok(())
@@ -117,9 +119,6 @@ impl Applier {
             let state = Arc::make_mut(&mut *state);
             let batch = machine::apply(state, entries)?;
             self.shared.time.advance_to(state.time);
-            if !batch.changes.is_empty() {
-                self.assignments.refresh(state, &batch.changes);
-            }
             batch
         };
         let Batch { applied, answers, changes, start_delays_ms } = batch;
@@ -127,6 +126,7 @@ impl Applier {
             self.shared.counters.task_starts.observe(Duration::from_millis(delay));
         }
         if !changes.is_empty() {
+            self.assignments.refresh(&self.shared.state.read(), &changes);
             self.publish();
         }
         self.term = applied.term;
@@ -153,29 +153,28 @@ impl Applier {
     }
 
     fn publish(&mut self) {
-        let nodes: Vec<NodeId> = self.nodes.keys().cloned().collect();
-        nodes.iter().for_each(|node| self.publish_to(node));
+        let state = self.shared.state.read();
+        if self.security != state.security {
+            self.security.clone_from(&state.security);
+            self.shared.security.send_replace(());
+        }
+        self.nodes.retain(|_, sender| !sender.is_closed());
+        self.nodes.iter().for_each(|(node, sender)| publish_to(&state, &self.assignments, node, sender));
     }
+}
 
-    fn publish_to(&mut self, node: &NodeId) {
-        let Some(sender) = self.nodes.get(node) else { return };
-        let mut assignment = {
-            let state = self.shared.state.read();
-            // A node that has not reported its facts yet has no assignment.
-            if !state.nodes.contains_key(node) {
-                return;
-            }
-            self.assignments.of(&state, node)
-        };
-        // Most of a node's reports do not change its assignment, and then it is not notified.
-        sender.send_if_modified(|sent| {
-            let version = std::mem::replace(&mut assignment.version, sent.version);
-            let same = sent.version > 0 && **sent == assignment;
-            if !same {
-                assignment.version = version;
-                *sent = Arc::new(assignment);
-            }
-            !same
-        });
+fn publish_to(state: &State, assignments: &Assignments, node: &NodeId, sender: &watch::Sender<Arc<Parts>>) {
+    // A node that has not reported its facts yet has no assignment.
+    if !state.nodes.contains_key(node) {
+        return;
     }
+    let parts = assignments.parts_of(state, node);
+    // Most of a node's reports do not change its assignment, and then it is not notified.
+    sender.send_if_modified(|sent| {
+        let is_new = sent.version == 0 || !parts.repeats(sent);
+        if is_new {
+            *sent = Arc::new(parts);
+        }
+        is_new
+    });
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use orch_api::clock::now_ms;
 use orch_api::quorum::LogPosition;
 use orch_core::{Answer, Command, Entry, State};
-use orch_spec::assignment::{Assignment, NodeId};
+use orch_spec::assignment::{Assignment, NodeId, Parts};
 use orch_spec::request::Goal;
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -142,8 +142,10 @@ impl Control {
     /// See [`ProposeError`].
     pub async fn propose_with(&self, command: Command, goal: Option<Goal>) -> Result<(u64, Answer), ProposeError> {
         // Nodes repeat these by themselves, so a single manager need not write them to disk at once.
-        let durable =
-            !matches!(command, Command::Report { .. } | Command::ReserveAddress(_) | Command::ReleaseAddress { .. });
+        let durable = !matches!(
+            command,
+            Command::Report { .. } | Command::Reports(_) | Command::ReserveAddress(_) | Command::ReleaseAddress { .. }
+        );
         let (now_ms, time_ms) = (now_ms(), Some(self.log_time()));
         let entry = Entry {
             now_ms,
@@ -329,6 +331,11 @@ impl Control {
         self.shared.applied.subscribe()
     }
 
+    /// Changes with the members of the cluster, their roles and addresses, and the CA.
+    pub(crate) fn watch_security(&self) -> watch::Receiver<()> {
+        self.shared.security.subscribe()
+    }
+
     /// A node's assignment in this manager's state, and every change of it. A later call for the same node replaces this one. Must be
     /// called within a tokio runtime.
     pub fn assignments(&self, node: NodeId) -> watch::Receiver<Arc<Assignment>> {
@@ -339,8 +346,21 @@ impl Control {
 
     /// The same with a given channel.
     pub(crate) fn send_assignments(&self, node: NodeId, assignments: watch::Sender<Arc<Assignment>>) {
+        let mut parts = self.assignment_parts(node);
+        tokio::spawn(async move {
+            while parts.changed().await.is_ok() {
+                let newest = parts.borrow_and_update().clone();
+                assignments.send_replace(Arc::new(newest.whole()));
+            }
+        });
+    }
+
+    /// The same in parts.
+    pub(crate) fn assignment_parts(&self, node: NodeId) -> watch::Receiver<Arc<Parts>> {
+        let (assignments, parts) = watch::channel(Arc::default());
         // When the driver has stopped, the node learns that from its next report.
         let _ = self.inbox.0.send(Message::Connect { node, assignments });
+        parts
     }
 
     pub(crate) fn counters(&self) -> &Counters {

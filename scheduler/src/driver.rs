@@ -149,6 +149,7 @@ impl Driver {
         let shared = Arc::new(Shared {
             applied: watch::Sender::new(opened.state.index),
             state: RwLock::new(Arc::new(opened.state)),
+            security: watch::Sender::default(),
             gone: Mutex::default(),
             leadership: watch::Sender::default(),
             time: Stopwatch::default(),

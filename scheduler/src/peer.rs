@@ -1,14 +1,16 @@
 //! Communication between nodes over mutual TLS.
 //!
 //! [`Peers`] holds a node's certificate and opens connections to other nodes. [`listener`] accepts connections and [`guard`] authorises
-//! their requests. [`session`] and [`link`] are the manager's and the node's side of a session. [`heartbeat`] reports that a node is alive,
-//! [`reach`] probes the host of a silent one, and the work of the [`leader`] acts on both. [`transport`] carries raft's messages,
+//! their requests. [`session`] and [`link`] are the manager's and the node's side of a session, which carries [`assignments`].
+//! [`heartbeat`] reports that a node is alive, [`reach`] probes the host of a silent one, and the work of the [`leader`] acts on both.
+//! [`transport`] carries raft's messages,
 //! [`forward`] forwards requests to the leader and [`relay`] those about a container to its node. [`images`] and [`volumes`] transfer their
 //! content between nodes. [`renewal`] renews the certificate, and [`authority`] replaces what issues it. [`address`] reconnects nodes whose
 //! addresses have changed. [`recovery`] makes one manager the only voter, and [`restore`] starts a cluster from a backup.
 
 pub mod address;
 pub mod addresses;
+pub mod assignments;
 pub mod authority;
 mod confine;
 pub(crate) mod cutoff;
@@ -25,6 +27,7 @@ pub mod reach;
 pub mod recovery;
 pub mod relay;
 pub mod renewal;
+mod report_queue;
 pub mod restore;
 pub mod session;
 mod slots;

@@ -62,11 +62,13 @@ async fn deliver(control: &Control, node: &NodeId, report: NodeReport) -> bool {
     }
 }
 
-/// Merges neighbouring lists of statuses, keeping the last status of each task.
+/// Keeps the last applied version, and merges neighbouring lists of statuses, keeping the last status of each task.
 pub(crate) fn merge(reports: Vec<NodeReport>) -> Vec<NodeReport> {
+    let last_applied = reports.iter().rposition(|report| matches!(report, NodeReport::Applied { .. }));
     let mut merged: Vec<NodeReport> = Vec::new();
-    for report in reports {
+    for (place, report) in reports.into_iter().enumerate() {
         match (merged.last_mut(), report) {
+            (_, NodeReport::Applied { .. }) if Some(place) != last_applied => {}
             (Some(NodeReport::Tasks(known)), NodeReport::Tasks(more)) => {
                 let mut places: BTreeMap<TaskId, usize> =
                     known.iter().enumerate().map(|(place, status)| (status.task.clone(), place)).collect();
@@ -113,6 +115,15 @@ mod tests {
         let NodeReport::Tasks(first) = &merged[0] else { panic!("statuses come first") };
         assert_eq!(first.len(), 2);
         assert_eq!(first[0].state, TaskState::Created);
+    }
+
+    #[test]
+    fn merging_keeps_only_the_last_applied_version() {
+        let tasks =
+            |names: &[&str]| NodeReport::Tasks(names.iter().map(|it| status(it, TaskState::Created, None)).collect());
+        let applied = |version| NodeReport::Applied { version };
+        let merged = merge(vec![tasks(&["a"]), applied(1), tasks(&["b"]), applied(2), applied(3)]);
+        assert_eq!(merged, [tasks(&["a", "b"]), applied(3)]);
     }
 
     #[test]

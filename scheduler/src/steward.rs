@@ -3,6 +3,7 @@
 //! Every manager runs this, and only the leader proposes commands. A repeated or late command is harmless: the state machine checks the
 //! present state and uses the log's time.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use orch_core::{Command, NodeState, State};
@@ -53,18 +54,20 @@ pub fn due(state: &State, time: u64, seen: impl Fn(&NodeId) -> Observation) -> V
     if state.next_timer().is_some_and(|at| at <= time) {
         commands.push(Command::Tick);
     }
-    if state.is_cluster() {
-        commands.extend(state.nodes.iter().filter_map(|(id, node)| {
-            let seen = seen(id);
-            // A new leader has received no heartbeat of a node that is down, and keeps it down.
-            if node.observed != seen.state && (seen.has_heartbeat || seen.state > node.observed) {
-                return Some(Command::ObserveNode { node: id.clone(), state: seen.state });
-            }
-            let Observation { silent_ms, .. } = seen;
-            let is_awaited = state.awaited_silence_ms(node).is_some_and(|awaited| silent_ms >= awaited);
-            let down_since = node.down_since;
-            is_awaited.then(|| Command::ObserveSilence { node: id.clone(), down_since, silent_ms })
-        }));
+    let mut observed = BTreeMap::new();
+    for (id, node) in state.nodes.iter().filter(|_| state.is_cluster()) {
+        let Observation { state: seen, has_heartbeat, silent_ms } = seen(id);
+        // A new leader has received no heartbeat of a node that is down, and keeps it down.
+        if node.observed != seen && (has_heartbeat || seen > node.observed) {
+            observed.insert(id.clone(), seen);
+        } else if state.awaited_silence_ms(node).is_some_and(|awaited| silent_ms >= awaited) {
+            commands.push(Command::ObserveSilence { node: id.clone(), down_since: node.down_since, silent_ms });
+        }
+    }
+    if observed.len() > 1 && state.has_batches() {
+        commands.push(Command::ObserveNodes(observed));
+    } else {
+        commands.extend(observed.into_iter().map(|(node, state)| Command::ObserveNode { node, state }));
     }
     commands
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use orch_api::histogram::Histogram;
 use orch_api::quorum::LogPosition;
 use orch_core::{Answer, Members, State};
-use orch_spec::assignment::{Assignment, NodeId};
+use orch_spec::assignment::{NodeId, Parts};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
@@ -27,6 +27,8 @@ pub(crate) struct Shared {
     pub(crate) state: RwLock<Arc<State>>,
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
+    /// Changes with the `security` of the state, which is seldom.
+    pub(crate) security: watch::Sender<()>,
     /// Why the control plane has stopped, if it has.
     pub(crate) gone: Mutex<Option<String>>,
     /// The current leader.
@@ -77,7 +79,7 @@ pub(crate) enum Message {
     /// Report the index that a read has to wait for.
     Read { reply: oneshot::Sender<Result<u64, ProposeError>> },
     /// Send a node its assignments from now on.
-    Connect { node: NodeId, assignments: watch::Sender<Arc<Assignment>> },
+    Connect { node: NodeId, assignments: watch::Sender<Arc<Parts>> },
     /// A message of another manager.
     Receive { from: NodeId, bytes: Bytes },
     /// The process of another manager has exited.

@@ -30,6 +30,10 @@ pub struct SessionQuery {
     pub number: u64,
     /// The index of the last assignment that the node has.
     pub since: u64,
+    /// The format of tables that the node reads; 0 = none.
+    pub format: u32,
+    /// The checksums of the tables that the node has, separated by dots.
+    pub tables: String,
 }
 
 /// The address to release.

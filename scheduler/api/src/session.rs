@@ -1,15 +1,18 @@
 //! The session between a node and a manager: one upgraded connection with frames of a length and JSON.
 //!
-//! The manager begins with [`ManagerMessage::Complete`] and goes on with [`ManagerMessage::Change`]s, numbered without a gap; a node that misses one closes
-//! the connection, and the next one begins with a complete assignment. The node sends [`NodeMessage`], numbered by itself; the manager
-//! acknowledges with [`ManagerMessage::Taken`] what the log has, and the node repeats the rest on its next connection.
+//! A manager sends each assignment as a [`Difference`], after the [`Rows`] that have changed. Between nodes whose [`TABLE_FORMAT`]s differ,
+//! it begins with [`ManagerMessage::Complete`] and goes on with [`ManagerMessage::Change`]s, numbered without a gap. A node that cannot
+//! follow closes the connection, and the next one begins with a complete assignment. The node sends [`NodeMessage`], numbered by itself; the
+//! manager acknowledges with [`ManagerMessage::Taken`] what the log has, and the node repeats the rest on its next connection.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use bytes::Bytes;
-use orch_spec::assignment::{Assignment, NodeReport, TaskAssignment, TaskId};
+use orch_spec::assignment::{Assignment, NodeReport, TaskAssignment, TaskId, Topic};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::cluster::PeerView;
@@ -23,11 +26,19 @@ pub const HEARTBEAT: &str = "orch-heartbeat";
 pub const RAFT: &str = "orch-raft";
 /// Largest frame: an assignment of a node that is full, with all its secrets and configs.
 pub const MAX_FRAME: usize = 64 << 20;
+/// The format of tables. It must grow when a node of an earlier version could not read a row, or would take two rows for one.
+pub const TABLE_FORMAT: u32 = 1;
+/// How much of a frame is copied to be written with its length, bytes: one record of TLS. Many nodes may get a large frame at once.
+const MAX_COPIED_FRAME: usize = 16 << 10;
 
 /// Manager to node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ManagerMessage {
+    /// Changes a table, with effect from the next [`ManagerMessage::Difference`] on.
+    Rows(Rows),
+    /// Completes the next assignment.
+    Difference(Difference),
     /// The complete desired state of the node.
     Complete(Box<Assignment>),
     /// The difference to the previous assignment.
@@ -55,6 +66,44 @@ pub enum ManagerMessage {
     Role(String),
 }
 
+/// The change of a table. It is the same for all nodes, so a manager encodes it once. Rows stay text, which their checksum is of.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Rows {
+    /// The table.
+    pub topic: Topic,
+    /// It starts from an empty table.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub whole: bool,
+    /// The rows that go.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<Box<RawValue>>,
+    /// The rows that come.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added: Vec<Box<RawValue>>,
+}
+
+impl std::fmt::Debug for Rows {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Rows have the keys of certificates.
+        f.debug_struct("Rows").field("topic", &self.topic).finish_non_exhaustive()
+    }
+}
+
+/// What has changed in the [`Parts`](orch_spec::assignment::Parts) of an assignment. The first of a connection starts from nothing.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Difference {
+    /// The new version.
+    pub version: u64,
+    /// The new version of the endpoints.
+    pub endpoints_version: u64,
+    /// The node's address and the change of its own part, unless both are the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own: Option<(Option<IpAddr>, Box<AssignmentChange>)>,
+    /// The tables that have changed, with the checksums that they must have now; `None` = the node drops it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<(Topic, Option<u64>)>,
+}
+
 /// The phase of the certificate authority's replacement, as a node's certificates show it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityPhase {
@@ -77,7 +126,7 @@ pub struct NodeMessage {
 }
 
 /// A heartbeat from a node to the leader, and its answer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beat {
     /// Grows by one.
     pub number: u64,
@@ -90,6 +139,9 @@ pub struct Beat {
     /// In an answer of the leader: the renewal of the node's leases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseGrant>,
+    /// In an answer: how often the manager wants heartbeats, milliseconds; 0 = as often as in a small cluster.
+    #[serde(default)]
+    pub interval_ms: u64,
 }
 
 /// The difference of two assignments.
@@ -184,10 +236,9 @@ impl AssignmentChange {
 /// The connection's.
 pub async fn write_bytes(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
     let length = u32::try_from(bytes.len()).map_err(|_| std::io::ErrorKind::InvalidInput)?;
-    let mut frame = Vec::with_capacity(4 + bytes.len());
-    frame.extend_from_slice(&length.to_be_bytes());
-    frame.extend_from_slice(bytes);
-    writer.write_all(&frame).await?;
+    let (head, rest) = bytes.split_at(bytes.len().min(MAX_COPIED_FRAME));
+    writer.write_all(&[&length.to_be_bytes(), head].concat()).await?;
+    writer.write_all(rest).await?;
     writer.flush().await
 }
 

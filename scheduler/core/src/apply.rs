@@ -94,7 +94,15 @@ impl State {
                 return Ok(Answer::default());
             }
             Command::Report { node, turn, report } => {
-                self.report(moment, node, *turn, report, changes)?;
+                self.report(moment, &[(node, *turn, report)], changes)?;
+                return Ok(Answer::default());
+            }
+            Command::Reports(reports) => {
+                self.report(
+                    moment,
+                    &Vec::from_iter(reports.iter().map(|it| (&it.node, it.turn, &it.report))),
+                    changes,
+                )?;
                 return Ok(Answer::default());
             }
             Command::Member(change) => {
@@ -123,6 +131,9 @@ impl State {
                 return Ok(Answer::default());
             }
             Command::Security(request) => {
+                if self.follows(rules::NODE_LIMIT) {
+                    self.security.check_room(request)?;
+                }
                 self.change_security(moment, request, changes)?;
                 self.apply_membership(moment, request, changes);
                 return Ok(Answer::default());
@@ -159,6 +170,10 @@ impl State {
             Command::Data(command) => return self.change_data(moment, command, bound.as_ref(), changes),
             Command::ObserveNode { node, state } => {
                 self.observe_node(moment, node, *state, changes)?;
+                return Ok(Answer::default());
+            }
+            Command::ObserveNodes(observed) => {
+                self.observe_nodes(moment, observed, changes);
                 return Ok(Answer::default());
             }
             Command::ObserveSilence { node, down_since, silent_ms } => {

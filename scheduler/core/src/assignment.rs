@@ -5,37 +5,28 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use orch_spec::assignment::{
-    Assignment, DesiredTask, Health, NameAssignment, NetworkAssignment, NetworkName, NodeId, TaskAssignment,
-    TaskNetwork, TaskState, VolumeAssignment, VolumeReports,
+    Assignment, DesiredTask, Health, NetworkAssignment, NetworkName, NodeId, Parts, Row, TaskAssignment, TaskNetwork,
+    TaskState, Topic, VolumeAssignment, VolumeReports,
 };
 use orch_spec::model::EndpointMode;
 use orch_spec::network_option;
 
 use crate::address::Pool;
-use crate::endpoint::{self, Endpoints};
 use crate::operation::Changes;
 use crate::settle::is_leaving;
 use crate::state::{Network, Serving, State, Task, Volume};
-use crate::{ingress, pre_start, restart};
+use crate::tables::{Rows, Source, Tables};
+use crate::{endpoint, ingress, pre_start, restart};
 
-/// The assignments of all nodes, cached by stack: a change in one stack costs nothing in the others.
+/// The assignments of all nodes, cached by stack: a change in one stack costs nothing in the others. What nodes share is derived once.
 #[derive(Debug, Clone, Default)]
 pub struct Assignments {
-    parts: BTreeMap<String, Part>,
+    /// By stack and node, with their creation numbers.
+    tasks: BTreeMap<String, BTreeMap<NodeId, Vec<(u64, TaskAssignment)>>>,
+    /// By stack.
+    routes: BTreeMap<String, ingress::Part>,
+    tables: Tables,
 }
-
-/// The part of one stack.
-#[derive(Debug, Clone, Default)]
-struct Part {
-    /// Node → its tasks, with their creation numbers.
-    tasks: BTreeMap<NodeId, Vec<(u64, TaskAssignment)>>,
-    names: Names,
-    endpoints: Endpoints,
-    ingress: ingress::Part,
-}
-
-/// Network → name → addresses.
-type Names = BTreeMap<NetworkName, BTreeMap<String, BTreeSet<IpAddr>>>;
 
 impl Assignments {
     /// Derives all assignments.
@@ -49,23 +40,37 @@ impl Assignments {
     /// Updates the changed parts.
     pub fn refresh(&mut self, state: &State, changes: &Changes) {
         for name in &changes.stacks {
+            let mut rows = Rows::default();
             if state.stacks.contains_key(name) {
-                self.parts.insert(name.clone(), part(state, name));
+                self.tasks.insert(name.clone(), tasks(state, name));
+                self.routes.insert(name.clone(), ingress::of_stack(state, name));
+                add_names(state, name, &mut rows);
+                endpoint::add_stack(state, name, &mut rows);
             } else {
-                self.parts.remove(name);
+                self.tasks.remove(name);
+                self.routes.remove(name);
             }
+            self.tables.set(Source::Stack(name.clone()), rows);
         }
+        let mut rows = Rows::default();
+        endpoint::add_nodes(state, &mut rows);
+        rows.of(Topic::Nodes).extend(state.encryption_rows());
+        add_reserved_names(state, &mut rows);
+        if let Some(ingress) = ingress::assignment(state, self.routes.values()) {
+            rows.of(Topic::Ingress).extend(ingress.into_rows());
+        }
+        self.tables.set(Source::Cluster, rows);
     }
 
     /// The assignment of one node.
     pub fn of(&self, state: &State, node: &NodeId) -> Assignment {
-        let mut tasks: Vec<(u64, &TaskAssignment)> = self
-            .parts
-            .values()
-            .filter_map(|part| part.tasks.get(node))
-            .flatten()
-            .map(|(sequence, task)| (*sequence, task))
-            .collect();
+        self.parts_of(state, node).whole()
+    }
+
+    /// The same in parts. That copies nothing of the node's tables.
+    pub fn parts_of(&self, state: &State, node: &NodeId) -> Parts {
+        let of_stacks = self.tasks.values().filter_map(|by_node| by_node.get(node));
+        let mut tasks = Vec::from_iter(of_stacks.flatten());
         tasks.sort_by_key(|(sequence, _)| *sequence);
         let here = state.networks.values().filter(|network| network.nodes.contains(node));
         let (leaving, staying): (Vec<&Network>, Vec<&Network>) = here.partition(|network| is_leaving(network));
@@ -83,7 +88,11 @@ impl Assignments {
             is_confirmed && !volume.removing && volume.pinned.as_ref() == Some(node)
         };
         let has_tunnels = !state.nodes.get(node).is_some_and(|node| state.is_cut_off(node));
-        Assignment {
+        let networks = staying.iter().map(|network| Topic::Network(network.name.clone()));
+        let topics = [Topic::Nodes, Topic::Ports, Topic::Ingress].into_iter().chain(networks);
+        let tables = topics.filter_map(|topic| self.tables.get(&topic).map(|table| (topic, table.clone()))).collect();
+        let endpoints_version = endpoint::version(state, &staying);
+        let own = Assignment {
             kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
             held_volumes: state.held_volumes(node),
             anonymous_volumes: state
@@ -100,19 +109,13 @@ impl Assignments {
                 None => VolumeReports::All,
                 Some(_) => VolumeReports::Changes,
             },
-            version: state.index,
             cluster: state.cluster.clone(),
-            names: self.names(&staying),
-            services: endpoint::services(self.endpoints(), &staying),
-            mesh_ports: endpoint::ports(self.endpoints()),
             mesh: endpoint::mesh(state, node).filter(|_| has_tunnels),
-            ingress: ingress::assignment(state, self.parts.values().map(|part| &part.ingress)),
             trust: state.trust.clone(),
-            endpoints_version: endpoint::version(state, &staying),
             networks: staying
                 .into_iter()
                 .map(|one| NetworkAssignment {
-                    overlay: endpoint::overlay(state, self.endpoints(), one, node).filter(|_| has_tunnels),
+                    overlay: endpoint::overlay(state, one, node).filter(|_| has_tunnels),
                     ..network(one)
                 })
                 .collect(),
@@ -126,51 +129,35 @@ impl Assignments {
                 .collect(),
             tasks: tasks.into_iter().map(|(_, task)| task.clone()).collect(),
             lease_removed_at: state.nodes.get(node).map_or(0, |node| node.lease_removed_at),
-        }
-    }
-
-    fn endpoints(&self) -> impl Iterator<Item = &Endpoints> {
-        self.parts.values().map(|part| &part.endpoints)
-    }
-
-    fn names(&self, networks: &[&Network]) -> Vec<NameAssignment> {
-        let mut all = Vec::new();
-        for network in networks {
-            let mut names: BTreeMap<&str, BTreeSet<IpAddr>> = BTreeMap::new();
-            for part in self.parts.values() {
-                for (name, addresses) in part.names.get(&network.name).into_iter().flatten() {
-                    names.entry(name).or_default().extend(addresses);
-                }
-            }
-            let reserved: Vec<(String, [Option<IpAddr>; 2])> = network
-                .reservations
-                .values()
-                .flat_map(|reservation| {
-                    let addresses = [reservation.ipv4.map(IpAddr::V4), reservation.ipv6.map(IpAddr::V6)];
-                    let names = reservation.aliases.iter().chain([&reservation.name]).filter(|name| !name.is_empty());
-                    names.map(move |name| (name.to_ascii_lowercase(), addresses)).collect::<Vec<_>>()
-                })
-                .collect();
-            for (name, addresses) in &reserved {
-                names.entry(name).or_default().extend(addresses.iter().flatten());
-            }
-            all.extend(names.into_iter().map(|(name, addresses)| NameAssignment {
-                network: network.name.clone(),
-                name: name.to_owned(),
-                addresses: addresses.into_iter().collect(),
-            }));
-        }
-        all
+            ..Assignment::default()
+        };
+        let address = state.nodes.get(node).and_then(|node| node.facts.address);
+        Parts { version: state.index, endpoints_version, address, own, tables }
     }
 }
 
-fn part(state: &State, stack: &str) -> Part {
-    let mut made = Part {
-        names: names(state, stack),
-        endpoints: endpoint::of_stack(state, stack),
-        ingress: ingress::of_stack(state, stack),
-        ..Part::default()
-    };
+/// The rows of a name and its addresses.
+fn name_rows(name: String, addresses: impl IntoIterator<Item = IpAddr>) -> impl Iterator<Item = Row> {
+    let addresses = [None].into_iter().chain(addresses.into_iter().map(Some));
+    addresses.map(move |address| Row::Name(name.clone(), address))
+}
+
+/// Adds the names of standalone containers.
+fn add_reserved_names(state: &State, rows: &mut Rows) {
+    for network in state.networks.values() {
+        for reservation in network.reservations.values() {
+            let addresses = [reservation.ipv4.map(IpAddr::V4), reservation.ipv6.map(IpAddr::V6)];
+            for name in reservation.aliases.iter().chain([&reservation.name]).filter(|name| !name.is_empty()) {
+                let name = name.to_ascii_lowercase();
+                rows.of_network(&network.name).extend(name_rows(name, addresses.into_iter().flatten()));
+            }
+        }
+    }
+}
+
+/// The tasks of a stack by node, with their creation numbers.
+fn tasks(state: &State, stack: &str) -> BTreeMap<NodeId, Vec<(u64, TaskAssignment)>> {
+    let mut made: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
     let awaited = restart::awaited(state, stack);
     let files = std::sync::Arc::new(state.stacks.get(stack).map(|stack| stack.files.clone()).unwrap_or_default());
     for task in state.stack_tasks(stack).filter(|task| !task.cleared) {
@@ -178,7 +165,7 @@ fn part(state: &State, stack: &str) -> Part {
         let default_restart = restart::default_policy(state, task, &awaited);
         let assignment =
             TaskAssignment { default_restart, stack_files: files.clone(), ..task_assignment(state, task, assigned) };
-        made.tasks.entry(node.clone()).or_default().push((task.sequence, assignment));
+        made.entry(node.clone()).or_default().push((task.sequence, assignment));
     }
     made
 }
@@ -362,7 +349,8 @@ fn standing(state: &State, task: &Task) -> Standing {
     }
 }
 
-fn names(state: &State, stack: &str) -> Names {
+/// Adds the names of a stack's tasks and services.
+fn add_names(state: &State, stack: &str, rows: &mut Rows) {
     let mut shared: BTreeMap<NetworkName, BTreeMap<String, Candidates>> = BTreeMap::new();
     for task in state.stack_tasks(stack) {
         let spec = &state.revision(task.revision).spec;
@@ -414,10 +402,9 @@ fn names(state: &State, stack: &str) -> Names {
             }
         }
     }
-    shared
-        .into_iter()
-        .map(|(network, names)| (network, names.into_iter().map(|(name, found)| (name, found.chosen())).collect()))
-        .collect()
+    for (network, names) in shared {
+        rows.of_network(&network).extend(names.into_iter().flat_map(|(name, found)| name_rows(name, found.chosen())));
+    }
 }
 
 /// The virtual addresses of the task's service on a network, unless its file disables them.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, NodeReport, TaskId};
+use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, NodeReport, TaskId, TaskStatus};
 use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec, VolumeSpec};
 pub use orch_spec::request::{Action, UpOptions};
 use orch_spec::request::{Change, Goal};
@@ -82,6 +82,8 @@ pub enum Command {
         /// The report.
         report: NodeReport,
     },
+    /// Reports of several nodes, whose effects are settled once. They are refused together if one is outdated.
+    Reports(Vec<Report>),
     /// Create a network manually.
     CreateNetwork(NewNetwork),
     /// Remove an unused network.
@@ -128,7 +130,7 @@ pub enum Command {
     Member(MemberChange),
     /// Change the members of the cluster, its tokens or its clients.
     Security(SecurityCommand),
-    /// ReportOrder a single host into a cluster, or change the cluster's settings.
+    /// Turn a single host into a cluster, or change the cluster's settings.
     FormCluster(ClusterSettings),
     /// Change the encryption between nodes.
     Encryption(crate::state::EncryptionCommand),
@@ -139,6 +141,8 @@ pub enum Command {
         /// The observed state.
         state: NodeState,
     },
+    /// The same for several nodes, whose effects are settled once. Unknown nodes are left out.
+    ObserveNodes(BTreeMap<NodeId, NodeState>),
     /// The leader has measured how long the last contact to a node that is down is ago.
     ObserveSilence {
         /// The node.
@@ -581,4 +585,32 @@ pub struct Outcome {
     pub result: Result<Answer, Refusal>,
     /// The changed parts of the state.
     pub changes: Changes,
+}
+
+/// One of [`Command::Reports`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// The node.
+    pub node: NodeId,
+    /// Its place in the order of the node's reports.
+    pub turn: ReportOrder,
+    /// The report.
+    pub report: NodeReport,
+}
+
+impl Command {
+    /// The reports of nodes that it has.
+    pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
+        let (one, several) = match self {
+            Self::Report { report, .. } => (Some(report), &[][..]),
+            Self::Reports(reports) => (None, &reports[..]),
+            _ => (None, &[][..]),
+        };
+        one.into_iter().chain(several.iter().map(|it| &it.report))
+    }
+
+    /// The statuses of tasks in its reports.
+    pub fn statuses(&self) -> impl Iterator<Item = &TaskStatus> {
+        self.reports().flat_map(|report| if let NodeReport::Tasks(statuses) = report { &statuses[..] } else { &[] })
+    }
 }

@@ -3,7 +3,7 @@
 //! Each step waits until all nodes that are not down have confirmed the one before. A node that returns gets the present step.
 
 use orch_spec::assignment::{
-    ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeFacts, NodeId, NodeKeys,
+    ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeFacts, NodeId, NodeKeys, Row,
 };
 
 use crate::error::ProtectionFault;
@@ -238,28 +238,36 @@ impl State {
         self.nodes.get(id).filter(|node| is_awaited(node))?.encryption.as_ref().filter(|report| report.error.is_none())
     }
 
-    /// A node's part in the encryption.
+    /// A node's part in the encryption, without [`State::encryption_rows`].
     pub(crate) fn encryption_of(&self, own: &NodeId) -> Option<EncryptionAssignment> {
         let encryption = Some(&self.encryption).filter(|it| it.step != EncryptionStep::Off)?;
-        let key_step = |id: &NodeId| encryption.rotating.as_ref().filter(|(node, _)| node == id).map(|(_, step)| step);
-        let reports = || self.nodes.iter().filter_map(|(id, node)| Some((id, node.encryption.as_ref()?)));
-        let keys = reports().filter_map(|(id, report)| {
-            let mut keys = NodeKeys { key: report.key.clone()?, ..NodeKeys::default() };
-            match key_step(id) {
-                Some(KeyStep::Publish(next)) => keys.next_key = Some(next.clone()),
-                Some(KeyStep::Change(next)) => (keys.is_changing, keys.key) = (keys.key != *next, next.clone()),
-                Some(KeyStep::Make) | None => {}
-            }
-            Some((id.clone(), keys))
-        });
         Some(EncryptionAssignment {
             step: encryption.step,
             index: encryption.index,
             is_testing: encryption.is_testing(),
-            needs_next_key: matches!(key_step(own), Some(KeyStep::Make | KeyStep::Publish(_))),
-            has_user_space: reports().any(|(_, report)| report.is_user_space),
-            keys: keys.collect(),
+            needs_next_key: matches!(self.key_step(own), Some(KeyStep::Make | KeyStep::Publish(_))),
             recorded: self.nodes.get(own).and_then(|node| node.encryption.clone()),
+            ..EncryptionAssignment::default()
         })
+    }
+
+    /// What all nodes know of each other's encryption.
+    pub(crate) fn encryption_rows(&self) -> impl Iterator<Item = Row> {
+        let reports = self.nodes.iter().filter_map(|(id, node)| Some((id, node.encryption.as_ref()?)));
+        let user_space = reports.clone().any(|(_, report)| report.is_user_space).then_some(Row::UserSpace);
+        let keys = reports.filter_map(|(id, report)| {
+            let mut keys = NodeKeys { key: report.key.clone()?, ..NodeKeys::default() };
+            match self.key_step(id) {
+                Some(KeyStep::Publish(next)) => keys.next_key = Some(next.clone()),
+                Some(KeyStep::Change(next)) => (keys.is_changing, keys.key) = (keys.key != *next, next.clone()),
+                Some(KeyStep::Make) | None => {}
+            }
+            Some(Row::Keys(id.clone(), keys))
+        });
+        keys.chain(user_space)
+    }
+
+    fn key_step(&self, id: &NodeId) -> Option<&KeyStep> {
+        self.encryption.rotating.as_ref().filter(|(node, _)| node == id).map(|(_, step)| step)
     }
 }

@@ -8,12 +8,13 @@ use std::net::IpAddr;
 
 use orch_spec::assignment::{
     Backend, DesiredTask, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName, NodeId, OverlayAssignment,
-    OverlayPeer, RemoteEndpoint, ServiceAssignment, TaskId, TaskState,
+    RemoteEndpoint, Row, ServiceAssignment, TaskId, TaskState, Topic,
 };
 use orch_spec::model::EndpointMode;
 
 use crate::identity;
 use crate::state::{Network, Node, NodeState, Reservation, Serving, State, Task, holder_of};
+use crate::tables::Rows;
 
 /// How long a task waits at most for nodes to drain it, milliseconds: 1.5 times the time until an unreachable node becomes suspect, after
 /// which it no longer counts.
@@ -200,28 +201,15 @@ impl State {
     }
 }
 
-/// The part of a stack in the load balancer configuration.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Endpoints {
-    services: BTreeMap<NetworkName, Vec<ServiceAssignment>>,
-    ports: Vec<MeshPortAssignment>,
-    remotes: BTreeMap<NetworkName, Vec<RemoteEndpoint>>,
-}
-
-/// Derives the part of a stack.
-pub(crate) fn of_stack(state: &State, stack: &str) -> Endpoints {
-    let mut made = Endpoints::default();
-    if !state.is_cluster() {
-        return made;
-    }
+/// Adds the endpoints, services and published ports of a stack.
+pub(crate) fn add_stack(state: &State, stack: &str, rows: &mut Rows) {
+    let Some(record) = state.stacks.get(stack).filter(|_| state.is_cluster()) else { return };
     for task in state.stack_tasks(stack) {
-        remotes(state, task, &mut made.remotes);
+        add_remotes(state, task, rows);
     }
-    let Some(record) = state.stacks.get(stack) else { return made };
     for (name, service) in &record.services {
-        let mut tasks: Vec<&Task> = state.service_tasks(stack, name).filter(|task| !task.one_off).collect();
-        tasks.retain(|task| task.serving != Serving::No);
-        tasks.sort_by_key(|task| (task.slot, task.sequence));
+        let tasks = state.service_tasks(stack, name).filter(|task| !task.one_off && task.serving != Serving::No);
+        let tasks = Vec::from_iter(tasks);
         // A busy node may also become suspect. If no task is ready, healthy tasks on suspect nodes are better than none.
         let is_last = tasks.iter().all(|task| task.serving != Serving::Ready);
         let revision = state.revision(service.revision);
@@ -230,31 +218,36 @@ pub(crate) fn of_stack(state: &State, stack: &str) -> Endpoints {
             let vip = state.networks.get(network).and_then(|network| network.vips.get(&service_key(stack, name)));
             let vips = vip.into_iter().flat_map(|vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)]).flatten();
             let vips: Vec<IpAddr> = vips.filter(|_| mode == EndpointMode::Vip).collect();
-            let backends = tasks.iter().flat_map(|task| backends(task, Some(network), is_last)).collect();
-            made.services.entry(network.clone()).or_default().push(ServiceAssignment {
+            let rows = rows.of_network(network);
+            rows.push(Row::Service(Box::new(ServiceAssignment {
                 network: network.clone(),
                 stack: stack.to_owned(),
                 service: name.clone(),
                 endpoint_mode: if vips.is_empty() { EndpointMode::Dnsrr } else { mode },
                 vips,
-                backends,
-            });
+                backends: Vec::new(),
+            })));
+            rows.extend(tasks.iter().flat_map(|task| backends(task, Some(network), is_last)));
         }
-        made.ports.extend(service.mesh_ports.iter().map(|port| MeshPortAssignment {
-            stack: stack.to_owned(),
-            service: name.clone(),
-            host_ip: port.host_ip,
-            published: port.published,
-            target: port.target,
-            protocol: port.protocol.clone(),
-            backends: tasks.iter().flat_map(|task| backends(task, None, is_last)).collect(),
-        }));
+        for port in &service.mesh_ports {
+            rows.of(Topic::Ports).push(Row::Port(Box::new(MeshPortAssignment {
+                stack: stack.to_owned(),
+                service: name.clone(),
+                host_ip: port.host_ip,
+                published: port.published,
+                target: port.target,
+                protocol: port.protocol.clone(),
+                backends: Vec::new(),
+            })));
+        }
+        if !service.mesh_ports.is_empty() {
+            rows.of(Topic::Ports).extend(tasks.iter().flat_map(|task| backends(task, None, is_last)));
+        }
     }
-    made
 }
 
 /// The backends of a task on one network, or on its first. `is_last`: no task of the service is ready.
-fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool) -> Vec<Backend> {
+fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool) -> Vec<Row> {
     let Some(node) = &task.node else { return Vec::new() };
     let mut endpoints = task.endpoints().iter();
     let endpoint = match network {
@@ -263,11 +256,12 @@ fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool) -> Vec<Ba
     };
     let addresses = endpoint.into_iter().flat_map(|one| [one.ipv4.map(IpAddr::V4), one.ipv6.map(IpAddr::V6)]).flatten();
     let ready = task.serving == Serving::Ready || is_last && task.serving == Serving::Unready && is_healthy(task);
-    addresses.map(|address| Backend { address, node: node.clone(), ready }).collect()
+    let row = |backend| Row::Backend(task.stack.clone(), task.service.clone(), (task.slot, task.sequence), backend);
+    addresses.map(|address| row(Backend { address, node: node.clone(), ready })).collect()
 }
 
-/// The endpoints of a task as seen from other nodes: only on its assigned node, and only addresses that it already holds.
-fn remotes(state: &State, task: &Task, remotes: &mut BTreeMap<NetworkName, Vec<RemoteEndpoint>>) {
+/// Adds the endpoints of a task as seen from other nodes: only on its assigned node, and only addresses that it already holds.
+fn add_remotes(state: &State, task: &Task, rows: &mut Rows) {
     let (Some(node), Some(_)) = (&task.node, task.assigned) else { return };
     // A task that takes over from another has the same addresses, and does not exist before the other is removed.
     if task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former)) {
@@ -297,9 +291,9 @@ fn remotes(state: &State, task: &Task, remotes: &mut BTreeMap<NetworkName, Vec<R
         };
         let Some(first) = addresses.iter().flatten().next() else { continue };
         let mac = endpoint.mac.clone().unwrap_or_else(|| mac_of(*first));
-        let list = remotes.entry(endpoint.network.clone()).or_default();
+        let list = rows.of_network(&endpoint.network);
         for ip in addresses.into_iter().flatten().filter(is_own) {
-            list.push(RemoteEndpoint { ip, mac: mac.clone(), node: node.clone() });
+            list.push(Row::Endpoint(RemoteEndpoint { ip, mac: mac.clone(), node: node.clone() }));
         }
     }
 }
@@ -326,81 +320,47 @@ fn mac_of(address: IpAddr) -> String {
     format!("02:42:{}", digits.join(":"))
 }
 
-/// The services on a node's networks.
-pub(crate) fn services<'p>(
-    parts: impl Iterator<Item = &'p Endpoints>,
-    networks: &[&Network],
-) -> Vec<ServiceAssignment> {
-    let here: BTreeSet<&NetworkName> = networks.iter().map(|network| &network.name).collect();
-    let mut all: Vec<ServiceAssignment> = parts
-        .flat_map(|part| part.services.iter().filter(|(network, _)| here.contains(network)))
-        .flat_map(|(_, services)| services.iter().cloned())
-        .collect();
-    all.sort_by(|a, b| (&a.network, &a.stack, &a.service).cmp(&(&b.network, &b.stack, &b.service)));
-    all
+/// A node's place in the mesh; `None` = its address is unknown, or it is down and another node has its address by now. That happens when a
+/// host was reinstalled: it is a new node, and the old one is listed until it is removed.
+fn mesh_peer(state: &State, id: &NodeId) -> Option<MeshPeer> {
+    let node = state.nodes.get(id)?;
+    let underlay = node.facts.address?;
+    let has_it = |other: &Node| other.state != NodeState::Down && other.facts.address == Some(underlay);
+    if node.state == NodeState::Down && state.nodes.values().any(has_it) {
+        return None;
+    }
+    let [high, low] = node.number.to_be_bytes();
+    // 198.18.0.0/15 is reserved for benchmarks (RFC 2544): no host routes it, and containers never use it.
+    let address = std::net::Ipv4Addr::new(198, 19, high, low);
+    Some(MeshPeer { node: id.clone(), underlay, number: node.number, address })
 }
 
-/// The ports that every node publishes.
-pub(crate) fn ports<'p>(parts: impl Iterator<Item = &'p Endpoints>) -> Vec<MeshPortAssignment> {
-    parts.flat_map(|part| part.ports.iter().cloned()).collect()
+/// Adds the nodes, those of each overlay network, and the standalone containers on it.
+pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
+    if !state.is_cluster() {
+        return;
+    }
+    rows.of(Topic::Nodes).extend(state.nodes.keys().filter_map(|id| mesh_peer(state, id)).map(Row::Node));
+    for network in state.networks.values().filter(|network| network.vni.is_some()) {
+        let rows = rows.of_network(&network.name);
+        rows.extend(network.nodes.iter().cloned().map(Row::Member));
+        let mtus = network.nodes.iter().filter_map(|id| Some(state.nodes.get(id)?.facts.mtu));
+        rows.extend(mtus.filter(|mtu| *mtu > 0).min().map(Row::Mtu));
+        rows.extend(network.reservations.values().flat_map(reserved).map(Row::Endpoint));
+    }
 }
 
-/// The address at which another node reaches this one; `None` = unknown, or the node is down and another node has its address by now. That
-/// happens when a host was reinstalled: it is a new node, and the old one is listed until it is removed.
-fn underlay(state: &State, id: &NodeId, node: &crate::state::Node, asks: &NodeId) -> Option<IpAddr> {
-    let address = node.facts.address?;
-    let has_it = |other: &crate::state::Node| other.facts.address == Some(address);
-    let is_taken =
-        || state.nodes.iter().any(|(other, node)| other != id && node.state != NodeState::Down && has_it(node));
-    let is_own = id != asks && state.nodes.get(asks).is_some_and(has_it);
-    let is_gone = is_own || node.state == NodeState::Down && is_taken();
-    (!is_gone).then_some(address)
-}
-
-/// The part of a network that connects it to other nodes.
-pub(crate) fn overlay<'p>(
-    state: &State,
-    parts: impl Iterator<Item = &'p Endpoints>,
-    network: &Network,
-    own: &NodeId,
-) -> Option<OverlayAssignment> {
+/// What connects a network to other nodes, without its rows.
+pub(crate) fn overlay(state: &State, network: &Network, own: &NodeId) -> Option<OverlayAssignment> {
     let (vni, settings) = (network.vni?, state.cluster_settings.as_ref()?);
-    let members = network.nodes.iter().filter_map(|id| Some((id, state.nodes.get(id)?)));
-    let mtu = members.clone().map(|(_, node)| node.facts.mtu).filter(|mtu| *mtu > 0).min();
-    let peers = members
-        .filter(|(id, _)| *id != own)
-        .filter_map(|(id, node)| Some(OverlayPeer { node: id.clone(), underlay: underlay(state, id, node, own)? }));
-    let peers: Vec<OverlayPeer> = peers.collect();
-    let known: BTreeSet<&NodeId> = peers.iter().map(|peer| &peer.node).collect();
-    let of_tasks = parts.filter_map(|part| part.remotes.get(&network.name)).flatten().cloned();
-    let all = of_tasks.chain(network.reservations.values().flat_map(reserved));
-    let mut endpoints: Vec<RemoteEndpoint> = all.filter(|endpoint| known.contains(&endpoint.node)).collect();
-    endpoints.sort();
-    Some(OverlayAssignment {
-        vni,
-        udp_port: settings.overlay_port,
-        underlay: state.nodes.get(own).and_then(|node| node.facts.address),
-        underlay_mtu: mtu.unwrap_or(0),
-        peers,
-        endpoints,
-    })
+    let underlay = state.nodes.get(own).and_then(|node| node.facts.address);
+    Some(OverlayAssignment { vni, udp_port: settings.overlay_port, underlay, ..OverlayAssignment::default() })
 }
 
-/// How published ports reach tasks on other nodes.
+/// How published ports reach tasks on other nodes, without the rows of those.
 pub(crate) fn mesh(state: &State, own: &NodeId) -> Option<MeshAssignment> {
-    let settings = state.cluster_settings.as_ref()?;
-    let peer = |(id, node): (&NodeId, &crate::state::Node)| {
-        let [high, low] = node.number.to_be_bytes();
-        // 198.18.0.0/15 is reserved for benchmarks (RFC 2544): no host routes it, and containers never use it.
-        let address = std::net::Ipv4Addr::new(198, 19, high, low);
-        Some(MeshPeer { node: id.clone(), underlay: underlay(state, id, node, own)?, number: node.number, address })
-    };
-    Some(MeshAssignment {
-        vni: state.vni_base(),
-        udp_port: settings.overlay_port,
-        own: state.nodes.get_key_value(own).and_then(peer),
-        peers: state.nodes.iter().filter(|(id, _)| *id != own).filter_map(peer).collect(),
-    })
+    let udp_port = state.cluster_settings.as_ref()?.overlay_port;
+    Some(MeshAssignment { vni: state.vni_base(), udp_port, own: mesh_peer(state, own), peers: Vec::new() })
 }
 
 /// The version of a node's endpoints.

@@ -610,7 +610,12 @@ impl Hint for Refusal {
 impl Hint for SecurityFault {
     fn code(&self) -> &'static str {
         match self {
-            Self::Open | Self::OtherKey(_) | Self::LastManager(_) | Self::TooMany(_) | Self::Replacing(_) => "conflict",
+            Self::Open
+            | Self::OtherKey(_)
+            | Self::LastManager(_)
+            | Self::TooMany(_)
+            | Self::Full
+            | Self::Replacing(_) => "conflict",
             Self::Closed => "unavailable",
             Self::Token(_) | Self::Revoked(_) => "forbidden",
             Self::Stranger(_) | Self::Client(_) => "not_found",
@@ -632,6 +637,7 @@ impl Hint for SecurityFault {
             }
             Self::Client(_) => "`orch cluster client ls` lists them".to_owned(),
             Self::TooMany(_) => "remove some first".to_owned(),
+            Self::Full => "`orch node rm` removes nodes that are gone".to_owned(),
             Self::Replacing(_) => "`orch cluster ca` lists them".to_owned(),
             Self::Stranger(_) | Self::Role { .. } => return None,
         })

@@ -142,7 +142,7 @@ fn with_logins(mut routes: Vec<RouteAssignment>) -> Vec<RouteAssignment> {
 }
 
 /// What every node serves; `None` = nothing.
-pub(crate) fn assignment<'p>(state: &State, parts: impl Iterator<Item = &'p Part>) -> Option<Arc<IngressAssignment>> {
+pub(crate) fn assignment<'p>(state: &State, parts: impl Iterator<Item = &'p Part>) -> Option<IngressAssignment> {
     let settings = &state.ingress.settings;
     let mut all = IngressAssignment {
         version: state.mesh_changed,
@@ -168,7 +168,7 @@ pub(crate) fn assignment<'p>(state: &State, parts: impl Iterator<Item = &'p Part
         |host: &String| Some((host.clone(), state.ingress.certificates.get(host)?.issued.as_ref()?.pair.clone()));
     all.certificates
         .extend(all.routes.iter().filter(|it| it.route.tls == Tls::Auto).filter_map(|it| issued(&it.route.host)));
-    (!all.routes.is_empty() || !all.containers.is_empty() || !all.hosts.is_empty()).then(|| Arc::new(all))
+    (!all.routes.is_empty() || !all.containers.is_empty() || !all.hosts.is_empty()).then_some(all)
 }
 
 impl State {

@@ -1,5 +1,7 @@
 //! Who asked for a change. Events and updates name them.
 
+use orch_spec::assignment::NodeId;
+
 use crate::command::{Command, Entry};
 use crate::rules;
 use crate::state::State;
@@ -7,7 +9,7 @@ use crate::state::State;
 /// Who has asked for an entry; `None` = no user.
 pub(crate) fn requester(entry: &Entry) -> Option<String> {
     match &entry.command {
-        Command::Report { .. } => None,
+        Command::Report { .. } | Command::Reports(_) => None,
         Command::AutoUpdate(_) => Some(crate::auto_update::INITIATOR.to_owned()),
         _ => entry.initiator.as_ref().map(ToString::to_string),
     }
@@ -21,13 +23,9 @@ impl State {
             return;
         }
         let asked = requester(entry);
-        let node = match &entry.command {
-            Command::Report { node, .. } => {
-                let name = self.nodes.get(node).map_or(node.as_str(), |known| known.facts.hostname.as_str());
-                format!("node:{name}")
-            }
-            _ => String::new(),
-        };
+        if let Command::Report { node, .. } = &entry.command {
+            self.name_reporter(node);
+        }
         let index = self.index;
         if let Some(asked) = &asked {
             let services = self.stacks.values_mut().flat_map(|stack| stack.services.values_mut());
@@ -40,9 +38,20 @@ impl State {
             event.initiator = match (&asked, event.kind.as_ref()) {
                 (Some(asked), _) => asked.clone(),
                 (None, "service") => rollout().map(|rollout| rollout.initiator.clone()).unwrap_or_default(),
-                (None, "container" | "volume" | "node") => node.clone(),
-                (None, _) => String::new(),
+                (None, _) => continue,
             };
+        }
+    }
+
+    /// Names a node in the events of the last entry that are about its containers and volumes, or itself, and have no name yet.
+    pub(crate) fn name_reporter(&mut self, node: &NodeId) {
+        if !self.follows(rules::RIGHTS) {
+            return;
+        }
+        let name = self.nodes.get(node).map_or(node.as_str(), |known| known.facts.hostname.as_str());
+        let unnamed = self.events.of_entry_mut(self.index).filter(|event| event.initiator.is_empty());
+        for event in unnamed.filter(|event| matches!(event.kind.as_ref(), "container" | "volume" | "node")) {
+            event.initiator = format!("node:{name}");
         }
     }
 }

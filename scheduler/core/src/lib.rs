@@ -67,6 +67,7 @@ pub mod stack_data;
 mod start_run;
 mod state;
 mod suggest;
+mod tables;
 mod tracking;
 mod trust;
 mod version;
@@ -79,7 +80,7 @@ pub use assignment::Assignments;
 pub use checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
 pub use command::{
     Act, Action, ApplyStack, AttachTask, ChangeObject, Command, DetachTask, Down, Entry, LabelObject, MoveTask,
-    NewNetwork, NewObject, NewVolume, Outcome, PlaceVolume, PutService, ReserveAddress, RunOneOff, Scale,
+    NewNetwork, NewObject, NewVolume, Outcome, PlaceVolume, PutService, Report, ReserveAddress, RunOneOff, Scale,
     SetTaskDesired, StartRun, UpOptions, UpdateNode, UpdateService, VolumeStep,
 };
 pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};

@@ -102,9 +102,14 @@ impl State {
 
     /// Settles everything that depends on a node.
     pub(crate) fn settle_node(&mut self, moment: Moment, id: &NodeId, changes: &mut Changes) {
+        self.settle_nodes(moment, &[id], changes);
+    }
+
+    fn settle_nodes(&mut self, moment: Moment, ids: &[&NodeId], changes: &mut Changes) {
         let mut stacks: BTreeSet<String> = BTreeSet::new();
         let mut services: BTreeSet<(String, String)> = BTreeSet::new();
-        let tasks: Vec<TaskId> = self.nodes.get(id).into_iter().flat_map(|node| &node.tasks).cloned().collect();
+        let nodes = ids.iter().filter_map(|id| self.nodes.get(*id));
+        let tasks: Vec<TaskId> = nodes.flat_map(|node| &node.tasks).cloned().collect();
         tasks.iter().for_each(|task| self.refresh_availability(task));
         for task in tasks.iter().filter_map(|id| self.tasks.get(id)) {
             if !stacks.contains(&task.stack) {
@@ -144,8 +149,31 @@ impl State {
         observed: NodeState,
         changes: &mut Changes,
     ) -> Result<(), Refusal> {
+        if !self.nodes.contains_key(id) {
+            return Err(Missing::Node(id.0.clone()).into());
+        }
+        self.observe_nodes(moment, &[(id.clone(), observed)].into(), changes);
+        Ok(())
+    }
+
+    /// The same for several nodes. Settling looks at all tasks of their stacks, so it happens once.
+    pub(crate) fn observe_nodes(
+        &mut self,
+        moment: Moment,
+        observed: &BTreeMap<NodeId, NodeState>,
+        changes: &mut Changes,
+    ) {
+        let affected = observed.iter().filter(|(id, state)| self.record_observation(moment, id, **state, changes));
+        let affected = Vec::from_iter(affected.map(|(id, _)| id));
+        if !affected.is_empty() {
+            self.settle_nodes(moment, &affected, changes);
+        }
+    }
+
+    /// Returns whether the node must be settled.
+    fn record_observation(&mut self, moment: Moment, id: &NodeId, observed: NodeState, changes: &mut Changes) -> bool {
         let (now, index, has_leases) = (self.time, self.index, self.follows(rules::LEASES));
-        let Some(node) = self.nodes.get_mut(id) else { return Err(Missing::Node(id.0.clone()).into()) };
+        let Some(node) = self.nodes.get_mut(id) else { return false };
         let was_silent = node.silent_ms > 0;
         if has_leases && node.observed != observed {
             node.note_contact(observed, index);
@@ -166,10 +194,7 @@ impl State {
             self.give_up_moves(moment, id, &name, changes);
         }
         // Tasks may be running on a node that is back before it counts as ready.
-        if changed || was_silent && observed != NodeState::Down {
-            self.settle_node(moment, id, changes);
-        }
-        Ok(())
+        changed || was_silent && observed != NodeState::Down
     }
 
     /// Checks a flapping node again when its delay has passed.

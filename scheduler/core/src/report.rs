@@ -1,9 +1,9 @@
 //! Reports of nodes. A report describes the current status, so applying it twice changes nothing, but repeats an event
 //! of dropped log lines.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, Health, NetworkName, NodeId, NodeReport, TaskState, TaskStatus};
+use orch_spec::assignment::{DesiredTask, Health, NetworkName, NodeId, NodeReport, TaskId, TaskState, TaskStatus};
 
 use crate::error::Refusal;
 use crate::job;
@@ -11,31 +11,87 @@ use crate::operation::{Changes, Moment};
 use crate::settle::{Settling, is_leaving};
 use crate::state::{ReportOrder, State};
 
+/// What the reports of an entry leave to settle.
+#[derive(Default)]
+struct Marks {
+    /// Tasks with a new status, …
+    touched: Vec<TaskId>,
+    /// … and those of them that are gone.
+    removed: Vec<TaskId>,
+    /// Stacks with a task that has failed too often.
+    failing: BTreeSet<String>,
+    frees_resources: bool,
+    /// A node may have taken a task out of load balancing.
+    confirms_drains: bool,
+}
+
 impl State {
+    /// Whether [`Command::Reports`](crate::Command::Reports) and [`Command::ObserveNodes`](crate::Command::ObserveNodes) are known to every
+    /// manager.
+    pub fn has_batches(&self) -> bool {
+        self.follows(crate::rules::BATCHES)
+    }
+
     /// Refuses reports that are older than the last one. A half-dead connection or an abandoned proposal may deliver them late.
     pub(crate) fn report(
         &mut self,
         moment: Moment,
-        node: &NodeId,
-        turn: ReportOrder,
-        report: &NodeReport,
+        reports: &[(&NodeId, ReportOrder, &NodeReport)],
         changes: &mut Changes,
     ) -> Result<(), Refusal> {
-        let is_known = turn != ReportOrder::default();
-        if let Some(record) = self.nodes.get(node).filter(|record| is_known && turn < record.last_report) {
-            return Err(Refusal::Superseded { node: node.0.clone(), session: record.last_report.session });
+        let mut turns = BTreeMap::new();
+        for &(node, turn, _) in reports.iter().filter(|(_, turn, _)| *turn != ReportOrder::default()) {
+            let last = turns.insert(node, turn).or_else(|| Some(self.nodes.get(node)?.last_report));
+            if let Some(last) = last.filter(|last| turn < *last) {
+                return Err(Refusal::Superseded { node: node.0.clone(), session: last.session });
+            }
         }
-        self.record_report(moment, node, report, changes);
-        if let Some(record) = self.nodes.get_mut(node).filter(|_| is_known) {
-            record.last_report = turn;
+        let mut marks = Marks::default();
+        for &(node, _, report) in reports {
+            match report {
+                NodeReport::Tasks(statuses) => self.record_statuses(moment, node, statuses, &mut marks, changes),
+                NodeReport::Applied { version } => {
+                    if let Some(node) = self.nodes.get_mut(node).filter(|node| node.applied < *version) {
+                        (node.applied, marks.confirms_drains) = (*version, true);
+                    }
+                }
+                NodeReport::Ingress(report) => {
+                    self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));
+                    marks.confirms_drains = true;
+                }
+                other => {
+                    self.settle_marks(moment, std::mem::take(&mut marks), changes);
+                    self.record_rare_report(moment, node, other, changes);
+                }
+            }
+            self.name_reporter(node);
+        }
+        self.settle_marks(moment, marks, changes);
+        for (node, turn) in turns {
+            self.nodes.get_mut(node).into_iter().for_each(|node| node.last_report = turn);
         }
         Ok(())
     }
 
-    fn record_report(&mut self, moment: Moment, node: &NodeId, report: &NodeReport, changes: &mut Changes) {
+    fn settle_marks(&mut self, moment: Moment, marks: Marks, changes: &mut Changes) {
+        let mut settling = Settling::new(self, moment, changes);
+        if marks.frees_resources {
+            settling.mark_placement();
+        }
+        if marks.confirms_drains {
+            settling.mark_draining();
+        }
+        marks.touched.iter().for_each(|id| settling.mark_task(id));
+        marks.failing.iter().for_each(|stack| settling.mark_relocation(stack));
+        marks.removed.iter().for_each(|id| settling.remove_task(id));
+        settling.run();
+    }
+
+    /// Records and settles a report that leaves no [`Marks`].
+    fn record_rare_report(&mut self, moment: Moment, node: &NodeId, report: &NodeReport, changes: &mut Changes) {
         match report {
+            NodeReport::Tasks(_) | NodeReport::Applied { .. } | NodeReport::Ingress(_) => {}
             NodeReport::Facts(facts) => self.record_facts(moment, node, facts, changes),
-            NodeReport::Tasks(statuses) => self.record_statuses(moment, node, statuses, changes),
             NodeReport::NetworksRemoved(names) => self.record_removed_networks(moment, node, names, changes),
             NodeReport::VolumesRemoved(names) => self.record_removed_volumes(moment, node, names, changes),
             NodeReport::Volumes { all, copies } => self.record_copies(moment, node, *all, copies, changes),
@@ -58,20 +114,20 @@ impl State {
                     &attributes,
                 );
             }
-            NodeReport::Applied { version } => self.record_applied(moment, node, *version, changes),
-            NodeReport::Ingress(report) => {
-                self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));
-                let mut settling = Settling::new(self, moment, changes);
-                settling.mark_draining();
-                settling.run();
-            }
             NodeReport::Underlay(failures) => self.record_underlay(moment, node, failures, changes),
         }
     }
 
-    fn record_statuses(&mut self, moment: Moment, node: &NodeId, statuses: &[TaskStatus], changes: &mut Changes) {
+    fn record_statuses(
+        &mut self,
+        moment: Moment,
+        node: &NodeId,
+        statuses: &[TaskStatus],
+        marks: &mut Marks,
+        changes: &mut Changes,
+    ) {
         let index = self.index;
-        let (mut touched, mut failing, mut frees_resources) = (Vec::new(), BTreeSet::new(), false);
+        let (mut touched, mut frees_resources) = (Vec::new(), false);
         // A manager of an earlier version would drop this field.
         let removes_stopped = self.follows(crate::rules::AS_COMPOSE);
         let keeps_anonymous_volumes = self.follows_stamps();
@@ -109,28 +165,18 @@ impl State {
                 self.touch_endpoints(&status.task);
             }
             if self.note_failure(moment, &status.task, &former) {
-                failing.extend(self.tasks.get(&status.task).map(|task| task.stack.clone()));
+                marks.failing.extend(self.tasks.get(&status.task).map(|task| task.stack.clone()));
             }
             self.status_events(moment, &former, status);
             touched.push(status.task.clone());
         }
         if frees_resources {
             self.recount_usage(node);
+            marks.frees_resources = true;
         }
-        let mut settling = Settling::new(self, moment, changes);
-        if frees_resources {
-            settling.mark_placement();
-        }
-        for id in &touched {
-            settling.mark_task(id);
-        }
-        failing.iter().for_each(|stack: &String| settling.mark_relocation(stack));
-        for status in
-            statuses.iter().filter(|status| status.state == TaskState::Removed && touched.contains(&status.task))
-        {
-            settling.remove_task(&status.task);
-        }
-        settling.run();
+        let removed = statuses.iter().filter(|it| it.state == TaskState::Removed && touched.contains(&it.task));
+        marks.removed.extend(removed.map(|status| status.task.clone()));
+        marks.touched.extend(touched);
     }
 
     /// Records the events between two statuses of a task.
@@ -190,14 +236,6 @@ impl State {
             TaskState::Removed => emit("destroy", &[]),
             _ => {}
         }
-    }
-
-    fn record_applied(&mut self, moment: Moment, node: &NodeId, version: u64, changes: &mut Changes) {
-        let Some(node) = self.nodes.get_mut(node).filter(|node| node.applied < version) else { return };
-        node.applied = version;
-        let mut settling = Settling::new(self, moment, changes);
-        settling.mark_draining();
-        settling.run();
     }
 
     fn record_removed_networks(&mut self, moment: Moment, node: &NodeId, names: &[NetworkName], changes: &mut Changes) {

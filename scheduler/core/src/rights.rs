@@ -247,8 +247,10 @@ impl Bound {
             }
             // Made by agents and the control plane in the course of a request.
             Command::Report { .. }
+            | Command::Reports(_)
             | Command::RecordPlatforms(_)
             | Command::ObserveNode { .. }
+            | Command::ObserveNodes(_)
             | Command::ObserveSilence { .. }
             | Command::Tick => Ok(()),
             // It has a certificate of the present CA.

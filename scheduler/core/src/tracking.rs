@@ -218,8 +218,10 @@ fn wish(subject: Subject<'_>, name: &str) -> Option<Wish> {
 /// Whether a report cannot end a request. Judging looks at all of its tasks, and a large stack sends thousands of reports.
 fn is_unaffected(subject: Subject<'_>, command: &Command, changes: &Changes) -> bool {
     let (state, stack) = (subject.state, &subject.open.targets.stack);
-    let Command::Report { report, .. } = command else { return false };
-    let NodeReport::Tasks(statuses) = report else { return false };
+    let is_about_tasks = |report: &NodeReport| matches!(report, NodeReport::Tasks(_) | NodeReport::Applied { .. });
+    if command.reports().next().is_none() || !command.reports().all(is_about_tasks) {
+        return false;
+    }
     if !changes.stacks.contains(stack) {
         return true;
     }
@@ -235,5 +237,5 @@ fn is_unaffected(subject: Subject<'_>, command: &Command, changes: &Changes) -> 
     };
     awaited.is_some_and(|task| task.changed < state.index)
         && state.stacks.get(stack).is_some_and(|stack| stack.changed < state.index)
-        && statuses.iter().all(is_progress)
+        && command.statuses().all(is_progress)
 }

@@ -1,6 +1,6 @@
 //! What the control plane assigns to a node, and what the node reports: the interface between control plane and agents.
 //!
-//! The control plane derives an [`Assignment`] from its replicated state and pushes it, whole, whenever it changed; the agent makes the
+//! The control plane derives an [`Assignment`] from its replicated state, and the agent gets it, whole, whenever it changed; it makes the
 //! host match it and answers with [`TaskStatus`] deltas. Both sides are level-triggered: an assignment is complete, so a lost one does no
 //! harm, and a status is absolute, so a repeated one changes nothing. The types live in this crate because `core` makes them and the
 //! agent consumes them, and neither may depend on the other.
@@ -10,6 +10,7 @@ mod cluster;
 mod encryption;
 mod ingress;
 mod options;
+mod parts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -27,6 +28,7 @@ pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, En
 pub use ingress::{IngressAssignment, IngressReport, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend};
 pub use options::StandaloneOptions;
 pub use orch_holder::Holder;
+pub use parts::{Parts, RouteKey, Row, Table, Topic};
 
 use crate::lan::Lan;
 use crate::model::{ContentBytes, EffectiveRestart, ServiceSpec};

@@ -42,7 +42,7 @@ const KEYS: [&str; 13] = [
 ];
 
 /// One route.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Route {
     /// A name in lower case, or `*.` and one.
@@ -89,7 +89,7 @@ pub struct Restrictions<'r> {
 }
 
 /// The source of a certificate.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tls {
     /// The local CA for local names, ACME for all others.

@@ -95,8 +95,8 @@ pub(super) fn place_in(state: &State, leadership: &Leadership) -> Place {
     match &leadership.leader {
         _ if leadership.is_leader => Place::Here,
         Some(leader) => {
-            let found = managers(state).into_iter().find(|manager| manager.node == leader.0);
-            found.map_or(Place::Nowhere, Place::There)
+            let found = state.security.members.get(leader).filter(|member| member.role == Role::Manager);
+            found.map_or(Place::Nowhere, |member| Place::There(peer_view(leader, member)))
         }
         // A standalone host leads itself without an election.
         None if state.members.managers.len() <= 1 && !state.security.is_open() => Place::Here,

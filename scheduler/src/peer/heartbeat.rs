@@ -20,8 +20,14 @@ use super::forward::{Leader, Place, place_in};
 use super::{Lane, Peers, Upgraded};
 use crate::lease::{Confirmation, boot_time_ms};
 
-/// How often a node sends a heartbeat.
+/// How often a node sends a heartbeat, unless the cluster is large.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
+/// Heartbeats a second that a manager asks for, within the limits of their interval.
+const HEARTBEATS_PER_SECOND: u64 = 1000;
+/// Longest interval towards the leader: three heartbeats in a row are missing before a node is suspect.
+const MAX_LEADER_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest interval towards another manager: no node is suspect when that takes over, and the kernel does not probe the connection.
+const MAX_FOLLOWER_INTERVAL: Duration = Duration::from_millis(900);
 /// Timeout of a connection, and of an answer.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Pause after a failed connection.
@@ -96,16 +102,24 @@ impl LastHeartbeats {
     }
 }
 
+/// How often a manager of so many nodes wants their heartbeats.
+fn interval(nodes: usize, leads: bool) -> Duration {
+    let longest = if leads { MAX_LEADER_INTERVAL } else { MAX_FOLLOWER_INTERVAL };
+    Duration::from_millis(nodes as u64 * 1000 / HEARTBEATS_PER_SECOND).clamp(HEARTBEAT_INTERVAL, longest)
+}
+
 /// Serves one heartbeat connection until the peer disconnects.
 pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut connection: Upgraded) {
     // The guard has just admitted the node, so it is a member.
-    let (mut is_member, mut place) = (true, Place::Nowhere);
+    let (mut is_member, mut place, mut nodes) = (true, Place::Nowhere, 0);
     while let Ok(Some(beat)) = session::read::<Beat>(&mut connection).await {
         let leadership = leader.control.leadership().borrow().clone();
         // While the state is locked, the result of the last heartbeat is used: the thread that changes it may be waiting for a CPU.
-        let check = |state: &State| (state.security.members.contains_key(&node), place_in(state, &leadership));
+        let check = |state: &State| {
+            (state.security.members.contains_key(&node), place_in(state, &leadership), state.nodes.len())
+        };
         if let Some(now) = leader.control.try_read(check) {
-            (is_member, place) = now;
+            (is_member, place, nodes) = now;
         }
         let (counted, other) = match &place {
             Place::Here => (true, None),
@@ -121,7 +135,8 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
         // Read after the heartbeat was recorded: a node whose leases are renewed has not been silent since.
         let renew = |state: &State| pulse.confirmation.renew(state, &node, boot_time_ms());
         let lease = if counted { leader.control.try_read(renew).flatten() } else { None };
-        let answer = Beat { number: beat.number, counted, leader: other, lease };
+        let interval_ms = u64::try_from(interval(nodes, counted).as_millis()).unwrap_or_default();
+        let answer = Beat { number: beat.number, counted, leader: other, lease, interval_ms };
         if session::write(&mut connection, &answer).await.is_err() {
             return;
         }
@@ -173,12 +188,13 @@ async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress) -> Option<()> 
         let (began, sent_at) = (Instant::now(), boot_time_ms());
         number += 1;
         let exchange = async {
-            session::write(&mut connection, &Beat { number, counted: false, leader: None, lease: None }).await?;
+            session::write(&mut connection, &Beat { number, ..Beat::default() }).await?;
             session::read::<Beat>(&mut connection).await
         };
         let answer: Beat = tokio::time::timeout(HEARTBEAT_TIMEOUT, exchange).await.ok()?.ok()??;
         answer.lease.into_iter().for_each(|grant| peers.renew_leases(grant.of(sent_at)));
-        tokio::time::sleep(HEARTBEAT_INTERVAL.saturating_sub(began.elapsed())).await;
+        let interval = Duration::from_millis(answer.interval_ms).clamp(HEARTBEAT_INTERVAL, MAX_FOLLOWER_INTERVAL);
+        tokio::time::sleep(interval.saturating_sub(began.elapsed())).await;
     }
 }
 
@@ -198,6 +214,12 @@ mod tests {
         assert_eq!(pulse.liveness(&node, start, at(4000)), Liveness::Down);
         pulse.record(&node, at(4000));
         assert_eq!(pulse.liveness(&node, start, at(4100)), Liveness::Ready);
+    }
+
+    #[test]
+    fn only_a_large_cluster_sends_heartbeats_less_often() {
+        let intervals = |nodes| [true, false].map(|leads| interval(nodes, leads).as_millis());
+        assert_eq!([3, 300, 700, 2000].map(intervals), [[300, 300], [300, 300], [500, 700], [500, 900]]);
     }
 
     #[test]

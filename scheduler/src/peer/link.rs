@@ -18,7 +18,7 @@ use orch_api::query::SessionQuery;
 use orch_api::routes;
 use orch_api::session::{self, AuthorityPhase, ManagerMessage, NodeMessage, SESSION};
 use orch_api::tls::{MANAGER_NAME, node_name};
-use orch_core::ReportOrder;
+use orch_core::{Report, ReportOrder};
 use orch_identity::ManagerAddress;
 use orch_spec::assignment::{Assignment, NodeFacts, NodeReport, TaskId, TaskState, TaskStatus};
 use orch_stamp::LocalCopy;
@@ -26,9 +26,11 @@ use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::assignments::AssignmentReceiver;
 use super::forward::Leader;
-use super::session::Delivery;
-use super::{Lane, Peers, Upgraded, session as manager};
+use super::report_queue::{self, Delivery};
+use super::{Lane, Peers, Upgraded};
+use crate::random::random;
 use crate::reports::merge;
 use crate::version;
 
@@ -118,7 +120,9 @@ pub fn local(leader: Leader) -> NodeLink {
                 let report = placed(&leader.peers, report);
                 turn.number += 1;
                 loop {
-                    match manager::propose(&leader, &node, turn, report.clone()).await {
+                    match report_queue::propose(&leader, Report { node: node.clone(), turn, report: report.clone() })
+                        .await
+                    {
                         Delivery::Taken => break,
                         // The clock was ahead in an earlier run of this process.
                         Delivery::Superseded(session) => turn.session = session.max(turn.session) + 1,
@@ -218,8 +222,9 @@ async fn run_sessions(
     assignments: watch::Sender<Arc<Assignment>>,
     mut reports: mpsc::Receiver<NodeReport>,
 ) {
-    let mut outbox = Outbox::default();
-    let (mut turn, mut pause) = (0, MIN_RECONNECT_DELAY);
+    let (mut outbox, mut receiver) = (Outbox::default(), AssignmentReceiver::default());
+    // Any manager first, so that the nodes spread over all.
+    let (mut turn, mut pause) = (usize::from(random().to_le_bytes()[0]), MIN_RECONNECT_DELAY);
     let (mut session, began) = (0, Instant::now());
     loop {
         let managers = peers.membership().borrow().as_ref().map(|m| m.managers.clone()).unwrap_or_default();
@@ -229,7 +234,8 @@ async fn run_sessions(
             since = 1;
         }
         session = now_ms().max(session + 1);
-        let attempt = |place: usize| connect(&peers, &managers[place], session, since);
+        let query = receiver.connect(session, since);
+        let attempt = |place: usize| connect(&peers, &managers[place], &query);
         let (connected, failed) = first_success(managers.len(), turn, attempt).await;
         for (place, error) in failed {
             if let super::CallError::Refused(detail) = &error
@@ -253,6 +259,7 @@ async fn run_sessions(
                 peers: &peers,
                 knowledge: &knowledge,
                 assignments: &assignments,
+                receiver: &mut receiver,
                 outbox: &mut outbox,
                 reports: &mut reports,
             };
@@ -317,14 +324,9 @@ fn last_session(detail: &ErrorDetail) -> Option<u64> {
     detail.subjects.first().filter(|_| detail.code == ErrorCode::Superseded)?.parse().ok()
 }
 
-async fn connect(
-    peers: &Peers,
-    manager: &ManagerAddress,
-    session: u64,
-    since: u64,
-) -> Result<Upgraded, super::CallError> {
+async fn connect(peers: &Peers, manager: &ManagerAddress, query: &SessionQuery) -> Result<Upgraded, super::CallError> {
     let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
-    let call = routes::PEER_SESSION.with([], &SessionQuery { number: session, since });
+    let call = routes::PEER_SESSION.with([], query);
     let upgrading = peers.upgrade(Lane::Ordinary, &manager.address, &name, call, SESSION);
     let elapsed = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
     tokio::time::timeout(Duration::from_secs(5), upgrading).await.map_err(elapsed)?
@@ -340,6 +342,7 @@ struct Conversation<'a> {
     peers: &'a Peers,
     knowledge: &'a ClusterInfo,
     assignments: &'a watch::Sender<Arc<Assignment>>,
+    receiver: &'a mut AssignmentReceiver,
     outbox: &'a mut Outbox,
     reports: &'a mut mpsc::Receiver<NodeReport>,
 }
@@ -363,8 +366,6 @@ impl Conversation<'_> {
         writer: &mut (impl AsyncWrite + Unpin),
         messages: &mut mpsc::Receiver<ManagerMessage>,
     ) -> std::io::Result<End> {
-        let mut number = 0;
-        let mut has_all = false;
         loop {
             tokio::select! {
                 report = self.reports.recv() => {
@@ -374,23 +375,16 @@ impl Conversation<'_> {
                 }
                 message = messages.recv() => match message {
                     None => return Ok(End::Manager),
-                    Some(ManagerMessage::Complete(assignment)) => {
-                        has_all = true;
-                        self.assignments.send_replace(Arc::new(*assignment));
-                    }
-                    Some(ManagerMessage::Change { number: next, change }) => {
-                        number += 1;
-                        let old = self.assignments.borrow().clone();
-                        let new = if has_all && next == number { change.apply(&old).ok() } else { None };
-                        // A change is missing: reconnect to receive the whole assignment.
-                        let Some(new) = new else { return Ok(End::Manager) };
-                        self.assignments.send_replace(Arc::new(new));
-                    }
                     Some(ManagerMessage::Taken(number)) => self.outbox.taken(number),
                     Some(ManagerMessage::Role(_)) => self.knowledge.role_changed.notify_one(),
                     Some(ManagerMessage::Managers { managers, leader, revoked, authority }) => {
                         update_managers(self.peers, self.knowledge, managers, leader, revoked);
                         self.knowledge.authority.send_replace(authority);
+                    }
+                    Some(message) => {
+                        if let Some(assignment) = self.receiver.receive(message).map_err(std::io::Error::other)? {
+                            self.assignments.send_replace(assignment);
+                        }
                     }
                 },
             }

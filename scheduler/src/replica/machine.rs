@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use orch_core::snapshot::{Unreadable, check_rules};
 use orch_core::{Answer, Changes, Command, MemberChange, Members, Refusal, State};
-use orch_spec::assignment::{NodeReport, TaskStatus};
+use orch_spec::assignment::TaskStatus;
 use raft::eraftpb::{Entry, EntryType};
 
 use crate::replica::record;
@@ -104,8 +104,10 @@ fn apply_one(state: &mut State, entry: Committed, batch: &mut Batch) -> Result<(
     if let Command::Member(MemberChange::Rules { newest }) = entry.command {
         check_rules(format!("entry {index}"), newest)?;
     }
-    if let (Command::Report { report: NodeReport::Tasks(statuses), .. }, Some(_)) = (&entry.command, number) {
-        batch.start_delays_ms.extend(statuses.iter().filter_map(|status| start_delay_ms(state, status, entry.now_ms)));
+    if number.is_some() {
+        batch
+            .start_delays_ms
+            .extend(entry.command.statuses().filter_map(|status| start_delay_ms(state, status, entry.now_ms)));
     }
     let outcome = state.apply(index, &entry);
     batch.changes.merge(outcome.changes);

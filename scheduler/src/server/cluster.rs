@@ -33,6 +33,7 @@ use crate::peer::forward::{Leader, to_leader};
 use crate::peer::heartbeat::LastHeartbeats;
 use crate::peer::leader::backups;
 use crate::peer::renewal::millis;
+use crate::peer::session::Sessions;
 use crate::peer::{CallError, recovery};
 use crate::refused::MAX_JSON_BYTES;
 use crate::version;
@@ -51,6 +52,8 @@ pub struct Manager {
     pub host: Host,
     /// The nodes' last heartbeats.
     pub pulse: LastHeartbeats,
+    /// What the sessions of the nodes share.
+    pub sessions: Sessions,
 }
 
 type Injected = Inject<Arc<Manager>>;

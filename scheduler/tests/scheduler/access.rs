@@ -8,6 +8,7 @@ use orch_scheduler::peer::entry::Host;
 use orch_scheduler::peer::forward::Leader;
 use orch_scheduler::peer::heartbeat::LastHeartbeats;
 use orch_scheduler::peer::link::ClusterInfo;
+use orch_scheduler::peer::session::Sessions;
 use orch_scheduler::peer::{Peers, images};
 use orch_scheduler::server::cluster::{Manager, Worker, leader_routes, own_routes, worker_routes};
 use orch_scheduler::{Control, server};
@@ -59,7 +60,12 @@ async fn every_manager_and_worker_route_has_an_access_rule() {
         restart: Arc::default(),
     };
     let leader = Leader { control: control.clone(), peers };
-    let manager = Manager { leader: leader.clone(), host: host.clone(), pulse: LastHeartbeats::default() };
+    let manager = Manager {
+        leader: leader.clone(),
+        host: host.clone(),
+        pulse: LastHeartbeats::default(),
+        sessions: Sessions::default(),
+    };
     let router = server::routes(control, Arc::new(Images), None)
         .merge(own_routes(manager.clone()))
         .merge(images::routes(leader))

@@ -28,6 +28,7 @@ use orch_scheduler::peer::guard::{Members, guarded};
 use orch_scheduler::peer::heartbeat::LastHeartbeats;
 use orch_scheduler::peer::listener::{self, Routers};
 use orch_scheduler::peer::renewal::{Issuer, issuer, renew_there};
+use orch_scheduler::peer::session::Sessions;
 use orch_scheduler::peer::{Lane, Peers};
 use orch_scheduler::server::cluster::{Manager, leader_routes, own_routes, urgent_routes};
 use orch_spec::role::Role;
@@ -79,7 +80,8 @@ impl Cluster {
         let request = InitRequest { advertise: address.clone(), listen: address.clone(), ..InitRequest::default() };
         entry::init(&host, &control, &request).await.expect("it opens");
         let leader = Leader { control: control.clone(), peers: host.peers.clone() };
-        let manager = Manager { leader, host: host.clone(), pulse: LastHeartbeats::default() };
+        let manager =
+            Manager { leader, host: host.clone(), pulse: LastHeartbeats::default(), sessions: Sessions::default() };
         let urgent = urgent_routes(manager.clone());
         let router = if real { own_routes(manager.clone()).merge(leader_routes(manager)) } else { silent_routes() };
         let members = Arc::new(Members { control: control.clone(), peers: host.peers.clone() });
@@ -340,9 +342,7 @@ async fn heartbeats_are_answered_while_the_ordinary_runtime_is_stalled() {
         host.peers.upgrade(Lane::Urgent, &cluster.address, &name, routes::PEER_HEARTBEAT.with([], &()), HEARTBEAT);
     let mut connection = upgrading.await.expect("it is let in");
     for number in 1..=3 {
-        session::write(&mut connection, &Beat { number, counted: false, leader: None, lease: None })
-            .await
-            .expect("it is taken");
+        session::write(&mut connection, &Beat { number, ..Beat::default() }).await.expect("it is taken");
         let answer = session::read::<Beat>(&mut connection).await.expect("it is read").expect("it is answered");
         assert_eq!((answer.number, answer.counted), (number, true));
     }

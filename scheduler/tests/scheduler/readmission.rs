@@ -16,6 +16,7 @@ use orch_scheduler::peer::forward::Leader;
 use orch_scheduler::peer::guard::{Members, guarded};
 use orch_scheduler::peer::heartbeat::LastHeartbeats;
 use orch_scheduler::peer::listener::{self, Routers};
+use orch_scheduler::peer::session::Sessions;
 use orch_scheduler::peer::transport::TlsTransport;
 use orch_scheduler::server::cluster::{Manager, leader_routes, own_routes, urgent_routes};
 use orch_scheduler::{Bootstrap, Control, ControlConfig, StartError};
@@ -80,7 +81,12 @@ impl Place {
     fn listen(&self, runtime: Runtime, control: Control, socket: TcpListener) -> Running {
         let peers = self.host.peers.clone();
         let leader = Leader { control: control.clone(), peers: peers.clone() };
-        let manager = Manager { leader, host: self.host.clone(), pulse: LastHeartbeats::default() };
+        let manager = Manager {
+            leader,
+            host: self.host.clone(),
+            pulse: LastHeartbeats::default(),
+            sessions: Sessions::default(),
+        };
         let urgent = urgent_routes(manager.clone());
         let router = own_routes(manager.clone()).merge(leader_routes(manager));
         let members = Arc::new(Members { control: control.clone(), peers: peers.clone() });

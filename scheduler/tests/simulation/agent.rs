@@ -1,12 +1,14 @@
 //! A simulated agent: containers on the virtual clock, and the node's side of the sessions with managers.
 //!
-//! It uses the real [`Outbox`] and the real messages. Only containers are simulated: creating and starting them and becoming healthy takes
+//! It uses the real [`Outbox`], [`AssignmentReceiver`] and messages. Only containers are simulated: creating and starting them and becoming healthy takes
 //! time, and some fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use orch_api::query::SessionQuery;
 use orch_api::session::{ManagerMessage, NodeMessage};
+use orch_scheduler::peer::assignments::AssignmentReceiver;
 use orch_scheduler::peer::link::Outbox;
 use orch_spec::assignment::{
     Assignment, DesiredTask, Health, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus,
@@ -35,6 +37,7 @@ pub(crate) struct Agent {
     pub(crate) floor: u64,
     pub(crate) containers: BTreeMap<TaskId, Container>,
     pub(crate) outbox: Outbox,
+    receiver: AssignmentReceiver,
     /// The tasks that it has reported on in this run.
     said: BTreeMap<TaskId, TaskStatus>,
     said_facts: bool,
@@ -63,7 +66,6 @@ pub(crate) struct Session {
     pub(crate) place: usize,
     pub(crate) life: u64,
     has_all: bool,
-    changes: u64,
 }
 
 /// The random behaviour of containers.
@@ -89,6 +91,7 @@ impl Agent {
             floor: 0,
             containers: BTreeMap::new(),
             outbox: Outbox::default(),
+            receiver: AssignmentReceiver::default(),
             said: BTreeMap::new(),
             said_facts: false,
             said_applied: 0,
@@ -102,16 +105,18 @@ impl Agent {
         self.up && self.linked
     }
 
-    /// Opens a session and returns its first reports.
-    pub(crate) fn connect(&mut self, number: u64, place: usize, life: u64) -> Vec<NodeMessage> {
-        self.session = Some(Session { number, place, life, has_all: false, changes: 0 });
-        self.outbox.again()
+    /// Opens a session and returns its request and first reports. Every fourth session is that of a released agent, which gets wholes.
+    pub(crate) fn connect(&mut self, number: u64, place: usize, life: u64) -> (SessionQuery, Vec<NodeMessage>) {
+        self.session = Some(Session { number, place, life, has_all: false });
+        let query = self.receiver.connect(number, self.assigned.version);
+        (if number.is_multiple_of(4) { SessionQuery::default() } else { query }, self.outbox.again())
     }
 
     /// Kills the process; containers keep running.
     pub(crate) fn kill(&mut self) {
         (self.up, self.session) = (false, None);
         (self.assigned, self.outbox) = (Assignment::default(), Outbox::default());
+        self.receiver = AssignmentReceiver::default();
         self.said.clear();
         (self.said_facts, self.said_applied) = (false, 0);
         self.said_gone.clear();
@@ -120,34 +125,22 @@ impl Agent {
     /// Receives a message; returns whether the session continues.
     pub(crate) fn receive(&mut self, assigned: ManagerMessage) -> bool {
         let Some(session) = &mut self.session else { return false };
-        match assigned {
-            ManagerMessage::Complete(assignment) => {
-                assert!(
-                    assignment.version >= self.assigned.version,
-                    "N1: {} got version {} after {}",
-                    self.name,
-                    assignment.version,
-                    self.assigned.version
-                );
-                assert!(
-                    assignment.version >= self.floor,
-                    "N1: {} got version {} after a restart, and {} was acknowledged before",
-                    self.name,
-                    assignment.version,
-                    self.floor
-                );
-                session.has_all = true;
-                self.assigned = *assignment;
-            }
-            ManagerMessage::Change { number, change } => {
-                session.changes += 1;
-                assert!(session.has_all && number == session.changes, "a session has a gap");
-                let new = change.apply(&self.assigned).expect("a session has no gap");
-                assert!(new.version > self.assigned.version, "N1: {} got an older assignment", self.name);
-                self.assigned = new;
-            }
-            ManagerMessage::Taken(number) => self.outbox.taken(number),
-            ManagerMessage::Managers { .. } | ManagerMessage::Role(_) => {}
+        if let ManagerMessage::Taken(number) = assigned {
+            self.outbox.taken(number);
+        }
+        if let Some(new) = self.receiver.receive(assigned).expect("I3: a node follows its manager") {
+            let (name, version, former) = (&self.name, new.version, self.assigned.version);
+            let is_first = !std::mem::replace(&mut session.has_all, true);
+            assert!(
+                version > former || is_first && version == former,
+                "N1: {name} got version {version} after {former}"
+            );
+            assert!(
+                !is_first || version >= self.floor,
+                "N1: {name} got version {version} after a restart, and {} was acknowledged before",
+                self.floor
+            );
+            self.assigned = (*new).clone();
         }
         true
     }

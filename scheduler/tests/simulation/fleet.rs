@@ -17,17 +17,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use orch_api::session::{AssignmentChange, ManagerMessage, NodeMessage};
+use orch_api::session::{ManagerMessage, NodeMessage};
 use orch_core::{
     ApplyStack, Assignments, Availability, ClusterSettings, Command, NodeState, ReportOrder, Scale, Serving, State,
     UpOptions, UpdateNode, UpdateService,
 };
 use orch_scheduler::lease::Confirmation;
+use orch_scheduler::peer::assignments::{AssignmentSender, RowCache};
 use orch_scheduler::peer::heartbeat::{HEARTBEAT_INTERVAL, LastHeartbeats, Liveness, SUSPECT_AFTER};
 use orch_scheduler::peer::session::LEADERLESS_TIMEOUT;
 use orch_scheduler::replica::encode_command;
 use orch_scheduler::steward::{self, Observation};
-use orch_spec::assignment::{Assignment, NodeId, TaskId, TaskState, TaskStatus};
+use orch_spec::assignment::{Assignment, NodeId, Parts, TaskId, TaskState, TaskStatus};
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, load};
 use orch_spec::model::StackSpec;
 use raft::StateRole;
@@ -130,8 +131,8 @@ pub(super) struct Fleet {
 #[derive(Debug, Default)]
 pub(crate) struct Served {
     number: u64,
-    assigned: Option<Assignment>,
-    changes: u64,
+    assigned: Option<Arc<Parts>>,
+    sender: AssignmentSender,
     /// Arrival of the last message: messages stay in order.
     arrival: u64,
     queue: VecDeque<NodeMessage>,
@@ -150,6 +151,7 @@ struct UnderWay {
 /// What a manager's process knows about agents.
 #[derive(Debug, Default)]
 pub(crate) struct Desk {
+    rows: RowCache,
     pub(crate) served: BTreeMap<usize, Served>,
     /// Results of its own proposals by number, once they are known.
     pub(crate) outcomes: BTreeMap<u64, Option<bool>>,
@@ -333,8 +335,8 @@ impl World {
         let Some(up) = node.up.as_mut().filter(|up| up.state.index >= since) else { return };
         self.fleet.sessions += 1;
         let number = self.fleet.sessions;
-        let said = agent.connect(number, manager, node.life);
-        up.desk.served.insert(place, Served { number, ..Served::default() });
+        let (query, said) = agent.connect(number, manager, node.life);
+        up.desk.served.insert(place, Served { number, sender: AssignmentSender::new(&query), ..Served::default() });
         self.summary.sessions += 1;
         self.receive_reports(manager, place, number, said);
         self.tell(manager);
@@ -370,7 +372,7 @@ impl World {
                     served.queue.pop_front();
                     served.under_way = None;
                 }
-                self.send(manager, place, &ManagerMessage::Taken(number));
+                self.send(manager, place, serde_json::to_vec(&ManagerMessage::Taken(number)).expect("it serialises"));
                 self.summary.reports += 1;
                 return self.deliver(manager, place);
             }
@@ -390,7 +392,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, manager: usize, place: usize, assigned: &ManagerMessage) {
+    fn send(&mut self, manager: usize, place: usize, bytes: Vec<u8>) {
         let delay = (200 + self.random.below(4_000)) as u64;
         let Some(served) = self.nodes[manager].up.as_mut().and_then(|up| up.desk.served.get_mut(&place)) else {
             return;
@@ -398,7 +400,6 @@ impl World {
         let arrival = (self.now + delay).max(served.arrival + 1);
         served.arrival = arrival;
         let number = served.number;
-        let bytes = serde_json::to_vec(assigned).expect("a message serialises");
         self.at(arrival - self.now, Event::ManagerMessage(place, number, bytes));
     }
 
@@ -425,28 +426,17 @@ impl World {
             let name = &self.fleet.agents[place].name;
             let Some(up) = &mut self.nodes[manager].up else { return };
             if up.state.nodes.contains_key(name) {
-                let mut new = up.assignments.of(&up.state, name);
+                let parts = Arc::new(up.assignments.parts_of(&up.state, name));
                 let Some(served) = up.desk.served.get_mut(&place) else { continue };
-                let message = match &served.assigned {
-                    None => Some(ManagerMessage::Complete(Box::new(new.clone()))),
-                    Some(old) => {
-                        let version = std::mem::replace(&mut new.version, old.version);
-                        let same = *old == new;
-                        new.version = version;
-                        (!same).then(|| {
-                            served.changes += 1;
-                            let change = Box::new(AssignmentChange::between(old, &new));
-                            ManagerMessage::Change { number: served.changes, change }
-                        })
-                    }
-                };
-                if let Some(message) = message {
+                if served.assigned.as_ref().is_none_or(|old| !parts.repeats(old)) {
                     if !up.twisted {
+                        let new = parts.whole();
                         crate::endpoints::names_are_right(&up.state, &new);
                         self.oracle.assigned.tells(name, &new);
                     }
-                    served.assigned = Some(new);
-                    self.send(manager, place, &message);
+                    let frames = served.sender.frames(&parts, &up.desk.rows).expect("messages serialise");
+                    served.assigned = Some(parts);
+                    frames.into_iter().for_each(|frame| self.send(manager, place, frame.into()));
                 }
             }
             self.deliver(manager, place);
@@ -512,9 +502,12 @@ impl World {
         };
         let leads = self.leader() == Some(place);
         for command in commands {
-            if let (Command::ObserveNode { node, state: NodeState::Suspect | NodeState::Down }, true) =
-                (&command, leads)
-            {
+            let observed = match &command {
+                Command::ObserveNode { node, state } => vec![(node, state)],
+                Command::ObserveNodes(all) => all.iter().collect(),
+                _ => Vec::new(),
+            };
+            for (node, _) in observed.into_iter().filter(|(_, state)| leads && **state != NodeState::Ready) {
                 self.summary.marked += 1;
                 let agent = self.fleet.agents.iter().find(|agent| agent.name == *node).expect("only agents are nodes");
                 let is_well = agent.is_healthy() && agent.holder.blind_for.is_none();

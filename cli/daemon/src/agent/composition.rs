@@ -26,6 +26,7 @@ use orch_scheduler::peer::leader::{backups, steward, volume_moves};
 use orch_scheduler::peer::link::{self, ClusterInfo};
 use orch_scheduler::peer::listener::{self, Routers};
 use orch_scheduler::peer::relay::{only_here, to_node};
+use orch_scheduler::peer::session::Sessions;
 use orch_scheduler::peer::transport::TlsTransport;
 use orch_scheduler::peer::{Peers, authority, images, recovery, renewal, volumes};
 use orch_scheduler::server::cluster::{Manager, Worker, leader_routes, own_routes, urgent_routes, worker_routes};
@@ -166,7 +167,7 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     tokio::spawn(discovery::run_on_manager(leader.clone()));
     tokio::spawn(backups::run(leader.clone(), args.data_dir.clone()));
     let source = Source { agent: agent.clone(), plane: Plane::Manager(leader.clone()) };
-    let own = Manager { leader: leader.clone(), host: host.clone(), pulse };
+    let own = Manager { leader: leader.clone(), host: host.clone(), pulse, sessions: Sessions::default() };
     let node_routes = agent.routes().merge(crate::host_check::routes(args.data_dir.clone()));
     let data = stack_snapshots::Data::start(leader.clone(), node_routes.clone());
     tokio::spawn(orch_scheduler::auto_update::run(data.clone(), agent.clone()));

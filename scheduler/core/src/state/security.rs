@@ -19,6 +19,8 @@ use crate::operation::{Changes, Moment};
 const MAX_TOKENS: usize = 256;
 /// Maximum number of client certificates.
 const MAX_CLIENTS: usize = 4096;
+/// Maximum number of nodes: twice what was measured. Every manager answers the heartbeats of all.
+const MAX_NODES: usize = 2000;
 
 /// The security settings of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,6 +219,9 @@ pub enum SecurityFault {
     /// A maximum is reached.
     #[error("too many {0}")]
     TooMany(&'static str),
+    /// No further node may join.
+    #[error("the cluster has {MAX_NODES} nodes, which is the limit")]
+    Full,
     /// The certificate authority was replaced, and its predecessor is still in use.
     #[error("the CA is being replaced: {0} nodes and clients have a certificate of the former one")]
     Replacing(usize),
@@ -244,6 +249,13 @@ impl Security {
             return (member.key == key).then(|| role.min(member.role));
         }
         self.clients.get(name).filter(|client| client.role == role).map(|client| client.role)
+    }
+
+    /// Refuses a new node past the limit.
+    pub(crate) fn check_room(&self, command: &SecurityCommand) -> Result<(), SecurityFault> {
+        let is_new =
+            matches!(command, SecurityCommand::Join { candidate, .. } if !self.members.contains_key(&candidate.node));
+        if is_new && self.members.len() >= MAX_NODES { Err(SecurityFault::Full) } else { Ok(()) }
     }
 
     fn is_last_manager(&self, node: &NodeId) -> bool {
@@ -459,6 +471,20 @@ mod tests {
         assert_eq!(cluster.admits("b", Role::Manager, "kb"), Some(Role::Manager));
         assert_eq!(cluster.admits("b", Role::Manager, "another"), None);
         assert_eq!(cluster.admits("nobody", Role::Manager, "k"), None);
+    }
+
+    #[test]
+    fn join_past_the_limit_is_refused_and_keeps_its_token() {
+        let mut cluster = Cluster::open();
+        cluster.state.members.rules = crate::rules::NODE_LIMIT;
+        for number in 1..MAX_NODES {
+            cluster.state.security.admit(0, Role::Worker, &candidate(&number.to_string(), "k"));
+        }
+        cluster.token("once", Role::Worker, 0, true, false);
+        assert_eq!(cluster.join("once", "new", "k"), Err(SecurityFault::Full));
+        assert_eq!(cluster.join("once", "1", "k"), Ok(()), "a member repeats its join");
+        assert_eq!(cluster.send(SecurityCommand::Remove { node: "1".into() }), Ok(()));
+        assert_eq!(cluster.join("once", "new", "k"), Ok(()));
     }
 
     #[test]

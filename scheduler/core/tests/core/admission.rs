@@ -8,8 +8,8 @@ use orch_core::{
     Act, Action, AttachTask, AutoUpdateCommand, AutoUpdateStep, Availability, BackupCommand, ChangeObject,
     ClusterSettings, Command, DataCommand, DetachTask, Down, EncryptionCommand, IngressCommand, LabelObject,
     MemberChange, MoveTask, Naming, NewNetwork, NewObject, NewVolume, NodeState, ObjectKind, Outcome, PlaceVolume,
-    PutService, ReportOrder, ReserveAddress, RestoreStack, RestoreTarget, RunOneOff, Scale, SetTaskDesired, StartRun,
-    State, TaggedImage, TrustCommand, UpOptions, UpdateNode, UpdateService, VolumeStep,
+    PutService, Report, ReportOrder, ReserveAddress, RestoreStack, RestoreTarget, RunOneOff, Scale, SetTaskDesired,
+    StartRun, State, TaggedImage, TrustCommand, UpOptions, UpdateNode, UpdateService, VolumeStep,
 };
 use orch_spec::assignment::{DesiredTask, NodeId, NodeReport, TaskId};
 use orch_spec::model::{ContentBytes, StackSpec};
@@ -164,8 +164,10 @@ impl Draw<'_> {
                 Command::Report { node, turn: ReportOrder::default(), report: NodeReport::Underlay(BTreeMap::new()) }
             }
             Command::Report { .. } => {
-                Command::CreateNetwork(NewNetwork { name: "extra".into(), ..NewNetwork::default() })
+                let report = NodeReport::Applied { version: 1 };
+                Command::Reports(vec![Report { node, turn: ReportOrder::default(), report }])
             }
+            Command::Reports(_) => Command::CreateNetwork(NewNetwork { name: "extra".into(), ..NewNetwork::default() }),
             Command::CreateNetwork(_) => Command::RemoveNetwork { name: self.one_of(["extra", "web_default"]).into() },
             Command::RemoveNetwork { .. } => Command::CreateVolume(NewVolume { name, ..NewVolume::default() }),
             Command::CreateVolume(_) => Command::RemoveVolume { name: self.one_of(["word", "web_data"]).to_owned() },
@@ -199,7 +201,10 @@ impl Draw<'_> {
             Command::Encryption(_) => {
                 Command::ObserveNode { node, state: if coin { NodeState::Ready } else { NodeState::Suspect } }
             }
-            Command::ObserveNode { .. } => Command::ObserveSilence { node, down_since: 0, silent_ms: 60_000 },
+            Command::ObserveNode { .. } => {
+                Command::ObserveNodes([(node, NodeState::Ready), (self.node(), NodeState::Ready)].into())
+            }
+            Command::ObserveNodes(_) => Command::ObserveSilence { node, down_since: 0, silent_ms: 60_000 },
             Command::ObserveSilence { .. } => Command::RecordPlatforms([(name, "linux/amd64".to_owned())].into()),
             Command::RecordPlatforms(_) => {
                 let availability = Some(if coin { Availability::Active } else { Availability::Pause });

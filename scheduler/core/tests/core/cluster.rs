@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use orch_core::{
-    Availability, Command, Down, Explanation, Hint, NodeState, Refusal, ReportOrder, ReserveAddress, RolloutState,
-    Scale, Serving, UpdateNode,
+    Availability, Command, Down, Explanation, Hint, NodeState, Refusal, Report, ReportOrder, ReserveAddress,
+    RolloutState, Scale, Serving, UpdateNode,
 };
 use orch_spec::assignment::{
     Backend, DesiredTask, NetworkName, NodeId, NodeReport, RemoteEndpoint, TaskState, TaskStatus, device_labels,
@@ -714,6 +714,40 @@ fn outdated_node_report_is_refused() {
     assert_eq!(say(7, 2, TaskState::Starting), (Err(refused), TaskState::Running), "earlier in the same session");
     assert_eq!(say(7, 3, TaskState::Running).0, Ok(()), "repeated without an answer");
     assert_eq!(say(8, 1, TaskState::Stopping), (Ok(()), TaskState::Stopping));
+}
+
+#[test]
+fn reports_that_share_an_entry_name_their_nodes_and_are_refused_together() {
+    let mut fleet = Fleet::new(2);
+    up(&mut fleet, "services: {app: {image: app, deploy: {mode: global}}}");
+    let pause = |place: usize, number| {
+        let task = fleet.tasks("app")[place];
+        let report = NodeReport::Tasks(vec![TaskStatus { state: TaskState::Paused, ..task.status.clone() }]);
+        Report { node: task.node.clone().expect("it runs"), turn: ReportOrder { session: 1, number }, report }
+    };
+    let (outdated, both) = (vec![pause(0, 5), pause(1, 5), pause(1, 4)], vec![pause(0, 5), pause(1, 5)]);
+    let paused = |fleet: &Fleet| fleet.tasks("app").iter().filter(|it| it.status.state == TaskState::Paused).count();
+    assert!(matches!(fleet.apply(Command::Reports(outdated)).result, Err(Refusal::Superseded { .. })));
+    assert_eq!(paused(&fleet), 0);
+    let name = |it: &Report| format!("node:{}", fleet.state.nodes[&it.node].facts.hostname);
+    let names = Vec::from_iter(both.iter().map(name));
+    assert!(fleet.apply(Command::Reports(both)).result.is_ok());
+    assert_eq!(paused(&fleet), 2);
+    let events = fleet.state.events.since(fleet.state.index - 1);
+    assert_eq!(Vec::from_iter(events.map(|event| event.initiator.clone())), names);
+    assert!(fleet.state.nodes.values().all(|node| node.last_report.number == 5));
+}
+
+#[test]
+fn tasks_of_nodes_that_are_lost_together_move_once() {
+    let mut fleet = Fleet::new(3);
+    up(&mut fleet, "services: {app: {image: app, deploy: {replicas: 6}}}");
+    let lost = ["n2", "n3", "unknown"].map(|node| (NodeId::from(node), NodeState::Down));
+    fleet.hosts.retain(|node, _| node.as_str() == "n1");
+    let created = fleet.state.task_sequence;
+    assert!(fleet.apply(Command::ObserveNodes(lost.into())).result.is_ok());
+    fleet.settle();
+    assert_eq!((fleet.running("app").len(), fleet.state.task_sequence - created), (6, 4));
 }
 
 #[test]

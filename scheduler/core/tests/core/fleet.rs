@@ -8,7 +8,7 @@ use orch_core::plan::{self, Moment};
 use orch_core::rules::NEWEST;
 use orch_core::{
     Act, Action, Answer, ApplyStack, Assignments, ClusterSettings, Command, Entry, MemberChange, NodeState, Outcome,
-    Refusal, State, Task, UpOptions,
+    Refusal, Report, State, Task, UpOptions,
 };
 use orch_spec::assignment::{
     Assignment, DesiredTask, Health, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus,
@@ -44,6 +44,10 @@ pub(crate) struct Fleet {
     /// Nodes that do not confirm applied endpoints.
     pub(crate) mute: BTreeSet<NodeId>,
     pub(crate) clock: u64,
+    /// Whether the reports of all nodes in one step share an entry.
+    pub(crate) batches: bool,
+    /// Those of the step in progress.
+    batch: Option<Vec<Report>>,
 }
 
 impl Fleet {
@@ -65,6 +69,8 @@ impl Fleet {
             sick: BTreeSet::new(),
             mute: BTreeSet::new(),
             clock: 1_000_000,
+            batches: false,
+            batch: None,
         };
         let _ = fleet.apply(Command::FormCluster(ClusterSettings::default()));
         let _ = fleet.apply(Command::Member(MemberChange::Rules { newest }));
@@ -140,10 +146,10 @@ impl Fleet {
             assert!(self.state.tracked.get(id).is_none_or(|now| now == request), "a result has changed");
         }
         drained_tasks_receive_no_connections(&before, self);
+        let fresh = Assignments::new(&self.state);
         for node in self.state.nodes.keys() {
-            let fresh = Assignments::new(&self.state).of(&self.state, node);
             assert_eq!(
-                fresh,
+                fresh.of(&self.state, node),
                 self.assignments.of(&self.state, node),
                 "what is kept for {node} is not what would be derived"
             );
@@ -153,6 +159,9 @@ impl Fleet {
     }
 
     pub(crate) fn report(&mut self, node: &NodeId, report: NodeReport) {
+        if let Some(batch) = &mut self.batch {
+            return batch.push(Report { node: node.clone(), turn: orch_core::ReportOrder::default(), report });
+        }
         let outcome =
             self.apply(Command::Report { node: node.clone(), turn: orch_core::ReportOrder::default(), report });
         assert!(outcome.result.is_ok(), "a report is never refused");
@@ -215,8 +224,12 @@ impl Fleet {
     pub(crate) fn step(&mut self) -> bool {
         let nodes: Vec<NodeId> = self.hosts.keys().cloned().collect();
         let mut did = false;
+        self.batch = self.batches.then(Vec::new);
         for node in nodes {
             did |= self.step_host(&node);
+        }
+        if let Some(reports) = self.batch.take().filter(|reports| !reports.is_empty()) {
+            assert!(self.apply(Command::Reports(reports)).result.is_ok(), "a report is never refused");
         }
         did
     }

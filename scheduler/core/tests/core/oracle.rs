@@ -216,7 +216,8 @@ fn tasks_are_created_for_a_reason(before: &State, state: &State, command: &Comma
     let slots: BTreeSet<_> = fresh.iter().map(|task| (&task.stack, &task.service, task.slot)).collect();
     let one_offs = fresh.iter().any(|task| task.one_off);
     assert!(one_offs || slots.len() == fresh.len(), "O7: one entry creates two tasks in one slot");
-    if !matches!(command, Command::Report { report: NodeReport::Tasks(_) | NodeReport::Applied { .. }, .. }) {
+    let is_about_tasks = |report: &NodeReport| matches!(report, NodeReport::Tasks(_) | NodeReport::Applied { .. });
+    if command.reports().next().is_none() || !command.reports().all(is_about_tasks) {
         return;
     }
     for task in fresh {
@@ -428,12 +429,8 @@ fn addresses_have_one_holder(state: &State) {
 /// A replaced task stops only when its slot has a ready replacement, or is no longer wanted.
 fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
     // A task that exited in this entry was not stopped.
-    let said = match command {
-        Command::Report { report: NodeReport::Tasks(statuses), .. } => statuses.as_slice(),
-        _ => &[],
-    };
     let ended: BTreeSet<&TaskId> =
-        said.iter().filter(|status| status.state >= TaskState::Exited).map(|status| &status.task).collect();
+        command.statuses().filter(|status| status.state >= TaskState::Exited).map(|status| &status.task).collect();
     for former in before.tasks.values().filter(|task| task.hand_over.is_some() && task.may_live()) {
         let gone = state.tasks.get(&former.id).is_none_or(|task| task.assigned == Some(DesiredTask::Removed));
         let was_assigned = former.assigned == Some(DesiredTask::Removed);

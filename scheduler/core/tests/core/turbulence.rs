@@ -193,6 +193,8 @@ enum Kind {
     Failures,
     /// Tasks run to completion.
     Jobs,
+    /// Tasks fail, and the reports of all nodes share entries.
+    Batches,
 }
 
 impl Kind {
@@ -202,13 +204,14 @@ impl Kind {
             Self::Nodes => "",
             Self::Failures => "fails:",
             Self::Jobs => "jobs:",
+            Self::Batches => "batches:",
         }
     }
 }
 
 /// The steps of a seed.
 fn steps(seed: u64, kind: Kind) -> Vec<Step> {
-    let fails = kind == Kind::Failures;
+    let fails = matches!(kind, Kind::Failures | Kind::Batches);
     let mut dice = Dice(seed);
     let count = 1 + dice.roll(60);
     let turned = (0..count).map(|_| dice.step()).map(|step| match step {
@@ -450,6 +453,7 @@ fn run(steps: &[Step], kind: Kind) {
     let files = if kind == Kind::Jobs { JOB_FILES } else { CLUSTER_FILES };
     let files: Vec<Arc<StackSpec>> = files.iter().map(|text| Arc::new(stack("web", text))).collect();
     let mut fleet = Fleet::new(3);
+    fleet.batches = kind == Kind::Batches;
     if kind == Kind::Jobs {
         fleet.ends = [("app", 0), ("every", 0), ("side", 4)].map(|(service, code)| (service.to_owned(), code)).into();
     }
@@ -557,15 +561,21 @@ fn invariants_hold_under_random_task_failures() {
 }
 
 #[test]
+fn invariants_hold_when_reports_share_entries() {
+    try_seeds(SEEDS / 4, Kind::Batches);
+}
+
+#[test]
 fn jobs_respect_their_limits_under_random_node_failures() {
     try_seeds(SEEDS, Kind::Jobs);
 }
 
-/// Runs the seeds in `ORCH_TURBULENCE=[fails:|jobs:]<seed>[+<count>]`; without it, one seed that no other test runs.
+/// Runs the seeds in `ORCH_TURBULENCE=[fails:|jobs:|batches:]<seed>[+<count>]`; without it, one seed that no other test runs.
 #[test]
 fn replays_the_seeds_of_orch_turbulence() {
     let wish = std::env::var("ORCH_TURBULENCE").unwrap_or_else(|_| format!("jobs:{SEEDS}"));
-    let prefixed = [Kind::Failures, Kind::Jobs].map(|kind| Some((wish.strip_prefix(kind.prefix())?, kind)));
+    let prefixed =
+        [Kind::Failures, Kind::Jobs, Kind::Batches].map(|kind| Some((wish.strip_prefix(kind.prefix())?, kind)));
     let (seeds, kind) = prefixed.into_iter().flatten().next().unwrap_or((&wish, Kind::Nodes));
     let (seed, count) = seeds.split_once('+').unwrap_or((seeds, "1"));
     let number = |text: &str| text.parse::<u64>().expect("a number");

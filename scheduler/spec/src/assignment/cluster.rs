@@ -49,7 +49,7 @@ pub struct RemoteEndpoint {
 }
 
 /// One service on one network: its virtual addresses and its backends.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServiceAssignment {
     /// The network.
     pub network: NetworkName,
@@ -79,7 +79,7 @@ pub struct Backend {
 }
 
 /// A port that every node publishes for a service (`mode: ingress`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MeshPortAssignment {
     /// The stack.
     pub stack: String,

@@ -45,7 +45,7 @@ pub struct EncryptionAssignment {
 }
 
 /// The keys of a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeKeys {
     /// The key of its traffic.

@@ -11,7 +11,7 @@ use crate::ingress::{IpNet, Route};
 use crate::model::ContentBytes;
 
 /// Everything that a node's proxy needs.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IngressAssignment {
     /// Index of the last change that the control plane may wait for.
@@ -39,7 +39,7 @@ pub struct IngressAssignment {
 }
 
 /// A route with its containers.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteAssignment {
     /// The route.
@@ -60,7 +60,7 @@ pub struct RouteAssignment {
 }
 
 /// The part of a route whose service believes the identity that `forward_auth` has found.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoginAssignment {
     /// The route's `allow`. That of [`RouteAssignment::route`] is empty, so a proxy that does not know this type refuses all clients.
@@ -97,7 +97,7 @@ pub struct RouteBackend {
 }
 
 /// A chain of certificates with its private key.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyedChain {
     /// PEM.
     pub chain: Arc<ContentBytes>,

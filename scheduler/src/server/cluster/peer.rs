@@ -66,9 +66,9 @@ pub(super) async fn open_session(
     query: Asked<SessionQuery>,
     mut request: Request,
 ) -> Result<Response, Refused> {
-    let Query(SessionQuery { number, since }) = query?;
+    let Query(query) = query?;
     let last = manager.leader.control.read(|state| session::last_report(state, &NodeId(admitted.name.clone())).session);
-    if number > 0 && number <= last {
+    if (1..=last).contains(&query.number) {
         let mut detail = ErrorDetail::new(ErrorCode::Superseded, "this node has opened a later session");
         detail.subjects = Box::new([last.to_string()]);
         return Err(detail.into());
@@ -77,7 +77,7 @@ pub(super) async fn open_session(
     tokio::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connection = hyper_util::rt::TokioIo::new(upgraded);
-            session::serve(manager.leader.clone(), admitted, number, since, connection).await;
+            session::serve(manager.leader.clone(), admitted, manager.sessions.clone(), query, connection).await;
         }
     });
     Ok(switching(SESSION).into_response())

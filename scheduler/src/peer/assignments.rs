@@ -1,0 +1,336 @@
+//! Both ends of the assignments in a session, without input or output: what a manager sends for each, and how the node follows.
+//!
+//! The checksum of a table is the sum of the hashes of its topic and rows, so a change updates it at the cost of its own rows. By the
+//! checksums a node notices that its tables differ from the manager's, and keeps those that are right when it connects again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use orch_api::query::SessionQuery;
+use orch_api::session::{AssignmentChange, Difference, Gap, ManagerMessage, Rows, TABLE_FORMAT};
+use orch_spec::assignment::{Assignment, Parts, Row, Table, Topic};
+use parking_lot::Mutex;
+use serde_json::value::{RawValue, to_raw_value};
+
+/// How many checksums a node offers: they are in the header of its request.
+const MAX_OFFERED_TABLES: usize = 1000;
+
+fn hash(text: &RawValue) -> u64 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, text.get().as_bytes());
+    digest.as_ref().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// The checksum of a table after these rows; `former` is the one before.
+fn checksum(former: u64, rows: &Rows) -> serde_json::Result<u64> {
+    let start = if rows.whole { hash(&to_raw_value(&rows.topic)?) } else { former };
+    let sum = rows.removed.iter().fold(start, |sum, row| sum.wrapping_sub(hash(row)));
+    Ok(rows.added.iter().fold(sum, |sum, row| sum.wrapping_add(hash(row))))
+}
+
+/// A table that a node has been sent, with its checksum.
+type SentTable = (Arc<Table>, u64);
+
+/// The frame that leads to a table.
+struct Step {
+    /// Keeps its address from being reused.
+    table: Weak<Table>,
+    checksum: u64,
+    frame: Bytes,
+}
+
+/// The frames of a manager's tables, encoded once for all its sessions: by the address of the table, and the checksum that they start from.
+#[derive(Default)]
+pub struct RowCache(Mutex<BTreeMap<(usize, Option<u64>), Step>>);
+
+impl std::fmt::Debug for RowCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RowCache").finish_non_exhaustive()
+    }
+}
+
+impl RowCache {
+    /// The checksum of a table, and the frame that leads to it.
+    fn step(&self, topic: &Topic, former: Option<&SentTable>, table: &Arc<Table>) -> serde_json::Result<(u64, Bytes)> {
+        let former_checksum = former.map(|(_, checksum)| *checksum);
+        let key = (Arc::as_ptr(table).addr(), former_checksum);
+        let mut steps = self.0.lock();
+        if let Some(step) = steps.get(&key) {
+            return Ok((step.checksum, step.frame.clone()));
+        }
+        let empty = Table::new();
+        let from = former.map_or(&empty, |(former, _)| &**former);
+        let rows = Rows {
+            topic: topic.clone(),
+            whole: former.is_none(),
+            removed: from.difference(table).map(to_raw_value).collect::<Result<_, _>>()?,
+            added: table.difference(from).map(to_raw_value).collect::<Result<_, _>>()?,
+        };
+        let checksum = checksum(former_checksum.unwrap_or_default(), &rows)?;
+        let frame = encode(&ManagerMessage::Rows(rows))?;
+        steps.retain(|_, step| step.table.strong_count() > 0);
+        steps.insert(key, Step { table: Arc::downgrade(table), checksum, frame: frame.clone() });
+        Ok((checksum, frame))
+    }
+}
+
+fn encode(message: &ManagerMessage) -> serde_json::Result<Bytes> {
+    serde_json::to_vec(message).map(Bytes::from)
+}
+
+/// The manager's end, for one connection.
+#[derive(Debug)]
+pub enum AssignmentSender {
+    /// To a node that reads this version's tables.
+    Differences(DifferenceSender),
+    /// To any other node: the last assignment, and the number of changes since the complete one.
+    Wholes(Option<(Box<Assignment>, u64)>),
+}
+
+impl Default for AssignmentSender {
+    fn default() -> Self {
+        Self::Wholes(None)
+    }
+}
+
+impl AssignmentSender {
+    /// For the node that has sent this request.
+    pub fn new(query: &SessionQuery) -> Self {
+        if query.format != TABLE_FORMAT {
+            return Self::default();
+        }
+        let offered = query.tables.split('.').filter_map(|checksum| checksum.parse().ok()).collect();
+        Self::Differences(DifferenceSender { offered, ..DifferenceSender::default() })
+    }
+
+    /// The frames that bring the node to this assignment.
+    ///
+    /// # Errors
+    /// When a message cannot be encoded.
+    pub fn frames(&mut self, parts: &Arc<Parts>, cache: &RowCache) -> serde_json::Result<Vec<Bytes>> {
+        let sent = match self {
+            Self::Differences(sender) => return sender.frames(parts, cache),
+            Self::Wholes(sent) => sent,
+        };
+        let whole = Box::new(parts.whole());
+        let number = sent.as_ref().map_or(0, |(_, number)| number + 1);
+        let message = match sent.as_ref() {
+            None => ManagerMessage::Complete(whole.clone()),
+            Some((old, _)) => {
+                ManagerMessage::Change { number, change: Box::new(AssignmentChange::between(old, &whole)) }
+            }
+        };
+        *sent = Some((whole, number));
+        Ok(vec![encode(&message)?])
+    }
+}
+
+/// See [`AssignmentSender::Differences`].
+#[derive(Debug, Default)]
+pub struct DifferenceSender {
+    /// The checksums of the tables that the node had when it connected, until its first assignment.
+    offered: BTreeSet<u64>,
+    sent: Arc<Parts>,
+    tables: BTreeMap<Topic, SentTable>,
+}
+
+impl DifferenceSender {
+    fn frames(&mut self, parts: &Arc<Parts>, cache: &RowCache) -> serde_json::Result<Vec<Bytes>> {
+        let (offered, mut frames) = (std::mem::take(&mut self.offered), Vec::new());
+        let dropped = self.tables.extract_if(.., |topic, _| !parts.tables.contains_key(topic));
+        let mut tables = Vec::from_iter(dropped.map(|(topic, _)| (topic, None)));
+        for (topic, table) in &parts.tables {
+            let former = self.tables.get(topic);
+            if former.is_some_and(|(former, _)| Arc::ptr_eq(former, table)) {
+                continue;
+            }
+            let (checksum, frame) = cache.step(topic, former, table)?;
+            if !offered.contains(&checksum) {
+                frames.push(frame);
+            }
+            tables.push((topic.clone(), Some(checksum)));
+            self.tables.insert(topic.clone(), (table.clone(), checksum));
+        }
+        let sent = std::mem::replace(&mut self.sent, parts.clone());
+        let own = (sent.address != parts.address || sent.own != parts.own)
+            .then(|| (parts.address, Box::new(AssignmentChange::between(&sent.own, &parts.own))));
+        let difference = Difference { version: parts.version, endpoints_version: parts.endpoints_version, own, tables };
+        frames.push(encode(&ManagerMessage::Difference(difference))?);
+        Ok(frames)
+    }
+}
+
+/// A node cannot follow its manager. It has dropped what it had, and must connect again.
+#[derive(Debug, thiserror::Error)]
+pub enum Mismatch {
+    /// A table is not what the manager has.
+    #[error("the table {0:?} differs from the manager's")]
+    Table(Topic),
+    /// A change is missing.
+    #[error("a change of the assignment is missing")]
+    Missing,
+    /// A change does not fit the tasks.
+    #[error(transparent)]
+    Gap(#[from] Gap),
+    /// A row cannot be read.
+    #[error("read a row")]
+    Row(#[from] serde_json::Error),
+}
+
+/// The node's end. It keeps its tables from one connection to the next.
+#[derive(Debug, Default)]
+pub struct AssignmentReceiver {
+    parts: Parts,
+    checksums: BTreeMap<Topic, u64>,
+    /// From a manager that sends wholes: the last one, and the number of changes since the complete one.
+    whole: Option<(Arc<Assignment>, u64)>,
+}
+
+impl AssignmentReceiver {
+    /// Prepares for a new connection, and returns its request. See [`SessionQuery`] for the arguments.
+    pub fn connect(&mut self, number: u64, since: u64) -> SessionQuery {
+        self.parts = Parts { tables: std::mem::take(&mut self.parts.tables), ..Parts::default() };
+        self.whole = None;
+        let tables = Vec::from_iter(self.checksums.values().take(MAX_OFFERED_TABLES).map(u64::to_string)).join(".");
+        SessionQuery { number, since, format: TABLE_FORMAT, tables }
+    }
+
+    /// Returns the next assignment, if the message completes one.
+    ///
+    /// # Errors
+    /// See [`Mismatch`].
+    pub fn receive(&mut self, message: ManagerMessage) -> Result<Option<Arc<Assignment>>, Mismatch> {
+        let received = match message {
+            ManagerMessage::Rows(rows) => self.change_table(&rows).map(|()| None),
+            ManagerMessage::Difference(difference) => self.complete(difference).map(Some),
+            ManagerMessage::Complete(whole) => Ok(Some(self.keep_whole(*whole, 0))),
+            ManagerMessage::Change { number, change } => self.change_whole(number, *change).map(Some),
+            ManagerMessage::Taken(_) | ManagerMessage::Managers { .. } | ManagerMessage::Role(_) => Ok(None),
+        };
+        received.inspect_err(|_| *self = Self::default())
+    }
+
+    fn change_table(&mut self, rows: &Rows) -> Result<(), Mismatch> {
+        let table = Arc::make_mut(self.parts.tables.entry(rows.topic.clone()).or_default());
+        if rows.whole {
+            table.clear();
+        }
+        let mut fits = true;
+        for text in &rows.removed {
+            fits &= table.remove(&serde_json::from_str::<Row>(text.get())?);
+        }
+        for text in &rows.added {
+            fits &= table.insert(Arc::new(serde_json::from_str(text.get())?));
+        }
+        let sum = self.checksums.entry(rows.topic.clone()).or_default();
+        *sum = checksum(*sum, rows)?;
+        if fits { Ok(()) } else { Err(Mismatch::Table(rows.topic.clone())) }
+    }
+
+    fn complete(&mut self, difference: Difference) -> Result<Arc<Assignment>, Mismatch> {
+        let Difference { version, endpoints_version, own, tables } = difference;
+        let (is_first, tables) = (self.parts.version == 0, BTreeMap::from_iter(tables));
+        self.checksums.retain(|topic, _| tables.get(topic).map_or(!is_first, Option::is_some));
+        self.parts.tables.retain(|topic, _| self.checksums.contains_key(topic));
+        if let Some((topic, _)) = tables.into_iter().find(|(topic, sum)| self.checksums.get(topic) != sum.as_ref()) {
+            return Err(Mismatch::Table(topic));
+        }
+        if let Some((address, change)) = own {
+            (self.parts.address, self.parts.own) = (address, change.apply(&self.parts.own)?);
+        }
+        (self.parts.version, self.parts.endpoints_version) = (version, endpoints_version);
+        Ok(Arc::new(self.parts.whole()))
+    }
+
+    fn change_whole(&mut self, number: u64, change: AssignmentChange) -> Result<Arc<Assignment>, Mismatch> {
+        let (old, _) = self.whole.take().filter(|(_, last)| number == last + 1).ok_or(Mismatch::Missing)?;
+        Ok(self.keep_whole(change.apply(&old)?, number))
+    }
+
+    fn keep_whole(&mut self, whole: Assignment, number: u64) -> Arc<Assignment> {
+        self.whole.insert((Arc::new(whole), number)).0.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_spec::assignment::NetworkAssignment;
+
+    use super::*;
+
+    /// A node on one network with these names.
+    fn parts(version: u64, names: impl IntoIterator<Item = u32>) -> Arc<Parts> {
+        let table = names.into_iter().map(|name| Arc::new(Row::Name(format!("web-{name}"), None))).collect();
+        let networks = vec![NetworkAssignment { name: "net".into(), ..NetworkAssignment::default() }];
+        let tables = [(Topic::Network("net".into()), Arc::new(table))].into();
+        Arc::new(Parts { version, own: Assignment { networks, ..Assignment::default() }, tables, ..Parts::default() })
+    }
+
+    fn receive(node: &mut AssignmentReceiver, frames: &[Bytes]) -> Result<Assignment, Mismatch> {
+        let mut last = None;
+        for frame in frames {
+            last = node.receive(serde_json::from_slice(frame).unwrap())?;
+        }
+        Ok((*last.unwrap()).clone())
+    }
+
+    /// Returns the bytes that it takes.
+    fn send(manager: &mut AssignmentSender, node: &mut AssignmentReceiver, parts: &Arc<Parts>) -> usize {
+        let frames = manager.frames(parts, &RowCache::default()).unwrap();
+        assert_eq!(receive(node, &frames).unwrap(), parts.whole());
+        frames.iter().map(Bytes::len).sum()
+    }
+
+    #[test]
+    fn change_costs_the_same_in_a_large_table() {
+        for size in [10, 10_000] {
+            let mut node = AssignmentReceiver::default();
+            let mut manager = AssignmentSender::new(&node.connect(1, 0));
+            send(&mut manager, &mut node, &parts(1, 0..size));
+            let bytes = send(&mut manager, &mut node, &parts(2, 1..=size));
+            assert!(bytes < 250, "{bytes}");
+            send(&mut manager, &mut node, &Arc::new(Parts { version: 3, ..Parts::default() }));
+            assert_eq!(node.connect(2, 3).tables, "", "it has left the network");
+        }
+    }
+
+    #[test]
+    fn node_that_connects_again_gets_only_the_tables_that_have_changed() {
+        let mut node = AssignmentReceiver::default();
+        let mut connect = |parts| send(&mut AssignmentSender::new(&node.connect(1, 0)), &mut node, &parts);
+        assert!(connect(parts(1, 0..1000)) > 20_000);
+        assert!(connect(parts(2, 0..1000)) < 1000);
+        assert!(connect(parts(3, 1..1000)) > 20_000);
+    }
+
+    #[test]
+    fn node_that_has_missed_rows_notices_it_and_starts_from_nothing() {
+        let (mut node, cache) = (AssignmentReceiver::default(), RowCache::default());
+        let mut manager = AssignmentSender::new(&node.connect(1, 0));
+        send(&mut manager, &mut node, &parts(1, 0..3));
+        let _lost = manager.frames(&parts(2, 0..4), &cache).unwrap();
+        let next = manager.frames(&parts(3, 0..5), &cache).unwrap();
+        assert!(matches!(receive(&mut node, &next), Err(Mismatch::Table(_))));
+        let query = node.connect(2, 1);
+        assert_eq!(query.tables, "");
+        send(&mut AssignmentSender::new(&query), &mut node, &parts(3, 0..5));
+    }
+
+    #[test]
+    fn sessions_share_the_frame_of_a_table() {
+        let (cache, parts) = (RowCache::default(), parts(1, 0..3));
+        let frames = || AssignmentSender::new(&AssignmentReceiver::default().connect(1, 0)).frames(&parts, &cache);
+        assert_eq!(frames().unwrap()[0].as_ptr(), frames().unwrap()[0].as_ptr());
+    }
+
+    #[test]
+    fn node_without_tables_gets_wholes() {
+        let (mut manager, cache) = (AssignmentSender::new(&SessionQuery::default()), RowCache::default());
+        let mut node = AssignmentReceiver::default();
+        for (parts, start) in [(parts(1, 0..3), r#"{"complete":"#), (parts(2, 0..4), r#"{"change":{"number":1,"#)] {
+            let frames = manager.frames(&parts, &cache).unwrap();
+            assert!(frames[0].starts_with(start.as_bytes()));
+            assert_eq!(receive(&mut node, &frames).unwrap(), parts.whole());
+        }
+    }
+}

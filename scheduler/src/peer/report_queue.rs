@@ -1,0 +1,125 @@
+//! Writes the reports of nodes to the log. Those of many nodes share an entry: each entry costs the leader a connection, and every manager
+//! a look at the updates and requests in progress.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::{Command, Report, ReportOrder, State};
+use orch_spec::assignment::{NodeId, NodeReport};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::forward::{Leader, Place};
+
+/// Entries that one manager proposes at once. Reports share an entry only when more nodes than this report at the same time.
+const MAX_ENTRIES_UNDER_WAY: usize = 4;
+/// An entry takes no further report once it has this many statuses: about a megabyte.
+const FULL_ENTRY_STATUSES: usize = 2000;
+/// Pause before an entry that no leader could take is proposed again.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The outcome of a report.
+pub(super) enum Delivery {
+    /// It is in the log, or was refused permanently.
+    Taken,
+    /// The node has reported something newer in the session of this number.
+    Superseded(u64),
+    /// The control plane has stopped.
+    Stopped,
+}
+
+/// The reports of a manager's sessions that wait for the log.
+pub(super) struct ReportQueue {
+    waiting: Mutex<VecDeque<(Report, oneshot::Sender<Delivery>)>>,
+    under_way: Semaphore,
+}
+
+impl Default for ReportQueue {
+    fn default() -> Self {
+        Self { waiting: Mutex::default(), under_way: Semaphore::new(MAX_ENTRIES_UNDER_WAY) }
+    }
+}
+
+impl ReportQueue {
+    /// Like [`propose`], in one entry with the other reports that wait.
+    pub(super) async fn propose(self: &Arc<Self>, leader: &Leader, report: Report) -> Delivery {
+        if !leader.control.read(State::has_batches) {
+            return propose(leader, report).await;
+        }
+        let (reply, delivery) = oneshot::channel();
+        self.waiting.lock().push_back((report, reply));
+        // One task for each report, so none is left waiting. It goes on for the others when this session ends.
+        tokio::spawn(self.clone().propose_waiting(leader.clone()));
+        delivery.await.unwrap_or(Delivery::Stopped)
+    }
+
+    async fn propose_waiting(self: Arc<Self>, leader: Leader) {
+        let _permit = self.under_way.acquire().await;
+        let (reports, mut replies): (Vec<_>, Vec<_>) = self.take_entry().into_iter().unzip();
+        let deliveries = tokio::select! {
+            deliveries = propose_all(&leader, reports) => deliveries,
+            // The nodes repeat their reports in their next sessions.
+            _ = join_all(replies.iter_mut().map(oneshot::Sender::closed)) => return,
+        };
+        for (reply, delivery) in replies.into_iter().zip(deliveries) {
+            let _ = reply.send(delivery);
+        }
+    }
+
+    fn take_entry(&self) -> Vec<(Report, oneshot::Sender<Delivery>)> {
+        let (mut waiting, mut entry, mut statuses) = (self.waiting.lock(), Vec::new(), 0);
+        while statuses < FULL_ENTRY_STATUSES
+            && let Some((report, reply)) = waiting.pop_front()
+        {
+            statuses += if let NodeReport::Tasks(all) = &report.report { all.len() } else { 1 };
+            entry.extend((!reply.is_closed()).then_some((report, reply)));
+        }
+        entry
+    }
+}
+
+async fn propose_all(leader: &Leader, reports: Vec<Report>) -> Vec<Delivery> {
+    if reports.len() > 1 && matches!(persist(leader, Command::Reports(reports.clone())).await, Some(Ok(()))) {
+        return reports.iter().map(|_| Delivery::Taken).collect();
+    }
+    // An entry is refused as a whole, so each report has to learn its own outcome.
+    join_all(reports.into_iter().map(|report| propose(leader, report))).await
+}
+
+/// Proposes a report until it is accepted or refused, or the control plane has stopped.
+pub(super) async fn propose(leader: &Leader, Report { node, turn, report }: Report) -> Delivery {
+    match persist(leader, Command::Report { node: node.clone(), turn, report }).await {
+        None => Delivery::Stopped,
+        Some(Ok(())) => Delivery::Taken,
+        Some(Err(error)) if error.code == ErrorCode::Superseded => {
+            Delivery::Superseded(leader.control.read(|state| last_report(state, &node).session))
+        }
+        Some(Err(error)) => {
+            // Repeating a refused report would block all later ones.
+            tracing::warn!(%node, %error, "refused a report of this node");
+            Delivery::Taken
+        }
+    }
+}
+
+/// Proposes a command until a leader answers; `None` = the control plane has stopped.
+async fn persist(leader: &Leader, command: Command) -> Option<Result<(), ErrorDetail>> {
+    loop {
+        match leader.propose(command.clone()).await {
+            Err(error) if error.code == ErrorCode::Unavailable => {}
+            answer => return Some(answer),
+        }
+        if leader.place() == Place::Here && leader.control.is_gone() {
+            return None;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// The number of the node's last report in this manager's state.
+pub fn last_report(state: &State, node: &NodeId) -> ReportOrder {
+    state.nodes.get(node).map(|node| node.last_report).unwrap_or_default()
+}
