@@ -231,7 +231,7 @@ class OrchHosts:
             subprocess.run(["umount", "-l", self.work / f"host{number}/run"], check=False)
         subprocess.run(["ip", "netns", "del", self.switch], check=False)
         groups = [Path(root) / name for root, names, _ in os.walk("/sys/fs/cgroup") for name in names]
-        for group in sorted((g for g in groups if re.search(rf"{self.instance}[123]\b", str(g))), key=lambda g: -len(str(g))):
+        for group in sorted((g for g in groups if re.search(rf"{self.instance}\d+\b", str(g))), key=lambda g: -len(str(g))):
             try:
                 group.rmdir()
             except OSError:
