@@ -46,10 +46,19 @@ impl State {
                 return Err(Refusal::Superseded { node: node.0.clone(), session: last.session });
             }
         }
+        // The rare reports come first: they settle at once, and must not find the others half done.
+        for &(node, _, report) in reports {
+            if self.record_rare_report(moment, node, report, changes) {
+                self.name_reporter(node);
+            }
+        }
         let mut marks = Marks::default();
         for &(node, _, report) in reports {
             match report {
-                NodeReport::Tasks(statuses) => self.record_statuses(moment, node, statuses, &mut marks, changes),
+                NodeReport::Tasks(statuses) => {
+                    self.record_statuses(moment, node, statuses, &mut marks, changes);
+                    self.name_reporter(node);
+                }
                 NodeReport::Applied { version } => {
                     if let Some(node) = self.nodes.get_mut(node).filter(|node| node.applied < *version) {
                         (node.applied, marks.confirms_drains) = (*version, true);
@@ -59,12 +68,8 @@ impl State {
                     self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));
                     marks.confirms_drains = true;
                 }
-                other => {
-                    self.settle_marks(moment, std::mem::take(&mut marks), changes);
-                    self.record_rare_report(moment, node, other, changes);
-                }
+                _ => {}
             }
-            self.name_reporter(node);
         }
         self.settle_marks(moment, marks, changes);
         for (node, turn) in turns {
@@ -87,10 +92,16 @@ impl State {
         settling.run();
     }
 
-    /// Records and settles a report that leaves no [`Marks`].
-    fn record_rare_report(&mut self, moment: Moment, node: &NodeId, report: &NodeReport, changes: &mut Changes) {
+    /// Records and settles a report that leaves no [`Marks`]. Returns whether it is one.
+    fn record_rare_report(
+        &mut self,
+        moment: Moment,
+        node: &NodeId,
+        report: &NodeReport,
+        changes: &mut Changes,
+    ) -> bool {
         match report {
-            NodeReport::Tasks(_) | NodeReport::Applied { .. } | NodeReport::Ingress(_) => {}
+            NodeReport::Tasks(_) | NodeReport::Applied { .. } | NodeReport::Ingress(_) => return false,
             NodeReport::Facts(facts) => self.record_facts(moment, node, facts, changes),
             NodeReport::NetworksRemoved(names) => self.record_removed_networks(moment, node, names, changes),
             NodeReport::VolumesRemoved(names) => self.record_removed_volumes(moment, node, names, changes),
@@ -116,6 +127,7 @@ impl State {
             }
             NodeReport::Underlay(failures) => self.record_underlay(moment, node, failures, changes),
         }
+        true
     }
 
     fn record_statuses(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::{Command, Report, ReportOrder, State};
-use orch_spec::assignment::{NodeId, NodeReport};
+use orch_spec::assignment::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -16,8 +16,8 @@ use super::forward::{Leader, Place};
 
 /// Entries that one manager proposes at once. Reports share an entry only when more nodes than this report at the same time.
 const MAX_ENTRIES_UNDER_WAY: usize = 4;
-/// An entry takes no further report once it has this many statuses: about a megabyte.
-const FULL_ENTRY_STATUSES: usize = 2000;
+/// An entry of several reports is no larger than this, bytes.
+const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// Pause before an entry that no leader could take is proposed again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -31,9 +31,15 @@ pub(super) enum Delivery {
     Stopped,
 }
 
+struct Waiting {
+    report: Report,
+    bytes: usize,
+    reply: oneshot::Sender<Delivery>,
+}
+
 /// The reports of a manager's sessions that wait for the log.
 pub(super) struct ReportQueue {
-    waiting: Mutex<VecDeque<(Report, oneshot::Sender<Delivery>)>>,
+    waiting: Mutex<VecDeque<Waiting>>,
     under_way: Semaphore,
 }
 
@@ -50,7 +56,8 @@ impl ReportQueue {
             return propose(leader, report).await;
         }
         let (reply, delivery) = oneshot::channel();
-        self.waiting.lock().push_back((report, reply));
+        let bytes = serde_json::to_vec(&report).map_or(0, |text| text.len());
+        self.waiting.lock().push_back(Waiting { report, bytes, reply });
         // One task for each report, so none is left waiting. It goes on for the others when this session ends.
         tokio::spawn(self.clone().propose_waiting(leader.clone()));
         delivery.await.unwrap_or(Delivery::Stopped)
@@ -58,7 +65,8 @@ impl ReportQueue {
 
     async fn propose_waiting(self: Arc<Self>, leader: Leader) {
         let _permit = self.under_way.acquire().await;
-        let (reports, mut replies): (Vec<_>, Vec<_>) = self.take_entry().into_iter().unzip();
+        let (reports, mut replies): (Vec<_>, Vec<_>) =
+            self.take_entry().into_iter().map(|it| (it.report, it.reply)).unzip();
         let deliveries = tokio::select! {
             deliveries = propose_all(&leader, reports) => deliveries,
             // The nodes repeat their reports in their next sessions.
@@ -69,13 +77,13 @@ impl ReportQueue {
         }
     }
 
-    fn take_entry(&self) -> Vec<(Report, oneshot::Sender<Delivery>)> {
-        let (mut waiting, mut entry, mut statuses) = (self.waiting.lock(), Vec::new(), 0);
-        while statuses < FULL_ENTRY_STATUSES
-            && let Some((report, reply)) = waiting.pop_front()
-        {
-            statuses += if let NodeReport::Tasks(all) = &report.report { all.len() } else { 1 };
-            entry.extend((!reply.is_closed()).then_some((report, reply)));
+    fn take_entry(&self) -> Vec<Waiting> {
+        let (mut waiting, mut entry, mut bytes) = (self.waiting.lock(), Vec::new(), 0);
+        while let Some(next) = waiting.pop_front_if(|next| entry.is_empty() || bytes + next.bytes <= MAX_ENTRY_BYTES) {
+            if !next.reply.is_closed() {
+                bytes += next.bytes;
+                entry.push(next);
+            }
         }
         entry
     }
@@ -108,7 +116,12 @@ pub(super) async fn propose(leader: &Leader, Report { node, turn, report }: Repo
 /// Proposes a command until a leader answers; `None` = the control plane has stopped.
 async fn persist(leader: &Leader, command: Command) -> Option<Result<(), ErrorDetail>> {
     loop {
-        match leader.propose(command.clone()).await {
+        let answer = tokio::select! {
+            answer = leader.propose(command.clone()) => answer,
+            // A leader without power never answers, and other reports wait for this one.
+            () = leader_is_replaced(leader) => continue,
+        };
+        match answer {
             Err(error) if error.code == ErrorCode::Unavailable => {}
             answer => return Some(answer),
         }
@@ -119,7 +132,38 @@ async fn persist(leader: &Leader, command: Command) -> Option<Result<(), ErrorDe
     }
 }
 
+/// Returns a moment after another manager leads: by then the answer of a leader that has handed over has arrived.
+async fn leader_is_replaced(leader: &Leader) {
+    let mut leadership = leader.control.leadership();
+    let former = leadership.borrow().leader.clone();
+    // The sender lives as long as `leader`.
+    let _ = leadership.wait_for(|now| former.is_some() && now.leader.is_some() && now.leader != former).await;
+    tokio::time::sleep(RETRY_DELAY).await;
+}
+
 /// The number of the node's last report in this manager's state.
 pub fn last_report(state: &State, node: &NodeId) -> ReportOrder {
     state.nodes.get(node).map(|node| node.last_report).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_spec::assignment::NodeReport;
+
+    use super::*;
+
+    #[test]
+    fn entry_is_limited_in_bytes_and_has_no_report_of_an_ended_session() {
+        let (queue, mut sessions) = (ReportQueue::default(), Vec::new());
+        let half = MAX_ENTRY_BYTES / 2;
+        for (node, bytes) in [("a", half), ("ended", 1), ("b", half), ("c", 1), ("huge", 4 * half), ("d", 1)] {
+            let report =
+                Report { node: node.into(), turn: ReportOrder::default(), report: NodeReport::Tasks(Vec::new()) };
+            let (reply, session) = oneshot::channel();
+            sessions.extend((node != "ended").then_some(session));
+            queue.waiting.lock().push_back(Waiting { report, bytes, reply });
+        }
+        let next = |_| Vec::from_iter(queue.take_entry().into_iter().map(|it| it.report.node.0)).join(" ");
+        assert_eq!(Vec::from_iter((0..5).map(next)), ["a b", "c", "huge", "d", ""]);
+    }
 }
