@@ -122,26 +122,22 @@ impl Agent {
         self.said_gone.clear();
     }
 
-    /// Receives a message; returns whether the session continues.
+    /// Receives a message; returns whether it completes an assignment.
     pub(crate) fn receive(&mut self, assigned: ManagerMessage) -> bool {
         let Some(session) = &mut self.session else { return false };
         if let ManagerMessage::Taken(number) = assigned {
             self.outbox.taken(number);
         }
-        if let Some(new) = self.receiver.receive(assigned).expect("I3: a node follows its manager") {
-            let (name, version, former) = (&self.name, new.version, self.assigned.version);
-            let is_first = !std::mem::replace(&mut session.has_all, true);
-            assert!(
-                version > former || is_first && version == former,
-                "N1: {name} got version {version} after {former}"
-            );
-            assert!(
-                !is_first || version >= self.floor,
-                "N1: {name} got version {version} after a restart, and {} was acknowledged before",
-                self.floor
-            );
-            self.assigned = (*new).clone();
-        }
+        let Some(new) = self.receiver.receive(assigned).expect("I3: a node follows its manager") else { return false };
+        let (name, version, former) = (&self.name, new.version, self.assigned.version);
+        let is_first = !std::mem::replace(&mut session.has_all, true);
+        assert!(version > former || is_first && version == former, "N1: {name} got version {version} after {former}");
+        assert!(
+            !is_first || version >= self.floor,
+            "N1: {name} got version {version} after a restart, and {} was acknowledged before",
+            self.floor
+        );
+        self.assigned = (*new).clone();
         true
     }
 

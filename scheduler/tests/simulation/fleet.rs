@@ -412,8 +412,7 @@ impl World {
         let assigned = serde_json::from_slice(bytes).expect("a message of ours");
         // A single manager may have lost what no client waited for.
         agent.floor = agent.floor.min(self.oracle.last_acknowledged);
-        agent.receive(assigned);
-        if agent.assigned.version > 0 {
+        if agent.receive(assigned) {
             self.oracle.assigned.has(&agent.name, &agent.assigned);
         }
     }
