@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod port;
+mod sender;
 mod tun;
 
 use std::fs::File;

@@ -5,6 +5,8 @@ use std::io;
 use gotatun::udp::socket::{UdpSocket, UdpSocketFactory};
 use gotatun::udp::{UdpTransportFactory, UdpTransportFactoryParams};
 
+use crate::sender::Sender;
+
 /// Buffers of the socket, for the bursts of a gigabit. The kernel grants at most `net.core.rmem_max`.
 const BUFFER_BYTES: Option<usize> = Some(4 << 20);
 
@@ -12,10 +14,10 @@ const BUFFER_BYTES: Option<usize> = Some(4 << 20);
 pub(crate) struct Port(Option<(u16, UdpSocket)>);
 
 impl UdpTransportFactory for Port {
-    type Send = UdpSocket;
+    type Send = Sender;
     type Recv = UdpSocket;
 
-    async fn bind(&mut self, wanted: &UdpTransportFactoryParams) -> io::Result<(UdpSocket, UdpSocket)> {
+    async fn bind(&mut self, wanted: &UdpTransportFactoryParams) -> io::Result<(Sender, UdpSocket)> {
         let socket = match self.0.take() {
             Some((port, socket)) if port == wanted.port => socket,
             _ => {
@@ -26,6 +28,6 @@ impl UdpTransportFactory for Port {
             }
         };
         self.0 = Some((wanted.port, socket.clone()));
-        Ok((socket.clone(), socket))
+        Ok((Sender(socket.clone()), socket))
     }
 }
