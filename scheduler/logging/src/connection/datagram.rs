@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use orch_spec::log_driver::Format;
 use tokio::net::{UdpSocket, UnixDatagram};
+use tokio::time::{Instant, sleep_until};
 
 use super::resolver::resolve;
 use crate::format::Chunk;
@@ -14,8 +15,10 @@ use crate::format::gelf::Packer;
 
 /// UDP has no flow control, and a receiver's default buffer holds about twice as many short messages.
 const UDP_BURST_MESSAGES: usize = 128;
-/// After each burst: the shortest time of the timer.
-const UDP_BURST_DELAY: Duration = Duration::from_millis(1);
+/// From the start of a burst to that of the next, as the receiver also reads during a burst. The shortest time of the timer.
+const UDP_BURST_INTERVAL: Duration = Duration::from_millis(1);
+/// Compressing can fill that interval, while a receiver on this host waits for the same core. It gets several turns in each burst.
+const UDP_YIELD_MESSAGES: usize = UDP_BURST_MESSAGES / 4;
 
 pub(super) enum Datagrams {
     Udp(UdpSocket, Option<Box<Packer>>),
@@ -41,6 +44,7 @@ impl Datagrams {
     /// Returns the number of each chunk's messages that are too large.
     pub(super) async fn send(&mut self, chunks: &[Arc<Chunk>]) -> io::Result<Vec<u64>> {
         let (mut refused, mut sent) = (vec![0; chunks.len()], 0_usize);
+        let mut burst_start = Instant::now();
         for (chunk, refused) in chunks.iter().zip(&mut refused) {
             for message in chunk.messages() {
                 match self.send_message(message).await {
@@ -48,8 +52,12 @@ impl Datagrams {
                     other => other?,
                 }
                 sent += 1;
+                if sent.is_multiple_of(UDP_YIELD_MESSAGES) && matches!(self, Self::Udp(..)) {
+                    std::thread::yield_now();
+                }
                 if sent.is_multiple_of(UDP_BURST_MESSAGES) && matches!(self, Self::Udp(..)) {
-                    tokio::time::sleep(UDP_BURST_DELAY).await;
+                    sleep_until(burst_start + UDP_BURST_INTERVAL).await;
+                    burst_start = Instant::now();
                 }
             }
         }
