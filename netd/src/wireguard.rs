@@ -254,6 +254,7 @@ impl Wireguard {
             change.identity = Some((key, encryption.port));
         }
         if change.identity.is_some() || !change.set.is_empty() || !change.remove.is_empty() {
+            let affected = device::affected(&peers, &change);
             let action = format!("configure WireGuard on UDP port {}", encryption.port);
             match &mut self.kernel {
                 Some(kernel) => {
@@ -264,8 +265,7 @@ impl Wireguard {
                 ),
             }
             // Peers would send on a session that is gone, and notice that only after 15 seconds.
-            let active = peers.values().filter_map(|peer| peer.endpoint.and(peer.address));
-            self.knock(inner(underlay.address, encryption.number).address, active.collect(), underlay.port);
+            self.knock(inner(underlay.address, encryption.number).address, affected, underlay.port);
         }
         self.peers = peers;
         Ok(observed)
@@ -285,12 +285,13 @@ impl Wireguard {
     pub(crate) fn check(&mut self) -> Option<EncryptionStatus> {
         let (underlay, encryption) = self.desired.clone()?;
         let device = self.reconcile(underlay, &encryption);
-        let recent = device.iter().flat_map(|device| &device.peers).filter(|(_, age)| device::is_recent(*age));
-        let recent: BTreeSet<Key> = recent.map(|(peer, _)| peer.key).collect();
-        let has_session = |node: &IpAddr| encryption.peers[node].key.is_some_and(|key| recent.contains(&key));
-        let (reached, unreached): (BTreeSet<IpAddr>, _) = encryption.peers.keys().copied().partition(has_session);
+        let observed = device.iter().flat_map(|device| &device.peers);
+        let ages: BTreeMap<Key, u64> = observed.filter_map(|(peer, age)| Some((peer.key, (*age)?))).collect();
+        let age = |node: &IpAddr| ages.get(&encryption.peers[node].key?).copied();
+        let reached = encryption.peers.keys().copied().filter(|node| device::is_recent(age(node))).collect();
+        let due = encryption.peers.keys().filter(|node| device::is_due(age(node)));
         let own = inner(underlay.address, encryption.number).address;
-        self.knock(own, unreached.iter().map(|node| encryption.inner_of(*node)).collect(), underlay.port);
+        self.knock(own, due.map(|node| encryption.inner_of(*node)).collect(), underlay.port);
         Some(EncryptionStatus {
             link: device.map(|_| if self.kernel.is_some() { Implementation::Kernel } else { Implementation::User }),
             mtu: self.link.as_ref().map_or(0, |link| link.mtu.saturating_sub(overhead(own))),

@@ -15,6 +15,8 @@ use crate::tunnel::inner;
 pub const KEEPALIVE_SECONDS: u16 = 25;
 /// A session lasts 180 seconds, and the next keepalive renews it.
 const MAX_HANDSHAKE_AGE_SECONDS: u64 = 180 + KEEPALIVE_SECONDS as u64 + 10;
+/// From 120 seconds on, data renews a session. In user space a keepalive does not, and the peer would count as unreached at the session's end.
+const RENEWAL_AGE_SECONDS: u64 = 150;
 
 /// An interface as observed.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -53,6 +55,20 @@ pub struct Change {
 
 pub(super) fn is_recent(handshake: Option<u64>) -> bool {
     handshake.is_some_and(|age| age <= MAX_HANDSHAKE_AGE_SECONDS)
+}
+
+/// Whether a peer needs a packet that starts a handshake.
+pub(super) fn is_due(handshake: Option<u64>) -> bool {
+    handshake.is_none_or(|age| age >= RENEWAL_AGE_SECONDS)
+}
+
+/// The inner addresses of the peers that may lack a session after a change, and with which this node begins handshakes.
+pub(super) fn affected(desired: &BTreeMap<Key, Peer>, change: &Change) -> Vec<IpAddr> {
+    let address = |peer: &Peer| peer.endpoint.and(peer.address);
+    match change.identity {
+        Some(_) => desired.values().filter_map(address).collect(),
+        None => change.set.iter().filter_map(|peer| address(desired.get(&peer.key)?)).collect(),
+    }
 }
 
 /// The peers that an interface must have.
@@ -95,6 +111,23 @@ mod tests {
             endpoint: endpoint.parse().ok(),
             keeps_alive: true,
         }
+    }
+
+    #[test]
+    fn session_is_renewed_before_its_end() {
+        assert_eq!([None, Some(119), Some(170)].map(is_due), [true, false, true]);
+    }
+
+    #[test]
+    fn only_a_new_identity_affects_unchanged_peers() {
+        let known = at("192.0.2.1:14790");
+        let joined = Peer { key: Key([2; 32]), address: "240.0.0.2".parse().ok(), ..at("192.0.2.2:14790") };
+        let changing = Peer { key: Key([3; 32]), endpoint: None, ..known };
+        let desired = [known, joined, changing].map(|peer| (peer.key, peer)).into();
+        let mut change = plan(&desired, &desired, &Device { peers: vec![(known, Some(5))], ..Device::default() });
+        assert_eq!(affected(&desired, &change), [joined.address.unwrap()]);
+        change.identity = Some((PrivateKey([4; 32]), 14790));
+        assert_eq!(affected(&desired, &change), [known, joined].map(|peer| peer.address.unwrap()));
     }
 
     #[test]
