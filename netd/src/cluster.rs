@@ -35,6 +35,17 @@ pub struct DesiredCluster {
     pub encryption: Option<Encryption>,
 }
 
+impl DesiredCluster {
+    /// Whether the two differ at most in their services, and in the containers of their overlay networks.
+    pub(crate) fn has_same_tunnels_and_ports(&self, other: &Self) -> bool {
+        let Self { version: _, services: _, underlay, peers, overlays, mesh, encryption } = self;
+        let settings =
+            |Overlay { network, vni, underlay_mtu, remote: _ }: &Overlay| (network.clone(), *vni, *underlay_mtu);
+        (underlay, peers, mesh, encryption) == (&other.underlay, &other.peers, &other.mesh, &other.encryption)
+            && overlays.iter().map(settings).eq(other.overlays.iter().map(settings))
+    }
+}
+
 /// The network below the tunnels, as seen from this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Underlay {

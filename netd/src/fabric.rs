@@ -5,8 +5,9 @@
 //! [`crate::Netd::sync`].
 
 mod install;
+mod remotes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ use crate::state::Networks;
 use crate::tunnel::{self, Tunnel, TunnelSetup, overhead};
 use crate::wireguard::Wireguard;
 use install::Installed;
+use remotes::Remotes;
 
 /// Tunnels, services and cluster-wide ports. Its locks are taken before the host's.
 #[derive(Debug)]
@@ -51,6 +53,8 @@ struct ClusterState {
     mtu: Option<(IpAddr, u32)>,
     /// What the kernel has; `None` when it must be read again.
     installed: Option<Installed>,
+    /// All tunnels and ports of `desired` were applied without a failure.
+    is_applied: bool,
 }
 
 impl ClusterState {
@@ -130,6 +134,48 @@ impl Fabric {
 
     /// Applies tunnels and ports, and returns the previous desired state. [`Fabric::apply_services`] does the rest.
     pub(crate) fn apply_tunnels_and_ports(
+        &self,
+        desired: &DesiredCluster,
+        networks: &Networks,
+        report: &mut ClusterReport,
+    ) -> Result<Arc<DesiredCluster>, NetdError> {
+        let was_applied = std::mem::take(&mut self.cluster().is_applied);
+        let before = if was_applied && self.desired().has_same_tunnels_and_ports(desired) {
+            let before = self.save(desired)?;
+            if !self.update_remotes(report) {
+                self.update_tunnels(networks, true, report);
+            }
+            before
+        } else {
+            self.apply_all(desired, networks, report)?
+        };
+        let has_ports = self.ports.lock().has_all(desired);
+        self.cluster().is_applied = has_ports && report.is_applied();
+        Ok(before)
+    }
+
+    /// Changes only the entries of containers on other nodes. Returns whether the cached state has allowed that.
+    fn update_remotes(&self, report: &mut ClusterReport) -> bool {
+        let mut cluster = self.cluster();
+        let Some(mut installed) = cluster.installed.take() else { return false };
+        let remotes = Remotes::between(&installed.cluster, &cluster.desired);
+        let tunnels = TunnelSetup { tunnels: installed.setup.tunnels.clone(), ..TunnelSetup::default() };
+        let [desired, observed] =
+            [&cluster.desired, &installed.cluster].map(|it| self.with_remotes(tunnels.clone(), it, &remotes));
+        let plan = tunnel::plan(&desired, &observed);
+        if !install::execute(&self.host, &plan, &mut installed.indices).is_empty() {
+            return false;
+        }
+        report.done.extend(plan.iter().map(ToString::to_string));
+        cluster.installed = Some(Installed { cluster: Arc::clone(&cluster.desired), ..installed });
+        true
+    }
+
+    fn with_remotes(&self, setup: TunnelSetup, desired: &DesiredCluster, remotes: &Remotes) -> TunnelSetup {
+        remotes.add(setup, desired, |network| self.host.names.tunnel(network))
+    }
+
+    fn apply_all(
         &self,
         desired: &DesiredCluster,
         networks: &Networks,
@@ -228,7 +274,7 @@ impl Fabric {
         tunnels
     }
 
-    /// The tunnels that must exist.
+    /// The tunnels that must exist, without the entries of containers on overlay networks.
     fn desired_tunnels(&self, cluster: &mut ClusterState, networks: &Networks) -> Result<TunnelSetup, NetdError> {
         let mut setup = TunnelSetup::default();
         let desired = &Arc::clone(&cluster.desired);
@@ -247,13 +293,6 @@ impl Fabric {
             let Some(network) = networks.get(&overlay.network) else { continue };
             let name = names.tunnel(&overlay.network);
             let bridge = &network.record.bridge;
-            for remote in &overlay.remote {
-                let Some(mac) = remote.mac() else { continue };
-                setup.fdb.insert((name.clone(), mac), remote.node);
-                for address in remote.addresses() {
-                    setup.neighbours.insert((bridge.clone(), address), mac);
-                }
-            }
             let tunnel = Tunnel {
                 vni: overlay.vni,
                 local: underlay.local(),
@@ -271,7 +310,8 @@ impl Fabric {
         Ok(setup)
     }
 
-    fn observe_tunnels(&self, networks: &Networks) -> Result<Installed, NetdError> {
+    /// All tunnels and entries in the kernel, and the indices of interfaces.
+    fn observe_tunnels(&self, networks: &Networks) -> Result<(TunnelSetup, BTreeMap<String, u32>), NetdError> {
         let bridges: BTreeSet<String> = networks.values().map(|network| network.record.bridge.clone()).collect();
         let ours = Ours {
             tunnel_prefix: &self.host.names.tunnel_prefix(),
@@ -280,8 +320,7 @@ impl Fabric {
             preferences: mesh::rule_preferences(),
         };
         let observed = self.host.links().tunnel_setup(&ours);
-        let (setup, indices) = observed.map_err(NetdError::link("list tunnels and their entries"))?;
-        Ok(Installed { setup, indices })
+        observed.map_err(NetdError::link("list tunnels and their entries"))
     }
 
     /// Makes the kernel's tunnels match the desired state. `read`: reads the kernel's state instead of using the cached one.
@@ -300,12 +339,14 @@ impl Fabric {
         let (mut failed, mesh_link) = (Vec::new(), self.host.names.mesh());
         for _ in 0..attempts {
             let configured = cached.as_ref().and_then(|cached| cached.indices.get(&mesh_link).copied());
-            let observed = match cached.take().map_or_else(|| self.observe_tunnels(networks), Ok) {
+            let same_tunnels = cached.as_ref().filter(|it| it.setup.tunnels == desired.tunnels);
+            let remotes = same_tunnels.map_or(Remotes::All, |it| Remotes::between(&it.cluster, &cluster.desired));
+            let known = cached.take().map(|it| (self.with_remotes(it.setup, &it.cluster, &remotes), it.indices));
+            let (observed, mut indices) = match known.map_or_else(|| self.observe_tunnels(networks), Ok) {
                 Ok(observed) => observed,
                 Err(error) => return report.failed.push(error),
             };
-            let plan = tunnel::plan(&desired, &observed.setup);
-            let mut indices = observed.indices;
+            let plan = tunnel::plan(&self.with_remotes(desired.clone(), &cluster.desired, &remotes), &observed);
             failed = install::execute(&self.host, &plan, &mut indices);
             // An interface that is new or recreated has another index.
             if let Some(index) = indices.get(&mesh_link).filter(|index| configured != Some(**index)) {
@@ -313,7 +354,7 @@ impl Fabric {
             }
             if failed.is_empty() {
                 report.done.extend(plan.iter().map(ToString::to_string));
-                cluster.installed = Some(Installed { setup: desired, indices });
+                cluster.installed = Some(Installed { setup: desired, cluster: Arc::clone(&cluster.desired), indices });
                 return;
             }
         }

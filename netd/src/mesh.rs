@@ -77,13 +77,11 @@ pub(crate) fn rule_preferences() -> std::ops::Range<u32> {
 /// Numbers these peers: known ones keep their number, new ones get the lowest free ones.
 pub(crate) fn assign_numbers(peers: &[IpAddr], before: &NodeNumbers) -> NodeNumbers {
     let mut numbers: NodeNumbers = peers.iter().filter_map(|peer| Some((*peer, *before.get(peer)?))).collect();
-    let mut used: BTreeSet<u16> = numbers.values().copied().collect();
+    let used: BTreeSet<u16> = numbers.values().copied().collect();
+    let mut free = (1..=MAX_PEERS).filter(|number| !used.contains(number));
     for peer in peers {
-        if !numbers.contains_key(peer)
-            && let Some(free) = (1..=MAX_PEERS).find(|number| !used.contains(number))
-        {
-            used.insert(free);
-            numbers.insert(*peer, free);
+        if !numbers.contains_key(peer) {
+            numbers.extend(free.next().map(|number| (*peer, number)));
         }
     }
     numbers
@@ -110,9 +108,13 @@ pub(crate) fn tunnel_mac(node: IpAddr) -> Mac {
 }
 
 /// The backends of a port that can be reached: those on this node and on peers.
-fn reachable<'a>(port: &'a MeshPort, desired: &'a DesiredCluster) -> impl Iterator<Item = &'a MeshBackend> {
+fn reachable<'a>(
+    port: &'a MeshPort,
+    desired: &'a DesiredCluster,
+    numbers: &'a NodeNumbers,
+) -> impl Iterator<Item = &'a MeshBackend> {
     port.backends.iter().filter(|backend| match remote_node(backend, desired) {
-        Some(node) => desired.peers.contains(&node),
+        Some(node) => numbers.contains_key(&node),
         None => true,
     })
 }
@@ -168,13 +170,15 @@ pub(crate) fn add_tunnel(
     let containers = RouteRule { preference: last, mark: None, action: RouteAction::Table(FIRST_ROUTE_TABLE) };
     setup.rules.extend([skip, containers]);
     let ports = previous.into_iter().chain([mesh]).flat_map(|mesh| &mesh.ports);
-    let of_ports =
-        ports.flat_map(|port| reachable(port, desired)).filter_map(|it| Some((it.address, remote_node(it, desired)?)));
+    let of_ports = ports
+        .flat_map(|port| reachable(port, desired, numbers))
+        .filter_map(|it| Some((it.address, remote_node(it, desired)?)));
+    let mut hops = BTreeMap::new();
     for (container, node) in of_ports.chain(mesh.containers.iter().copied()) {
-        let Some(number) = numbers.get(&node) else { continue };
-        let node = next_hop(node, *number);
         // If two backends have the same address, the later one counts.
-        setup.routes.retain(|route| route.to != Some(container));
+        hops.extend(numbers.get(&node).map(|number| (container, next_hop(node, *number))));
+    }
+    for (container, node) in hops {
         setup.routes.insert(Route { table: FIRST_ROUTE_TABLE, to: Some(container), node, link: link.clone() });
     }
 }
@@ -209,7 +213,7 @@ pub(crate) fn elements(
         };
         let element = ruleset::protocol_port(host, port.protocol, port.port);
         elements.push((if host.is_some() { Set::MeshPortsAt } else { Set::MeshPorts }, element.clone()));
-        let mut backends: Vec<&MeshBackend> = reachable(port, desired).collect();
+        let mut backends: Vec<&MeshBackend> = reachable(port, desired, numbers).collect();
         backends.sort();
         let weights: Vec<(IpAddr, u16)> =
             backends.iter().map(|backend| (backend.address.into(), backend.weight)).collect();

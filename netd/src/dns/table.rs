@@ -103,7 +103,7 @@ struct Suffix {
 }
 
 /// The names of a network. Cloning copies two maps of shared records: some tens of microseconds for a thousand names.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkRecords {
     suffixes: Vec<Suffix>,
     subnets: Vec<Prefix>,
@@ -182,6 +182,30 @@ impl NetworkRecords {
         Ok(())
     }
 
+    /// Adds any number of addresses to a name, and creates the name if necessary. Idempotent.
+    ///
+    /// # Errors
+    /// When the name is invalid.
+    pub fn add_all(
+        &mut self,
+        name: &str,
+        kind: RecordKind,
+        addresses: impl Iterator<Item = IpAddr>,
+    ) -> Result<(), NameError> {
+        let NameRecord { v4, v6, .. } = self.record(name, kind)?;
+        for address in addresses {
+            match address {
+                IpAddr::V4(address) => v4.push(address),
+                IpAddr::V6(address) => v6.push(address),
+            }
+        }
+        v4.sort();
+        v4.dedup();
+        v6.sort();
+        v6.dedup();
+        Ok(())
+    }
+
     fn record(&mut self, name: &str, kind: RecordKind) -> Result<&mut NameRecord, NameError> {
         let name: Arc<str> = canonical(name)?.into();
         let record =
@@ -219,6 +243,11 @@ impl NetworkRecords {
     pub fn set_reverse(&mut self, address: IpAddr, name: &str) -> Result<(), NameError> {
         self.reverse.insert(address, canonical(name)?.into());
         Ok(())
+    }
+
+    /// Removes the name for reverse queries of `address`.
+    pub fn remove_reverse(&mut self, address: IpAddr) {
+        self.reverse.remove(&address);
     }
 
     /// The record of a name (in lower case, without final dot).

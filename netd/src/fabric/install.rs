@@ -1,9 +1,11 @@
 //! Carries out plans for tunnels.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use nix::errno::Errno;
 
+use crate::cluster::DesiredCluster;
 use crate::error::NetdError;
 use crate::host::Host;
 use crate::link::LinkBatch;
@@ -12,7 +14,10 @@ use crate::tunnel::{TunnelOp, TunnelSetup};
 /// The tunnels in the kernel, and the indices of interfaces by name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Installed {
+    /// Without the entries of containers on overlay networks, …
     pub(super) setup: TunnelSetup,
+    /// … which are those of this state.
+    pub(super) cluster: Arc<DesiredCluster>,
     pub(super) indices: BTreeMap<String, u32>,
 }
 
