@@ -8,40 +8,52 @@ import { badge, card, empty, eventTable, serviceAddress, siteLink, square, stack
 import { readEvents, state } from './state.js';
 import { byTrouble } from './status.js';
 
+// The page draws all cards again with every change.
+const MAX_NODE_CARDS = 60;
+
+const tasksOf = node => node.tasks.filter(task => task.owner && task.status.state !== 'exited');
+
+const labelsOf = node => Object.entries({ ...node.engine_labels, ...node.labels }).filter(([name]) => !name.startsWith('orch.')).map(pair => pair.join('='));
+
+const nodeMatches = node => state.matches([node.hostname, node.role, node.state, ...labelsOf(node), ...tasksOf(node).map(task => task.container_name)].join(' '));
+
+const warningsOf = node => [
+  ...Object.entries(node.underlay).map(pair => pair.join(': ')),
+  ...node.unpublished,
+  ...node.faulty.map(service => `tasks of ${service} keep failing here`),
+  ...['outdated', 'rejected'].includes(node.certificate) ? [`its certificate is ${node.certificate}`] : [],
+];
+
 function nodeCard(node) {
-  const tasks = state.tasks.filter(task => task.node === node.id && task.owner && task.status.state !== 'exited');
-  const labels = Object.entries({ ...node.engine_labels, ...node.labels }).filter(([name]) => !name.startsWith('orch.')).map(pair => pair.join('='));
-  if (!state.matches([node.hostname, node.role, node.state, ...labels, ...tasks.map(task => task.container_name)].join(' '))) return;
   const isActive = node.availability === 'active';
   const tone = { ready: isActive ? 'good' : 'idle', suspect: 'warn' }[node.state] ?? 'bad';
-  const problems = [
-    ...Object.entries(node.underlay).map(pair => pair.join(': ')),
-    ...node.unpublished,
-    ...node.faulty.map(service => `tasks of ${service} keep failing here`),
-    ...['outdated', 'rejected'].includes(node.certificate) ? [`its certificate is ${node.certificate}`] : [],
-  ];
   const reserved = (value, max, format) => [h('progress', { max, value }), ` ${format(value)} of ${format(max)}`];
   const [cpu, memory] = usageCells(node.id);
   const facts = {
     Role: node.leader ? `${node.role}, leader` : node.role,
     Address: node.address,
     Version: `${node.version}, ${node.platform}`,
-    Labels: labels.join(', '),
+    Labels: labelsOf(node).join(', '),
     'Processor of tasks': cpu,
     'Memory of tasks': memory,
     'Processors reserved': reserved(node.reserved_cpus / 1e9, node.cpus, String),
     'Memory reserved': reserved(node.reserved_memory, node.memory, memorySize),
   };
   return card([node.hostname, badge({ tone, text: isActive ? node.state : `${node.state}, ${node.availability}` })],
-    problems.map(text => h('p.notice.warn', text)),
+    warningsOf(node).map(text => h('p.notice.warn', text)),
     h('dl', Object.entries(facts).map(([name, value]) => value && [h('dt', name), h('dd', value)])),
-    h('div.chips', tasks.map(task => h('a.chip', { key: task.id, href: serviceAddress(task.owner) }, square(task), task.container_name))));
+    h('div.chips', tasksOf(node).map(task => h('a.chip', { key: task.id, href: serviceAddress(task.owner) }, square(task), task.container_name))));
 }
 
 export const nodesView = {
   draw() {
-    const cards = state.nodes.toSorted((a, b) => (a.state === 'ready') - (b.state === 'ready')).map(nodeCard);
-    return cards.some(Boolean) ? h('div.nodes', cards) : card('Nodes', empty('A client that is bound to stacks sees no nodes.'));
+    const urgency = node => node.state !== 'ready' ? 2 : Math.sign(warningsOf(node).length);
+    const nodes = state.nodes.filter(nodeMatches).sort((a, b) => urgency(b) - urgency(a));
+    if (!nodes.length) return card('Nodes', empty('A client that is bound to stacks sees no nodes.'));
+    return [
+      nodes.length > MAX_NODE_CARDS && h('p.dim', `${MAX_NODE_CARDS} of ${nodes.length} nodes, those in trouble first. The filter finds the others.`),
+      h('div.nodes', nodes.slice(0, MAX_NODE_CARDS).map(nodeCard)),
+    ];
   },
 };
 

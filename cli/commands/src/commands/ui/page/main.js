@@ -20,6 +20,8 @@ const USAGE_MS = 2000;
 // Pause between reads during a burst of events, and between attempts to reach a lost agent.
 const READ_PAUSE_MS = 30;
 const RETRY_MS = 1000;
+// Each read costs the manager time for each task, so a large cluster is read less often.
+const READ_PAUSE_MS_PER_TASK = 0.2;
 
 const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 let current = {};
@@ -61,7 +63,7 @@ async function read() {
       state.error = error;
     }
     draw();
-    await sleep(READ_PAUSE_MS);
+    await sleep(Math.max(READ_PAUSE_MS, state.tasks.length * READ_PAUSE_MS_PER_TASK));
   }
   isReading = false;
   poll = setTimeout(read, document.hidden ? HIDDEN_POLL_MS : state.error ? RETRY_MS : POLL_MS);

@@ -44,15 +44,17 @@ export async function readState() {
   Object.assign(state, { session, stacks, tasks, nodes, routes, problems, services: join(services, tasks, nodes, routes, problems) });
 }
 
-/** Gives services their tasks, routes and summaries. The runs of a job, which are services in the API, become part of it. */
+/** Gives nodes their tasks, and services their tasks, routes and summaries. The runs of a job, which are services in the API, become part of it. */
 function join(services, tasks, nodes, routes, problems) {
   const byName = new Map(services.map(service => [`${service.stack}/${service.name}`, Object.assign(service, { tasks: [], runs: [], routes: [] })]));
   const owner = (stack, name) => {
     const service = byName.get(`${stack}/${name}`);
     return service?.job?.run && byName.get(`${stack}/${service.job.run.job}`) || service;
   };
+  const nodesById = new Map(nodes.map(node => [node.id, Object.assign(node, { tasks: [] })]));
   for (const task of tasks.sort((a, b) => a.slot - b.slot || a.created_at - b.created_at)) {
-    const node = nodes.find(node => node.id === task.node);
+    const node = nodesById.get(task.node);
+    node?.tasks.push(task);
     Object.assign(task, { host: node?.hostname ?? task.node, summary: taskSummary(task, node), owner: owner(task.stack, task.service) });
     task.owner?.tasks.push(task);
   }
