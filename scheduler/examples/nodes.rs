@@ -1,7 +1,7 @@
 //! Simulated nodes, for `tests/bench/nodes`. They join real managers and speak the real protocol; their containers only pretend.
 //!
 //! `nodes FOLDER MANAGER TOKEN VERSION FIRST_ADDRESS COUNT` prints the figures of all nodes for each line of its input, and ends with that.
-//! The nodes count the rows of tables and do not read them: a thousand real nodes would have a thousand CPUs for that.
+//! The nodes count the bytes of their tables and do not read the rows: a thousand real nodes would have a thousand CPUs for that.
 #![expect(clippy::print_stdout, reason = "prints figures")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use orch_api::tls::node_name;
 use orch_identity::{Identity, ManagerAddress};
 use orch_scheduler::peer::link::{Outbox, placed};
 use orch_scheduler::peer::listener::{self, Routers};
-use orch_scheduler::peer::{Host, Lane, Peers, entry, heartbeat};
+use orch_scheduler::peer::{Host, Lane, Peers, assignments, entry, heartbeat};
 use orch_spec::assignment::{
     Assignment, DesiredTask, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus, Topic,
     VolumeReports,
@@ -90,7 +90,8 @@ impl Node {
         self.assignment = Assignment { version: self.assignment.version, ..Assignment::default() };
         while let Some(frame) = session::read_bytes(&mut connection, MAX_FRAME).await? {
             self.figures.lock().bytes += size_of::<u32>() + frame.len();
-            if frame.starts_with(br#"{"rows":"#) || !self.receive(serde_json::from_slice(&frame)?)? {
+            let has_rows = assignments::is_compressed(&frame) || frame.starts_with(br#"{"rows":"#);
+            if has_rows || !self.receive(serde_json::from_slice(&frame)?)? {
                 continue;
             }
             for report in self.carry_out() {

@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender};
-use std::time::Duration;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use orch_core::{Assignments, Security, State};
+use orch_core::{Changes, Security, State};
 use orch_spec::assignment::{NodeId, Parts};
 use tokio::sync::watch;
 
+use crate::dispatcher::Dispatcher;
 use crate::error::{ProposeError, StartError};
 use crate::replica::machine::{self, Applied, Batch, Committed};
 use crate::replica::{Unreadable, decode_snapshot, encode_snapshot};
@@ -38,14 +39,14 @@ pub(crate) enum ApplyTask {
 
 /// Runs until all senders of tasks are dropped.
 pub(crate) fn run(shared: Arc<Shared>, term: u64, tasks: &Receiver<ApplyTask>, events: &Sender<Message>) {
-    let (assignments, security) = {
+    let (dispatcher, security) = {
         let state = shared.state.read();
         shared.time.advance_to(state.time);
-        (Assignments::new(&state), state.security.clone())
+        (Dispatcher::new(&state), state.security.clone())
     };
-    let mut applier = Applier { shared, assignments, security, nodes: HashMap::new(), checked: None, term };
+    let mut applier = Applier { shared, dispatcher, security, checked: None, term };
     let done = catch_unwind(AssertUnwindSafe(|| {
-        while let Ok(task) = tasks.recv() {
+        while let Some(task) = applier.next_task(tasks) {
             applier.take(task, events)?;
         }
         Ok::<_, Unreadable>(())
@@ -60,10 +61,9 @@ pub(crate) fn run(shared: Arc<Shared>, term: u64, tasks: &Receiver<ApplyTask>, e
 
 struct Applier {
     shared: Arc<Shared>,
-    assignments: Assignments,
+    dispatcher: Dispatcher,
     /// As it was published last.
     security: Security,
-    nodes: HashMap<NodeId, watch::Sender<Arc<Parts>>>,
     /// The decoded raft snapshot: its index, term and state.
     checked: Option<(u64, u64, State)>,
     /// The term of the last applied entry.
@@ -71,6 +71,19 @@ struct Applier {
 }
 
 impl Applier {
+    /// Waits for the next task, and meanwhile sends the assignments that become due.
+    fn next_task(&mut self, tasks: &Receiver<ApplyTask>) -> Option<ApplyTask> {
+        while let Some(due) = self.dispatcher.due() {
+            match tasks.recv_timeout(due.saturating_duration_since(Instant::now())) {
+                Err(RecvTimeoutError::Timeout) => {
+                    self.dispatcher.dispatch(&self.shared.state.read(), Changes::default())
+                }
+                received => return received.ok(),
+            }
+        }
+        tasks.recv().ok()
+    }
+
     fn take(&mut self, task: ApplyTask, events: &Sender<Message>) -> Result<(), Unreadable> {
         match task {
             ApplyTask::Entries(entries, replies) => {
@@ -96,17 +109,16 @@ impl Applier {
                 let (found, term, state) = self.checked.take().expect("a snapshot is decoded before it is installed");
                 assert_eq!(found, index, "the installed snapshot is the decoded one");
                 let applied = Applied { index, term, members: Some(state.members.clone()), ..Applied::default() };
-                self.assignments = Assignments::new(&state);
                 self.shared.time.advance_to(state.time);
                 self.term = term;
                 *self.shared.state.write() = Arc::new(state);
-                self.publish();
+                self.publish_security();
+                self.dispatcher.restore(&self.shared.state.read());
                 self.shared.applied.send_replace(index);
                 let _ = events.send(Message::Applied(applied));
             }
             ApplyTask::Connect { node, assignments } => {
-                publish_to(&self.shared.state.read(), &self.assignments, &node, &assignments);
-                self.nodes.insert(node, assignments);
+                self.dispatcher.connect(&self.shared.state.read(), node, assignments);
             }
         }
         Ok(())
@@ -126,9 +138,9 @@ impl Applier {
             self.shared.counters.task_starts.observe(Duration::from_millis(delay));
         }
         if !changes.is_empty() {
-            self.assignments.refresh(&self.shared.state.read(), &changes);
-            self.publish();
+            self.publish_security();
         }
+        self.dispatcher.dispatch(&self.shared.state.read(), changes);
         self.term = applied.term;
         self.shared.applied.send_replace(applied.index);
         for (number, result) in answers {
@@ -152,29 +164,11 @@ impl Applier {
         }
     }
 
-    fn publish(&mut self) {
+    fn publish_security(&mut self) {
         let state = self.shared.state.read();
         if self.security != state.security {
             self.security.clone_from(&state.security);
             self.shared.security.send_replace(());
         }
-        self.nodes.retain(|_, sender| !sender.is_closed());
-        self.nodes.iter().for_each(|(node, sender)| publish_to(&state, &self.assignments, node, sender));
     }
-}
-
-fn publish_to(state: &State, assignments: &Assignments, node: &NodeId, sender: &watch::Sender<Arc<Parts>>) {
-    // A node that has not reported its facts yet has no assignment.
-    if !state.nodes.contains_key(node) {
-        return;
-    }
-    let parts = assignments.parts_of(state, node);
-    // Most of a node's reports do not change its assignment, and then it is not notified.
-    sender.send_if_modified(|sent| {
-        let is_new = sent.version == 0 || !parts.repeats(sent);
-        if is_new {
-            *sent = Arc::new(parts);
-        }
-        is_new
-    });
 }

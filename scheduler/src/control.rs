@@ -10,7 +10,7 @@ use bytes::Bytes;
 use orch_api::clock::now_ms;
 use orch_api::quorum::LogPosition;
 use orch_core::{Answer, Command, Entry, State};
-use orch_spec::assignment::{Assignment, NodeId, Parts};
+use orch_spec::assignment::{Assembler, Assignment, NodeId, Parts};
 use orch_spec::request::Goal;
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -348,9 +348,10 @@ impl Control {
     pub(crate) fn send_assignments(&self, node: NodeId, assignments: watch::Sender<Arc<Assignment>>) {
         let mut parts = self.assignment_parts(node);
         tokio::spawn(async move {
+            let mut assembler = Assembler::default();
             while parts.changed().await.is_ok() {
                 let newest = parts.borrow_and_update().clone();
-                assignments.send_replace(Arc::new(newest.whole()));
+                assignments.send_replace(assembler.advance(newest));
             }
         });
     }

@@ -28,8 +28,8 @@ pub(crate) fn settings(state: &State) -> IngressView {
 
 /// The nodes that do not serve the routes, with the reason.
 pub(crate) fn node_problems(state: &State) -> Vec<String> {
-    let mut problems = Vec::new();
-    for node in state.nodes.values().filter(|node| node.state == NodeState::Ready && state.routes().next().is_some()) {
+    let (mut problems, has_routes) = (Vec::new(), state.routes().next().is_some());
+    for node in state.nodes.values().filter(|node| node.state == NodeState::Ready && has_routes) {
         let is_old = !node.has_ability(KEY);
         let reported = node.ingress.iter().flat_map(|report| &report.problems).map(String::as_str);
         let all = reported.chain(is_old.then_some("its version of orch has none"));

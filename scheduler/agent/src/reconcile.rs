@@ -40,6 +40,8 @@ const PLAN_PAUSE_FACTOR: u32 = 4;
 const MIN_PLAN_PAUSE: Duration = Duration::from_millis(1);
 /// Between two sweeps, which check everything to find what an event missed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The same on a node that is never quiet for that long, as in a large cluster.
+const BUSY_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Waits until one run of a container is ready, then runs its health probes.
 async fn watch_run(
@@ -184,17 +186,21 @@ async fn run(shared: Arc<Shared>) {
     let mut watched: BTreeMap<TaskId, (ContainerId, Option<u64>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
     let mut sleepers = sleep::Watchers::new();
     let mut wake_at: Option<u64> = None;
+    let mut swept = Instant::now();
     let (mut began, mut pauses) = (Instant::now(), burst::Pauses::of_at_least(MIN_PLAN_PAUSE));
     loop {
         let wait =
             wake_at.map_or(SWEEP_INTERVAL, |at| Duration::from_millis(at.saturating_sub(now_ms()))).min(SWEEP_INTERVAL);
-        tokio::select! {
-            () = shared.dirty.notified() => pauses.wait().await,
-            () = tokio::time::sleep(wait) => {
-                if wake_at.is_none_or(|at| at > now_ms()) {
-                    sweep(&shared).await;
-                }
+        let is_quiet = tokio::select! {
+            () = shared.dirty.notified() => {
+                pauses.wait().await;
+                false
             }
+            () = tokio::time::sleep(wait) => wake_at.is_none_or(|at| at > now_ms()),
+        };
+        if is_quiet || swept.elapsed() >= BUSY_SWEEP_INTERVAL {
+            sweep(&shared).await;
+            swept = Instant::now();
         }
         burst::pause(&shared, burst::Round::Plan, began).await;
         began = Instant::now();

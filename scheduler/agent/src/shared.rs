@@ -6,6 +6,7 @@ mod layer_sizes;
 mod networking;
 mod removals;
 mod sent_archives;
+mod served_network;
 mod underlays;
 
 use std::sync::Arc;
@@ -26,7 +27,8 @@ use crate::task::ObservedTask;
 use crate::{AgentConfig, chain, journal, removed_logs};
 pub(crate) use builds::Builds;
 pub(crate) use images::Images;
-pub(crate) use networking::{Encrypting, Networking, ServedNames};
+pub(crate) use networking::{Encrypting, Lowered, Networking, ServedNames};
+pub(crate) use served_network::{OwnNames, ServedNetwork, warn_refused};
 pub(crate) use underlays::Path;
 
 /// State and services that all parts of the agent share.

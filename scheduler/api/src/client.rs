@@ -37,8 +37,8 @@ pub use crate::route::escape;
 use crate::route::{self, Call, RawCall, Route, Rule};
 use crate::stream::PROTOCOL;
 
-/// Longest line of a newline-delimited stream that is accepted.
-const MAX_LINE_BYTES: usize = 16 << 20;
+/// Longest line of a newline-delimited stream that is accepted. A followed stack is one line, with about 1 kB for each task.
+const MAX_LINE_BYTES: usize = 256 << 20;
 
 /// Header of an answer from a state that may be outdated: the index of that state.
 pub const STALE: &str = "orch-stale-index";
@@ -560,7 +560,7 @@ impl<T: DeserializeOwned> Lines<T> {
     /// The next object; `None` at the end.
     ///
     /// # Errors
-    /// When the connection breaks, a line is no `T`, or a line is longer than 16 MiB.
+    /// When the connection breaks, a line is no `T`, or a line is longer than 256 MiB.
     pub async fn next(&mut self) -> Result<Option<T>, ClientError> {
         let mut searched = 0;
         loop {

@@ -1,4 +1,5 @@
-//! The session between a node and a manager: one upgraded connection with frames of a length and JSON.
+//! The session between a node and a manager: one upgraded connection with frames of a length and JSON. Large frames of [`Rows`]
+//! are compressed with zstd.
 //!
 //! A manager sends each assignment as a [`Difference`], after the [`Rows`] that have changed. Between nodes whose [`TABLE_FORMAT`]s differ,
 //! it begins with [`ManagerMessage::Complete`] and goes on with [`ManagerMessage::Change`]s, numbered without a gap. A node that cannot
@@ -27,7 +28,7 @@ pub const RAFT: &str = "orch-raft";
 /// Largest frame: an assignment of a node that is full, with all its secrets and configs.
 pub const MAX_FRAME: usize = 64 << 20;
 /// The format of tables. It must grow when a node of an earlier version could not read a row, or would take two rows for one.
-pub const TABLE_FORMAT: u32 = 1;
+pub const TABLE_FORMAT: u32 = 2;
 /// How much of a frame is copied to be written with its length, bytes: one record of TLS. Many nodes may get a large frame at once.
 const MAX_COPIED_FRAME: usize = 16 << 10;
 

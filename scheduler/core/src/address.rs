@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use orch_spec::short_text::ShortText;
 use serde::{Deserialize, Serialize};
 
 /// The addresses of one subnet.
@@ -17,8 +18,8 @@ pub struct Pool {
     pub range: IpNet,
     /// The bridge's address.
     pub gateway: IpAddr,
-    /// Address → holder.
-    pub held: BTreeMap<IpAddr, String>,
+    /// Address → holder. Each step of an update copies it.
+    pub held: BTreeMap<IpAddr, ShortText>,
     /// Address → what declares it (`web/app`, the name of an auxiliary address); not assigned to others.
     pub reserved: BTreeMap<IpAddr, String>,
     /// Where the next search starts. Addresses are assigned in turn, so that one is reused as late as possible: a client with a stale
@@ -58,7 +59,7 @@ impl Pool {
                 self.is_usable(*address) && !self.held.contains_key(address) && !self.reserved.contains_key(address)
             })?;
         self.cursor = Some(of_number(first + (number(found) - first + 1) % span, self.subnet));
-        self.held.insert(found, holder.to_owned());
+        self.held.insert(found, holder.into());
         Some(found)
     }
 
@@ -68,9 +69,9 @@ impl Pool {
     /// The current holder.
     pub fn take(&mut self, address: IpAddr, holder: &str) -> Result<(), String> {
         match self.held.get(&address) {
-            Some(present) if present != holder => Err(present.clone()),
+            Some(present) if present.as_str() != holder => Err(present.as_str().to_owned()),
             _ => {
-                self.held.insert(address, holder.to_owned());
+                self.held.insert(address, holder.into());
                 Ok(())
             }
         }
@@ -78,14 +79,14 @@ impl Pool {
 
     /// Gives an address to another holder if this one has it.
     pub(crate) fn pass(&mut self, address: IpAddr, holder: &str, heir: &str) {
-        if let Some(present) = self.held.get_mut(&address).filter(|present| *present == holder) {
-            heir.clone_into(present);
+        if let Some(present) = self.held.get_mut(&address).filter(|present| present.as_str() == holder) {
+            *present = heir.into();
         }
     }
 
     /// Releases an address if this holder has it.
     pub fn release(&mut self, address: IpAddr, holder: &str) {
-        if self.held.get(&address).is_some_and(|present| present == holder) {
+        if self.held.get(&address).is_some_and(|present| present.as_str() == holder) {
             self.held.remove(&address);
         }
     }

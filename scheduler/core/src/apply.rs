@@ -276,29 +276,17 @@ impl State {
 
     /// Handles the timers that are due.
     fn tick(&mut self, moment: Moment, changes: &mut Changes) {
-        for timer in self.due_timers() {
-            match timer {
-                // Every entry advances them.
-                Timer::Encryption | Timer::Request => {}
-                Timer::Node(node) => self.recheck_node(moment, &node, changes),
-                Timer::Task(id) => {
-                    let Some(task) = self.tasks.get(&id) else { continue };
-                    let (stack, service) = (task.stack.clone(), task.service.clone());
-                    let mut settling = Settling::new(self, moment, changes);
-                    settling.mark_service(&stack, &service);
-                    settling.run();
-                }
-                Timer::Job { stack, service } => {
-                    let mut settling = Settling::new(self, moment, changes);
-                    settling.mark_job(&stack, &service);
-                    settling.run();
-                }
-                Timer::Rollout { stack, service } => {
-                    let mut settling = Settling::new(self, moment, changes);
-                    settling.mark_rollout(&stack, &service);
-                    settling.run();
-                }
+        let (due, has_batches) = (self.due_timers(), self.has_batches());
+        // An update has a timer for each task that it drains, and each pass looks at all of them.
+        let is_joint =
+            |one: &Timer, next: &Timer| has_batches && ![one, next].iter().any(|it| matches!(it, Timer::Node(_)));
+        for timers in due.chunk_by(is_joint) {
+            if let [Timer::Node(node)] = timers {
+                self.recheck_node(moment, node, changes);
             }
+            let mut settling = Settling::new(self, moment, changes);
+            timers.iter().for_each(|timer| settling.mark_timer(timer));
+            settling.run();
         }
     }
 
@@ -413,7 +401,7 @@ impl State {
         stack.tasks.retain(|_, ids| !ids.is_empty());
         let name = stack.name.clone();
         let service_keys = plan::service_keys(&stack);
-        let had_routes = self.stack_routes(&name).next().is_some();
+        let had_routes = !same && self.stack_routes(&name).next().is_some();
         self.stacks.insert(name.clone(), stack);
         if other_ports || !same && (had_routes || self.stack_routes(&name).next().is_some()) {
             self.mesh_changed = self.index;
@@ -441,7 +429,7 @@ impl State {
                     let holder = vip_holder(&key);
                     network.vips.remove(&key);
                     for pool in [&mut network.pool4, &mut network.pool6].into_iter().flatten() {
-                        pool.held.retain(|_, present| *present != holder);
+                        pool.held.retain(|_, present| present.as_str() != holder);
                     }
                 }
                 if let NetworkPhase::Replacing(successor) = &mut network.phase {

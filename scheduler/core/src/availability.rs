@@ -31,10 +31,14 @@ pub(crate) struct Unavailable {
 
 /// Finds the unavailable slots of a service. Those that have been unavailable for too long no longer count.
 pub(crate) fn unavailable(state: &State, stack: &str, service: &str) -> Unavailable {
+    among(state, state.service_tasks(stack, service))
+}
+
+fn among<'s>(state: &State, tasks: impl Iterator<Item = &'s Task>) -> Unavailable {
     let mut unavailable = Unavailable::default();
     let mut available = None;
     // Sorted by slot and age, so the last task of a slot is the one that stays.
-    for task in state.service_tasks(stack, service).filter(|task| !task.one_off) {
+    for task in tasks.filter(|task| !task.one_off) {
         if is_available(state, task) {
             available = Some(task.slot);
             unavailable.slots.remove(&task.slot);
@@ -50,6 +54,37 @@ pub(crate) fn unavailable(state: &State, stack: &str, service: &str) -> Unavaila
         }
     }
     unavailable
+}
+
+/// The slots of one service that may be unavailable, while settling changes its tasks: an update asks before each of its stops.
+#[derive(Debug)]
+pub(crate) struct DoubtfulSlots(BTreeSet<u32>);
+
+impl DoubtfulSlots {
+    pub(crate) fn new(state: &State, stack: &str, service: &str) -> Self {
+        Self(
+            state
+                .service_tasks(stack, service)
+                .filter(|task| !is_available(state, task))
+                .map(|task| task.slot)
+                .collect(),
+        )
+    }
+
+    /// A task of this slot may have changed.
+    pub(crate) fn add(&mut self, slot: u32) {
+        self.0.insert(slot);
+    }
+
+    /// How many slots beside this one are unavailable at most.
+    pub(crate) fn count_beside(&self, slot: u32) -> usize {
+        self.0.len() - usize::from(self.0.contains(&slot))
+    }
+
+    /// The same as [`unavailable`].
+    pub(crate) fn unavailable(&self, state: &State, stack: &str, service: &str) -> Unavailable {
+        among(state, self.0.iter().flat_map(|slot| state.slot_tasks(stack, service, *slot)))
+    }
 }
 
 impl Unavailable {

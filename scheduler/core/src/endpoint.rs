@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use orch_spec::assignment::{
-    Backend, DesiredTask, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName, NodeId, OverlayAssignment,
-    RemoteEndpoint, Row, ServiceAssignment, TaskId, TaskState, Topic,
+    Backend, DesiredTask, EndpointAssignment, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName,
+    NodeId, OverlayAssignment, RemoteEndpoint, Row, ServiceAssignment, TaskId, TaskState, Topic,
 };
 use orch_spec::model::EndpointMode;
 
 use crate::identity;
-use crate::state::{Network, Node, NodeState, Reservation, Serving, State, Task, holder_of};
+use crate::state::{Network, Node, NodeState, Reservation, Serving, State, Task};
 use crate::tables::Rows;
 
 /// How long a task waits at most for nodes to drain it, milliseconds: 1.5 times the time until an unreachable node becomes suspect, after
@@ -95,8 +95,8 @@ pub(crate) fn is_drain_confirmed(state: &State, task: &Task) -> bool {
     state.nodes.iter().all(|(id, node)| {
         // Also nodes that may still publish a port that the service had until now.
         let sends =
-            meshed || node.applied < state.mesh_changed || networks.iter().any(|network| network.nodes.contains(id));
-        node.state != NodeState::Ready || node.applied >= draining.index || !sends
+            || meshed || node.applied < state.mesh_changed || networks.iter().any(|network| network.nodes.contains(id));
+        node.state != NodeState::Ready || node.applied >= draining.index || !sends()
     })
 }
 
@@ -201,25 +201,17 @@ impl State {
     }
 }
 
-/// Adds the endpoints, services and published ports of a stack.
-pub(crate) fn add_stack(state: &State, stack: &str, rows: &mut Rows) {
+/// Adds the services and published ports of a stack, without their backends.
+pub(crate) fn add_services(state: &State, stack: &str, rows: &mut Rows) {
     let Some(record) = state.stacks.get(stack).filter(|_| state.is_cluster()) else { return };
-    for task in state.stack_tasks(stack) {
-        add_remotes(state, task, rows);
-    }
     for (name, service) in &record.services {
-        let tasks = state.service_tasks(stack, name).filter(|task| !task.one_off && task.serving != Serving::No);
-        let tasks = Vec::from_iter(tasks);
-        // A busy node may also become suspect. If no task is ready, healthy tasks on suspect nodes are better than none.
-        let is_last = tasks.iter().all(|task| task.serving != Serving::Ready);
         let revision = state.revision(service.revision);
         let mode = revision.spec.deploy.endpoint_mode.unwrap_or(EndpointMode::Vip);
         for network in revision.networks.values() {
             let vip = state.networks.get(network).and_then(|network| network.vips.get(&service_key(stack, name)));
             let vips = vip.into_iter().flat_map(|vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)]).flatten();
             let vips: Vec<IpAddr> = vips.filter(|_| mode == EndpointMode::Vip).collect();
-            let rows = rows.of_network(network);
-            rows.push(Row::Service(Box::new(ServiceAssignment {
+            rows.of_network(network).push(Row::Service(Box::new(ServiceAssignment {
                 network: network.clone(),
                 stack: stack.to_owned(),
                 service: name.clone(),
@@ -227,7 +219,6 @@ pub(crate) fn add_stack(state: &State, stack: &str, rows: &mut Rows) {
                 vips,
                 backends: Vec::new(),
             })));
-            rows.extend(tasks.iter().flat_map(|task| backends(task, Some(network), is_last)));
         }
         for port in &service.mesh_ports {
             rows.of(Topic::Ports).push(Row::Port(Box::new(MeshPortAssignment {
@@ -240,15 +231,14 @@ pub(crate) fn add_stack(state: &State, stack: &str, rows: &mut Rows) {
                 backends: Vec::new(),
             })));
         }
-        if !service.mesh_ports.is_empty() {
-            rows.of(Topic::Ports).extend(tasks.iter().flat_map(|task| backends(task, None, is_last)));
-        }
     }
 }
 
 /// The backends of a task on one network, or on its first. `is_last`: no task of the service is ready.
-fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool) -> Vec<Row> {
-    let Some(node) = &task.node else { return Vec::new() };
+pub(crate) fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool) -> Vec<Row> {
+    let Some(node) = task.node.as_ref().filter(|_| !task.one_off && task.serving != Serving::No) else {
+        return Vec::new();
+    };
     let mut endpoints = task.endpoints().iter();
     let endpoint = match network {
         Some(network) => endpoints.find(|endpoint| endpoint.network == *network),
@@ -260,14 +250,14 @@ fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool) -> Vec<Ro
     addresses.map(|address| row(Backend { address, node: node.clone(), ready })).collect()
 }
 
-/// Adds the endpoints of a task as seen from other nodes: only on its assigned node, and only addresses that it already holds.
-fn add_remotes(state: &State, task: &Task, rows: &mut Rows) {
-    let (Some(node), Some(_)) = (&task.node, task.assigned) else { return };
+/// The addresses at which other nodes reach a task on one network: only once it is assigned, and only those that it already holds.
+pub(crate) fn remote_addresses(state: &State, task: &Task, endpoint: &EndpointAssignment) -> [Option<IpAddr>; 2] {
     // A task that takes over from another has the same addresses, and does not exist before the other is removed.
-    if task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former)) {
-        return;
-    }
-    let holder = holder_of(&task.id);
+    let exists =
+        task.assigned.is_some() && !task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
+    let Some(network) = state.networks.get(&endpoint.network).filter(|_| exists && state.is_cluster()) else {
+        return [None; 2];
+    };
     // The task serves until its replacement may start, however many have been planned since.
     let waits_in_slot = |other: &Task| {
         let has_former = other.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
@@ -276,26 +266,19 @@ fn add_remotes(state: &State, task: &Task, rows: &mut Rows) {
             && task.has_process()
             && !task.lost
     };
-    for endpoint in task.endpoints() {
-        let Some(network) = state.networks.get(&endpoint.network) else { continue };
-        let addresses = [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)];
-        let successor = |present: &String| {
-            present
-                .strip_prefix("task:")
-                .and_then(|id| state.tasks.get(&TaskId::from(id)))
-                .is_some_and(|other| other.takes_over.as_ref() == Some(&task.id) || waits_in_slot(other))
-        };
-        let is_own = |address: &IpAddr| {
-            let present = network.pools().find_map(|pool| pool.held.get(address));
-            present.is_some_and(|present| *present == holder || successor(present))
-        };
-        let Some(first) = addresses.iter().flatten().next() else { continue };
-        let mac = endpoint.mac.clone().unwrap_or_else(|| mac_of(*first));
-        let list = rows.of_network(&endpoint.network);
-        for ip in addresses.into_iter().flatten().filter(is_own) {
-            list.push(Row::Endpoint(RemoteEndpoint { ip, mac: mac.clone(), node: node.clone() }));
-        }
-    }
+    let is_successor = |other: &Task| other.takes_over.as_ref() == Some(&task.id) || waits_in_slot(other);
+    let is_own = |address: &IpAddr| {
+        let holder =
+            network.pools().find_map(|pool| pool.held.get(address)).and_then(|it| it.as_str().strip_prefix("task:"));
+        holder.is_some_and(|id| id == task.id.as_str() || state.tasks.get(&TaskId::from(id)).is_some_and(is_successor))
+    };
+    [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)].map(|address| address.filter(is_own))
+}
+
+/// The row of one of the [`remote_addresses`].
+pub(crate) fn remote(task: &Task, endpoint: &EndpointAssignment, ip: IpAddr) -> Option<Row> {
+    let mac = endpoint.mac.clone().unwrap_or_else(|| mac_of(endpoint.ipv4.map_or(ip, IpAddr::V4)));
+    Some(Row::Endpoint(RemoteEndpoint { ip, mac, node: task.node.clone()? }))
 }
 
 /// The endpoints of a standalone container as seen from other nodes.

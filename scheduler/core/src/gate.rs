@@ -10,7 +10,7 @@ use orch_spec::assignment::{DesiredTask, Health, NodeFacts, TaskState};
 use orch_spec::model::DependencyCondition;
 use orch_spec::ready;
 
-use crate::availability::{self, Unavailable};
+use crate::availability::{self, DoubtfulSlots, Unavailable};
 use crate::rules;
 use crate::state::{HandOver, NodeState, Stack, State, Task, Wait, state_word};
 use crate::{dependency, endpoint, job, place, pre_start};
@@ -50,9 +50,20 @@ pub(crate) struct Cache {
     dependents: BTreeMap<(String, String), Vec<String>>,
     /// Tasks of jobs with `max_concurrent`.
     active: BTreeMap<(String, String), job::Active>,
+    doubtful: BTreeMap<(String, String), DoubtfulSlots>,
 }
 
 impl Cache {
+    /// Notes a task that has been settled, and may have become unavailable by that.
+    pub(crate) fn note_settled(&mut self, state: &State, task: &Task) {
+        if !self.doubtful.is_empty()
+            && !availability::is_available(state, task)
+            && let Some(slots) = self.doubtful.get_mut(&(task.stack.clone(), task.service.clone()))
+        {
+            slots.add(task.slot);
+        }
+    }
+
     /// Drops the results of a service, one of whose tasks has changed.
     pub(crate) fn forget(&mut self, stack: &str, service: &str) {
         if self.readiness.is_empty() && self.siblings.is_empty() && self.dependents.is_empty() && self.active.is_empty()
@@ -139,7 +150,7 @@ fn evaluate_stop(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         gate.gone = true;
         return gate;
     }
-    if task.hand_over == Some(HandOver::Prepared) && must_wait_for_replicas(state, task, &mut gate) {
+    if task.hand_over == Some(HandOver::Prepared) && must_wait_for_replicas(state, task, cache, &mut gate) {
         return gate;
     }
     // A stopped task has already waited for its dependents.
@@ -401,7 +412,7 @@ fn check_restart(state: &State, task: &Task, cache: &mut Cache, gate: &mut Gate)
 
 /// Whether a stop-first update must wait before it stops this task, because too many other replicas have become unavailable since the slot
 /// was selected.
-fn must_wait_for_replicas(state: &State, task: &Task, gate: &mut Gate) -> bool {
+fn must_wait_for_replicas(state: &State, task: &Task, cache: &mut Cache, gate: &mut Gate) -> bool {
     let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
     let Some(rollout) = service.and_then(|service| service.rollout.as_ref()) else { return false };
     let width = rollout.rules.parallelism as usize;
@@ -413,7 +424,14 @@ fn must_wait_for_replicas(state: &State, task: &Task, gate: &mut Gate) -> bool {
     {
         return false;
     }
-    let mut unavailable = availability::unavailable(state, &task.stack, &task.service);
+    let (stack, service) = (&task.stack, &task.service);
+    let doubtful = cache.doubtful.entry((stack.clone(), service.clone()));
+    let doubtful = doubtful.or_insert_with(|| DoubtfulSlots::new(state, stack, service));
+    debug_assert_eq!(doubtful.unavailable(state, stack, service), availability::unavailable(state, stack, service));
+    if doubtful.count_beside(task.slot) < width {
+        return false;
+    }
+    let mut unavailable = doubtful.unavailable(state, stack, service);
     unavailable.tolerate(state, &rollout.failed);
     let Some(other) = unavailable.slots.values().next().filter(|_| unavailable.slots.len() >= width) else {
         return false;

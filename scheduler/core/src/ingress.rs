@@ -109,7 +109,12 @@ pub(crate) struct Part {
     certificates: BTreeMap<String, KeyedChain>,
 }
 
-pub(crate) fn of_stack(state: &State, stack: &str) -> Part {
+/// `of_tasks`: the specifications of its tasks. Without any route, no task is read.
+pub(crate) fn of_stack<'s>(state: &State, stack: &str, mut of_tasks: impl Iterator<Item = &'s Revision>) -> Part {
+    let has_routes = routes_of(&state.stacks[stack], |id| state.revision(id)).next().is_some();
+    if !has_routes && !state.ingress.login_services.contains_key(stack) && of_tasks.all(|it| it.routes.is_empty()) {
+        return Part::default();
+    }
     let container = |task: &Task| {
         let node = task.node.clone()?;
         Some(Backend { address: state.routed_address(task)?, ready: state.node_state(&node) == NodeState::Ready, node })
@@ -223,8 +228,10 @@ impl State {
 
     /// The routes of a service's outdated tasks, the newest version first.
     fn outdated_routes<'s>(&'s self, stack: &'s str, service: &'s str) -> impl Iterator<Item = ServedRoute<'s>> {
-        // Most services have no update, and then none of their tasks is read.
-        let tasks = self.unfinished_generation(stack, service).map(|_| self.service_tasks(stack, service));
+        // Most services have no update, and then none of their tasks is read; nor in a cluster without routes.
+        let has_routes = |_: &u64| self.revisions.values().any(|it| !it.routes.is_empty());
+        let tasks =
+            self.unfinished_generation(stack, service).filter(has_routes).map(|_| self.service_tasks(stack, service));
         let outdated = tasks.into_iter().flatten().filter(|task| self.is_outdated(task));
         let revisions = BTreeSet::from_iter(outdated.map(|task| task.revision)).into_iter().rev();
         revisions.map(|id| &**self.revision(id)).flat_map(move |revision| {

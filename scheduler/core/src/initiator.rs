@@ -23,8 +23,15 @@ impl State {
             return;
         }
         let asked = requester(entry);
-        if let Command::Report { node, .. } = &entry.command {
-            self.name_reporter(node);
+        match &entry.command {
+            Command::Report { node, .. } => self.name_reporter(node),
+            Command::Reports(all)
+                if let [first, rest @ ..] = &all[..]
+                    && rest.iter().all(|it| it.node == first.node) =>
+            {
+                self.name_reporter(&first.node)
+            }
+            _ => {}
         }
         let index = self.index;
         if let Some(asked) = &asked {

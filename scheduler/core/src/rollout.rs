@@ -20,6 +20,10 @@ use crate::state::{
     Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer,
 };
 
+/// An update of so many slots at a time starts further ones when half of them are free: each start plans and places with a look at all
+/// tasks of the service, and at all nodes.
+const MIN_GROUPED_PARALLELISM: usize = 50;
+
 /// Advances the update of one service. Returns whether anything was done.
 pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, changes: &mut Changes) -> bool {
     let Some(service) = state.stacks.get(stack).and_then(|stack| stack.services.get(name)) else { return false };
@@ -336,15 +340,18 @@ fn select_slots(state: &State, stack: &str, name: &str, rollout: &mut Rollout, c
     if rollout.state == RolloutState::Updating {
         rollout.message.clear();
     }
-    let mut slots = outdated_slots(state, stack, name);
-    slots.retain(|slot| !rollout.replacements.contains_key(slot));
-    if rollout.rules.parallelism == 0 || slots.is_empty() {
-        return slots;
-    }
     let width = rollout.rules.parallelism as usize;
     let free = width.saturating_sub(rollout.replacements.len() + rollout.pauses.len());
-    let reduces_replicas = !plan::replaces_beside(state, stack, name, rollout.rules.order);
-    if free == 0 || !reduces_replicas {
+    let is_wide = width >= MIN_GROUPED_PARALLELISM && state.has_batches();
+    if width > 0 && free == 0 || is_wide && free < width / 2 {
+        return Vec::new();
+    }
+    let mut slots = outdated_slots(state, stack, name);
+    slots.retain(|slot| !rollout.replacements.contains_key(slot));
+    if width == 0 || slots.is_empty() {
+        return slots;
+    }
+    if plan::replaces_beside(state, stack, name, rollout.rules.order) {
         slots.truncate(free);
         return slots;
     }

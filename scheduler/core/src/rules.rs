@@ -155,7 +155,7 @@ pub(crate) const ROLLED_BACK_PORTS: u32 = 27;
 /// Containers that share the namespaces of a service are recreated with it also by `service update` and by a new secret.
 pub(crate) const JOINED_FOLLOW: u32 = 27;
 
-/// The reports of several nodes can share an entry, and so can their observed states.
+/// The reports of several nodes can share an entry, and so can their observed states. Timers and steps of updates are settled together.
 pub(crate) const BATCHES: u32 = 27;
 
 /// The number of nodes has a limit.

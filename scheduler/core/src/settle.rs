@@ -105,6 +105,19 @@ impl<'s> Settling<'s> {
         self.jobs.insert((stack.to_owned(), service.to_owned()));
     }
 
+    /// Marks what a timer is for.
+    pub(crate) fn mark_timer(&mut self, timer: &Timer) {
+        match timer {
+            // Every entry advances the first two, and a node is checked before the pass.
+            Timer::Encryption | Timer::Request | Timer::Node(_) => {}
+            Timer::Task(id) => {
+                self.services.extend(self.state.tasks.get(id).map(|it| (it.stack.clone(), it.service.clone())))
+            }
+            Timer::Job { stack, service } => self.mark_job(stack, service),
+            Timer::Rollout { stack, service } => self.mark_rollout(stack, service),
+        }
+    }
+
     /// Marks a single task.
     pub(crate) fn mark_one(&mut self, id: &TaskId) {
         self.tasks.insert(id.clone());
@@ -166,6 +179,8 @@ impl<'s> Settling<'s> {
 
     /// Handles all marks until none is left.
     pub(crate) fn run(&mut self) {
+        // Stacks in which an update has taken a step. Their other services are settled once, after the steps of all updates.
+        let mut updated = BTreeSet::new();
         loop {
             if let Some(id) = self.tasks.pop_first() {
                 self.settle_task(&id);
@@ -180,7 +195,12 @@ impl<'s> Settling<'s> {
             } else if let Some((stack, service)) = self.rollouts.pop_first() {
                 if rollout::step(self.state, self.moment, &stack, &service, self.changes) {
                     self.cache = Cache::default();
-                    self.mark_stack(&stack);
+                    if self.state.has_batches() {
+                        self.mark_service(&stack, &service);
+                        updated.insert(stack.clone());
+                    } else {
+                        self.mark_stack(&stack);
+                    }
                     self.placing = true;
                 }
                 // Moves that had to wait for the end of the update: joined containers whose network owner was replaced.
@@ -188,6 +208,8 @@ impl<'s> Settling<'s> {
                 if record.is_some_and(|service| !service.is_rolling()) {
                     self.mark_relocation(&stack);
                 }
+            } else if let Some(stack) = updated.pop_first() {
+                self.mark_stack(&stack);
             } else if let Some(stack) = self.relocations.pop_first() {
                 if relocate::step(self.state, self.moment, &stack, self.changes) {
                     self.cache = Cache::default();
@@ -235,6 +257,7 @@ impl<'s> Settling<'s> {
         }
         self.apply_gate(id, gate);
         self.state.refresh_availability(id);
+        self.state.tasks.get(id).into_iter().for_each(|task| self.cache.note_settled(self.state, task));
         if self.state.refresh_serving(id)
             && let Some(task) = self.state.tasks.get(id)
         {

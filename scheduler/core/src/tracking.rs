@@ -15,7 +15,7 @@ use crate::command::{Command, Entry};
 use crate::operation::{Changes, Targets};
 use crate::prospect::Prospect;
 use crate::settle::Settling;
-use crate::state::{OpenRequest, Progress, State, Task, Timer, TrackedRequest, Wish};
+use crate::state::{OpenRequest, Progress, State, Task, TaskIndex, Timer, TrackedRequest, Wish};
 use crate::{job, rules};
 
 /// How long a result is kept, milliseconds: a client may have to wait for its agent to restart.
@@ -60,10 +60,20 @@ impl<'s> Subject<'s> {
     /// Its tasks. Containers of `run` belong to their user, unless they are named or removed. Every node has its own task of a global
     /// service, so nothing waits for that of a lost one.
     fn tasks(self) -> impl Iterator<Item = &'s Task> {
+        self.tasks_but_settled(|_| false)
+    }
+
+    /// The same without the settled tasks of the selected services.
+    fn tasks_but_settled(self, is_selected: impl Fn(&str) -> bool) -> impl Iterator<Item = &'s Task> {
         let targets = &self.open.targets;
-        let of_services = targets.services.iter().flat_map(move |name| self.service_tasks(name));
+        let stack = self.state.stacks.get(&targets.stack);
+        let index = move |name: &String| {
+            if is_selected(name) { stack?.unsettled_tasks.get(name) } else { stack?.tasks.get(name) }
+        };
+        let ids = targets.services.iter().filter_map(index).flat_map(TaskIndex::iter);
+        let of_services = ids.filter_map(move |id| self.state.tasks.get(id));
         let is_lost = move |task: &Task| {
-            self.state.is_on_down_node(task) && self.state.revision(task.revision).spec.deploy.mode.is_global()
+            self.state.revision(task.revision).spec.deploy.mode.is_global() && self.state.is_on_down_node(task)
         };
         let of_services =
             of_services.filter(move |task| (!task.one_off || *self.goal == Goal::Removed) && !is_lost(task));
@@ -145,7 +155,8 @@ impl State {
         if is_unaffected(subject, &entry.command, changes) {
             return None;
         }
-        let (contrary, verdict) = (contrary::find(subject), subject.judge(entry.now_ms));
+        let is_request = entry.command.reports().next().is_none() && !matches!(entry.command, Command::Tick);
+        let (contrary, verdict) = (contrary::find(subject, is_request), subject.judge(entry.now_ms));
         let fulfilled = Vec::from_iter(open.wishes.keys().filter(|name| subject.has_finished(name)).cloned());
         fulfilled.iter().for_each(|name| drop(open.wishes.remove(name)));
         if let Some(fault) = contrary {
@@ -186,7 +197,7 @@ impl State {
             let Progress::Open(open) = &request.progress else { return false };
             let subject = Subject { state: self, id, goal: &request.goal, open };
             // At time 0, no uptime suffices.
-            contrary::find(subject).is_some() || matches!(subject.judge(0), Verdict::Ended(_))
+            contrary::find(subject, true).is_some() || matches!(subject.judge(0), Verdict::Ended(_))
         };
         self.tracked.iter().filter(has_result).map(|(id, _)| *id).collect()
     }

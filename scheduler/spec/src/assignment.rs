@@ -6,11 +6,13 @@
 //! agent consumes them, and neither may depend on the other.
 
 mod anonymous;
+mod assembler;
 mod cluster;
 mod encryption;
 mod ingress;
 mod options;
 mod parts;
+mod shared_set;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,6 +22,7 @@ use orch_stamp::{Expected, LocalCopy, Phase};
 use serde::{Deserialize, Serialize};
 
 pub use anonymous::anonymous_volume;
+pub use assembler::Assembler;
 pub use cluster::{
     Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, RemoteEndpoint,
     ServiceAssignment,
@@ -29,6 +32,7 @@ pub use ingress::{IngressAssignment, IngressReport, KeyedChain, LoginAssignment,
 pub use options::StandaloneOptions;
 pub use orch_holder::Holder;
 pub use parts::{Parts, RouteKey, Row, Table, Topic};
+pub use shared_set::{SetChange, SharedSet};
 
 use crate::lan::Lan;
 use crate::model::{ContentBytes, EffectiveRestart, ServiceSpec};
@@ -124,10 +128,10 @@ pub struct Assignment {
     /// Tasks, in the order in which they were made.
     pub tasks: Vec<TaskAssignment>,
     /// Name → addresses for the embedded DNS, per network.
-    pub names: Vec<NameAssignment>,
+    pub names: SharedSet<NameAssignment>,
     /// Services on this node's networks, for load balancing. Empty on a host that is alone.
     #[serde(default)]
-    pub services: Vec<ServiceAssignment>,
+    pub services: Vec<Arc<ServiceAssignment>>,
     /// Ports that every node publishes. Empty on a host that is alone.
     #[serde(default)]
     pub mesh_ports: Vec<MeshPortAssignment>,
@@ -516,7 +520,7 @@ impl std::fmt::Debug for FileAssignment {
 }
 
 /// Addresses of one name on one network.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NameAssignment {
     /// The network.
     pub network: NetworkName,
@@ -524,6 +528,13 @@ pub struct NameAssignment {
     pub name: String,
     /// Addresses of the tasks that answer to it now; empty for a name that is declared but has nothing running.
     pub addresses: Vec<IpAddr>,
+}
+
+impl SharedSet<NameAssignment> {
+    /// The entries of one name on one network.
+    pub fn of_name<'s>(&'s self, network: &NetworkName, name: &str) -> impl Iterator<Item = &'s NameAssignment> {
+        self.range(move |it| (&it.network, it.name.as_str()).cmp(&(network, name)))
+    }
 }
 
 /// How far a task has come. Only moves forward until the container exits; a restart by policy goes back to `Starting`.

@@ -4,17 +4,24 @@
 //! checksums a node notices that its tables differ from the manager's, and keeps those that are right when it connects again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use orch_api::query::SessionQuery;
-use orch_api::session::{AssignmentChange, Difference, Gap, ManagerMessage, Rows, TABLE_FORMAT};
-use orch_spec::assignment::{Assignment, Parts, Row, Table, Topic};
+use orch_api::session::{AssignmentChange, Difference, Gap, MAX_FRAME, ManagerMessage, Rows, TABLE_FORMAT};
+use orch_spec::assignment::{Assembler, Assignment, Parts, Row, Table, Topic};
 use parking_lot::Mutex;
 use serde_json::value::{RawValue, to_raw_value};
 
 /// How many checksums a node offers: they are in the header of its request.
 const MAX_OFFERED_TABLES: usize = 1000;
+/// Rows in one frame. Even so many certificates stay below the limit of a frame, which a whole table may exceed.
+const MAX_FRAME_ROWS: usize = 2000;
+/// Frames of rows above this size are compressed, bytes. A smaller one fits into one packet.
+const MAX_PLAIN_FRAME_BYTES: usize = 1024;
+/// The fastest level of zstd.
+const COMPRESSION_LEVEL: i32 = 1;
 
 fn hash(text: &RawValue) -> u64 {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.get().as_bytes());
@@ -31,12 +38,12 @@ fn checksum(former: u64, rows: &Rows) -> serde_json::Result<u64> {
 /// A table that a node has been sent, with its checksum.
 type SentTable = (Arc<Table>, u64);
 
-/// The frame that leads to a table.
+/// The frames that lead to a table.
 struct Step {
     /// Keeps its address from being reused.
     table: Weak<Table>,
     checksum: u64,
-    frame: Bytes,
+    frames: Vec<Bytes>,
 }
 
 /// The frames of a manager's tables, encoded once for all its sessions: by the address of the table, and the checksum that they start from.
@@ -50,32 +57,64 @@ impl std::fmt::Debug for RowCache {
 }
 
 impl RowCache {
-    /// The checksum of a table, and the frame that leads to it.
-    fn step(&self, topic: &Topic, former: Option<&SentTable>, table: &Arc<Table>) -> serde_json::Result<(u64, Bytes)> {
+    /// The checksum of a table, and the frames that lead to it.
+    fn step(&self, topic: &Topic, former: Option<&SentTable>, table: &Arc<Table>) -> io::Result<(u64, Vec<Bytes>)> {
         let former_checksum = former.map(|(_, checksum)| *checksum);
         let key = (Arc::as_ptr(table).addr(), former_checksum);
         let mut steps = self.0.lock();
         if let Some(step) = steps.get(&key) {
-            return Ok((step.checksum, step.frame.clone()));
+            return Ok((step.checksum, step.frames.clone()));
         }
         let empty = Table::new();
-        let from = former.map_or(&empty, |(former, _)| &**former);
-        let rows = Rows {
-            topic: topic.clone(),
-            whole: former.is_none(),
-            removed: from.difference(table).map(to_raw_value).collect::<Result<_, _>>()?,
-            added: table.difference(from).map(to_raw_value).collect::<Result<_, _>>()?,
-        };
-        let checksum = checksum(former_checksum.unwrap_or_default(), &rows)?;
-        let frame = encode(&ManagerMessage::Rows(rows))?;
+        let change = former.map_or(&empty, |(former, _)| &**former).change_to(table);
+        let (mut removed, mut added) = (change.removed.iter(), change.added.iter());
+        let (mut sum, mut frames) = (former_checksum.unwrap_or_default(), Vec::new());
+        while frames.is_empty() || removed.len() + added.len() > 0 {
+            let rows = Rows {
+                topic: topic.clone(),
+                whole: former.is_none() && frames.is_empty(),
+                removed: removed.by_ref().take(MAX_FRAME_ROWS).map(to_raw_value).collect::<Result<_, _>>()?,
+                added: added.by_ref().take(MAX_FRAME_ROWS).map(to_raw_value).collect::<Result<_, _>>()?,
+            };
+            sum = checksum(sum, &rows)?;
+            frames.push(encode_rows(rows)?);
+        }
         steps.retain(|_, step| step.table.strong_count() > 0);
-        steps.insert(key, Step { table: Arc::downgrade(table), checksum, frame: frame.clone() });
-        Ok((checksum, frame))
+        steps.insert(key, Step { table: Arc::downgrade(table), checksum: sum, frames: frames.clone() });
+        Ok((sum, frames))
     }
 }
 
 fn encode(message: &ManagerMessage) -> serde_json::Result<Bytes> {
     serde_json::to_vec(message).map(Bytes::from)
+}
+
+fn encode_rows(rows: Rows) -> io::Result<Bytes> {
+    // The ingress has keys beside text that users choose: the size of a compressed frame would tell something of them.
+    let has_secrets = rows.topic == Topic::Ingress;
+    let frame = encode(&ManagerMessage::Rows(rows))?;
+    if has_secrets || frame.len() <= MAX_PLAIN_FRAME_BYTES {
+        return Ok(frame);
+    }
+    Ok(Bytes::copy_from_slice(&zstd::bulk::compress(&frame, COMPRESSION_LEVEL)?))
+}
+
+/// Whether a manager's frame is compressed rows.
+pub fn is_compressed(frame: &[u8]) -> bool {
+    frame.starts_with(&zstd::zstd_safe::MAGICNUMBER.to_le_bytes())
+}
+
+/// The message in a manager's frame.
+///
+/// # Errors
+/// When it has none, or one above the limit of a frame.
+pub fn decode(frame: &[u8]) -> io::Result<ManagerMessage> {
+    if !is_compressed(frame) {
+        return Ok(serde_json::from_slice(frame)?);
+    }
+    let mut text = Vec::new();
+    zstd::Decoder::with_buffer(frame)?.take(MAX_FRAME as u64).read_to_end(&mut text)?;
+    Ok(serde_json::from_slice(&text)?)
 }
 
 /// The manager's end, for one connection.
@@ -107,7 +146,7 @@ impl AssignmentSender {
     ///
     /// # Errors
     /// When a message cannot be encoded.
-    pub fn frames(&mut self, parts: &Arc<Parts>, cache: &RowCache) -> serde_json::Result<Vec<Bytes>> {
+    pub fn frames(&mut self, parts: &Arc<Parts>, cache: &RowCache) -> io::Result<Vec<Bytes>> {
         let sent = match self {
             Self::Differences(sender) => return sender.frames(parts, cache),
             Self::Wholes(sent) => sent,
@@ -135,7 +174,7 @@ pub struct DifferenceSender {
 }
 
 impl DifferenceSender {
-    fn frames(&mut self, parts: &Arc<Parts>, cache: &RowCache) -> serde_json::Result<Vec<Bytes>> {
+    fn frames(&mut self, parts: &Arc<Parts>, cache: &RowCache) -> io::Result<Vec<Bytes>> {
         let (offered, mut frames) = (std::mem::take(&mut self.offered), Vec::new());
         let dropped = self.tables.extract_if(.., |topic, _| !parts.tables.contains_key(topic));
         let mut tables = Vec::from_iter(dropped.map(|(topic, _)| (topic, None)));
@@ -144,9 +183,9 @@ impl DifferenceSender {
             if former.is_some_and(|(former, _)| Arc::ptr_eq(former, table)) {
                 continue;
             }
-            let (checksum, frame) = cache.step(topic, former, table)?;
+            let (checksum, step) = cache.step(topic, former, table)?;
             if !offered.contains(&checksum) {
-                frames.push(frame);
+                frames.extend(step);
             }
             tables.push((topic.clone(), Some(checksum)));
             self.tables.insert(topic.clone(), (table.clone(), checksum));
@@ -181,6 +220,7 @@ pub enum Mismatch {
 #[derive(Debug, Default)]
 pub struct AssignmentReceiver {
     parts: Parts,
+    assembler: Assembler,
     checksums: BTreeMap<Topic, u64>,
     /// From a manager that sends wholes: the last one, and the number of changes since the complete one.
     whole: Option<(Arc<Assignment>, u64)>,
@@ -220,7 +260,7 @@ impl AssignmentReceiver {
             fits &= table.remove(&serde_json::from_str::<Row>(text.get())?);
         }
         for text in &rows.added {
-            fits &= table.insert(Arc::new(serde_json::from_str(text.get())?));
+            fits &= table.insert(serde_json::from_str(text.get())?);
         }
         let sum = self.checksums.entry(rows.topic.clone()).or_default();
         *sum = checksum(*sum, rows)?;
@@ -239,7 +279,7 @@ impl AssignmentReceiver {
             (self.parts.address, self.parts.own) = (address, change.apply(&self.parts.own)?);
         }
         (self.parts.version, self.parts.endpoints_version) = (version, endpoints_version);
-        Ok(Arc::new(self.parts.whole()))
+        Ok(self.assembler.advance(Arc::new(self.parts.clone())))
     }
 
     fn change_whole(&mut self, number: u64, change: AssignmentChange) -> Result<Arc<Assignment>, Mismatch> {
@@ -260,7 +300,7 @@ mod tests {
 
     /// A node on one network with these names.
     fn parts(version: u64, names: impl IntoIterator<Item = u32>) -> Arc<Parts> {
-        let table = names.into_iter().map(|name| Arc::new(Row::Name(format!("web-{name}"), None))).collect();
+        let table = names.into_iter().map(|name| Row::Name(format!("web-{name}"), None)).collect();
         let networks = vec![NetworkAssignment { name: "net".into(), ..NetworkAssignment::default() }];
         let tables = [(Topic::Network("net".into()), Arc::new(table))].into();
         Arc::new(Parts { version, own: Assignment { networks, ..Assignment::default() }, tables, ..Parts::default() })
@@ -269,16 +309,16 @@ mod tests {
     fn receive(node: &mut AssignmentReceiver, frames: &[Bytes]) -> Result<Assignment, Mismatch> {
         let mut last = None;
         for frame in frames {
-            last = node.receive(serde_json::from_slice(frame).unwrap())?;
+            last = node.receive(decode(frame).unwrap())?;
         }
         Ok((*last.unwrap()).clone())
     }
 
-    /// Returns the bytes that it takes.
+    /// Returns the bytes that it takes without compression.
     fn send(manager: &mut AssignmentSender, node: &mut AssignmentReceiver, parts: &Arc<Parts>) -> usize {
         let frames = manager.frames(parts, &RowCache::default()).unwrap();
         assert_eq!(receive(node, &frames).unwrap(), parts.whole());
-        frames.iter().map(Bytes::len).sum()
+        frames.iter().map(|frame| encode(&decode(frame).unwrap()).unwrap().len()).sum()
     }
 
     #[test]
@@ -314,6 +354,17 @@ mod tests {
         let query = node.connect(2, 1);
         assert_eq!(query.tables, "");
         send(&mut AssignmentSender::new(&query), &mut node, &parts(3, 0..5));
+    }
+
+    #[test]
+    fn large_change_comes_in_several_compressed_frames() {
+        let (mut node, cache) = (AssignmentReceiver::default(), RowCache::default());
+        let mut manager = AssignmentSender::new(&node.connect(1, 0));
+        for parts in [parts(1, 0..5000), parts(2, 4500..7500)] {
+            let frames = manager.frames(&parts, &cache).unwrap();
+            assert_eq!(Vec::from_iter(frames.iter().map(|it| is_compressed(it))), [true, true, true, false]);
+            assert_eq!(receive(&mut node, &frames).unwrap(), parts.whole());
+        }
     }
 
     #[test]

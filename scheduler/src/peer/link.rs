@@ -26,7 +26,7 @@ use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, mpsc, watch};
 
-use super::assignments::AssignmentReceiver;
+use super::assignments::{AssignmentReceiver, decode};
 use super::forward::Leader;
 use super::report_queue::{self, Delivery};
 use super::{Lane, Peers, Upgraded};
@@ -409,7 +409,8 @@ fn update_managers(
 }
 
 async fn read(mut reader: impl AsyncRead + Unpin, received: mpsc::Sender<ManagerMessage>) {
-    while let Ok(Some(message)) = session::read(&mut reader).await {
+    while let Ok(Some(frame)) = session::read_bytes(&mut reader, session::MAX_FRAME).await {
+        let Ok(message) = decode(&frame) else { return };
         if received.send(message).await.is_err() {
             return;
         }

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::forward::{Leader, Place};
 
 /// Entries that one manager proposes at once. Reports share an entry only when more nodes than this report at the same time.
-const MAX_ENTRIES_UNDER_WAY: usize = 4;
+const MAX_ENTRIES_UNDER_WAY: u32 = 4;
 /// An entry of several reports is no larger than this, bytes.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// Pause before an entry that no leader could take is proposed again.
@@ -32,7 +32,8 @@ pub(super) enum Delivery {
 }
 
 struct Waiting {
-    report: Report,
+    /// Of one node, in their order.
+    reports: Vec<Report>,
     bytes: usize,
     reply: oneshot::Sender<Delivery>,
 }
@@ -45,28 +46,33 @@ pub(super) struct ReportQueue {
 
 impl Default for ReportQueue {
     fn default() -> Self {
-        Self { waiting: Mutex::default(), under_way: Semaphore::new(MAX_ENTRIES_UNDER_WAY) }
+        Self { waiting: Mutex::default(), under_way: Semaphore::new(MAX_ENTRIES_UNDER_WAY as usize) }
     }
 }
 
 impl ReportQueue {
-    /// Like [`propose`], in one entry with the other reports that wait.
-    pub(super) async fn propose(self: &Arc<Self>, leader: &Leader, report: Report) -> Delivery {
+    /// Like [`propose_in_order`], in one entry with the other reports that wait.
+    pub(super) async fn propose(self: &Arc<Self>, leader: &Leader, reports: Vec<Report>) -> Delivery {
         if !leader.control.read(State::has_batches) {
-            return propose(leader, report).await;
+            return propose_in_order(leader, reports).await;
         }
         let (reply, delivery) = oneshot::channel();
-        let bytes = serde_json::to_vec(&report).map_or(0, |text| text.len());
-        self.waiting.lock().push_back(Waiting { report, bytes, reply });
+        let bytes = serde_json::to_vec(&reports).map_or(0, |text| text.len());
+        self.waiting.lock().push_back(Waiting { reports, bytes, reply });
         // One task for each report, so none is left waiting. It goes on for the others when this session ends.
         tokio::spawn(self.clone().propose_waiting(leader.clone()));
         delivery.await.unwrap_or(Delivery::Stopped)
     }
 
     async fn propose_waiting(self: Arc<Self>, leader: Leader) {
-        let _permit = self.under_way.acquire().await;
+        let delay = leader.control.read(crate::pace::report_delay);
+        // In a large cluster one entry is under way at a time, so entries grow with the load instead of queuing up.
+        let _permits = self.under_way.acquire_many(if delay.is_zero() { 1 } else { MAX_ENTRIES_UNDER_WAY }).await;
+        if !delay.is_zero() && !self.waiting.lock().is_empty() {
+            tokio::time::sleep(delay).await;
+        }
         let (reports, mut replies): (Vec<_>, Vec<_>) =
-            self.take_entry().into_iter().map(|it| (it.report, it.reply)).unzip();
+            self.take_entry().into_iter().map(|it| (it.reports, it.reply)).unzip();
         let deliveries = tokio::select! {
             deliveries = propose_all(&leader, reports) => deliveries,
             // The nodes repeat their reports in their next sessions.
@@ -89,12 +95,24 @@ impl ReportQueue {
     }
 }
 
-async fn propose_all(leader: &Leader, reports: Vec<Report>) -> Vec<Delivery> {
-    if reports.len() > 1 && matches!(persist(leader, Command::Reports(reports.clone())).await, Some(Ok(()))) {
+async fn propose_all(leader: &Leader, reports: Vec<Vec<Report>>) -> Vec<Delivery> {
+    let all = reports.concat();
+    if all.len() > 1 && matches!(persist(leader, Command::Reports(all)).await, Some(Ok(()))) {
         return reports.iter().map(|_| Delivery::Taken).collect();
     }
     // An entry is refused as a whole, so each report has to learn its own outcome.
-    join_all(reports.into_iter().map(|report| propose(leader, report))).await
+    join_all(reports.into_iter().map(|reports| propose_in_order(leader, reports))).await
+}
+
+/// Proposes the reports of one node, until one is not taken.
+async fn propose_in_order(leader: &Leader, reports: Vec<Report>) -> Delivery {
+    for report in reports {
+        match propose(leader, report).await {
+            Delivery::Taken => {}
+            other => return other,
+        }
+    }
+    Delivery::Taken
 }
 
 /// Proposes a report until it is accepted or refused, or the control plane has stopped.
@@ -161,9 +179,9 @@ mod tests {
                 Report { node: node.into(), turn: ReportOrder::default(), report: NodeReport::Tasks(Vec::new()) };
             let (reply, session) = oneshot::channel();
             sessions.extend((node != "ended").then_some(session));
-            queue.waiting.lock().push_back(Waiting { report, bytes, reply });
+            queue.waiting.lock().push_back(Waiting { reports: vec![report], bytes, reply });
         }
-        let next = |_| Vec::from_iter(queue.take_entry().into_iter().map(|it| it.report.node.0)).join(" ");
+        let next = |_| Vec::from_iter(queue.take_entry().into_iter().map(|it| it.reports[0].node.0.clone())).join(" ");
         assert_eq!(Vec::from_iter((0..5).map(next)), ["a b", "c", "huge", "d", ""]);
     }
 }

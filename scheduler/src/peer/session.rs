@@ -11,7 +11,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::SessionQuery;
 use orch_api::session::{self, ManagerMessage, NodeMessage};
 use orch_core::{Report, ReportOrder};
-use orch_spec::assignment::NodeId;
+use orch_spec::assignment::{NodeId, NodeReport};
 use orch_spec::role::Role;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -110,11 +110,20 @@ async fn deliver(
 ) {
     let mut waiting = Vec::new();
     while reports.recv_many(&mut waiting, NODE_REPORT_QUEUE).await > 0 {
+        let delay = leader.control.read(crate::pace::report_delay);
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+            waiting.extend(std::iter::from_fn(|| reports.try_recv().ok()).take(NODE_REPORT_QUEUE));
+        }
         let number = waiting.last().map_or(0, |said: &NodeMessage| said.number);
-        let merged = merge(waiting.drain(..).map(|said| said.report).collect());
-        for report in merged {
+        let mut merged = merge(waiting.drain(..).map(|said| said.report).collect()).into_iter().peekable();
+        while let Some(report) = merged.next() {
+            // An entry may apply other kinds of reports in another order.
+            let applied = merged.next_if(|next| matches!(next, NodeReport::Applied { .. }));
+            // Both have one number, so that their entry can be repeated.
             turn.number += 1;
-            match queue.propose(&leader, Report { node: node.clone(), turn, report }).await {
+            let reports = [report].into_iter().chain(applied).map(|report| Report { node: node.clone(), turn, report });
+            match queue.propose(&leader, reports.collect()).await {
                 Delivery::Taken => {}
                 // This ends the session: the node has opened another one.
                 Delivery::Superseded(_) | Delivery::Stopped => return,

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::tail::StackTail;
 use super::{Asked, Body, DOWN_TIMEOUT, Injected, ROUTES_TIMEOUT, Refused, Reply, Server, response, stream};
 use crate::control::Control;
-use crate::request;
+use crate::{lines, request};
 
 /// How long a manager waits for the entry of a request that another one has answered.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -105,21 +105,27 @@ pub(super) async fn result(
                 let changes = tail.as_mut().map(|tail| tail.next(state, &stack).0).unwrap_or_default();
                 (changes, find(state, &stack, id).map(|it| it.result().map(|result| (it.goal.clone(), result.clone()))))
             });
-            if stream::send(&sender, changes.into_iter().map(RequestLine::Progress)).await.is_err() {
+            if lines::send(&sender, changes.into_iter().map(RequestLine::Progress)).await.is_err() {
                 return;
+            }
+            if let Some(pause) = tail.as_ref().and_then(StackTail::pause) {
+                server
+                    .control
+                    .wait_until(pause, |state| find(state, &stack, id).is_none_or(|it| it.result().is_some()))
+                    .await;
             }
             match request {
                 Some(None) if stream::changed(&mut applied, &sender).await.is_ok() => {}
                 Some(Some((goal, result))) => {
                     let end = finish(&server, &stack, &goal, result).await;
-                    let _ = stream::send(&sender, [RequestLine::End(end)]).await;
+                    let _ = lines::send(&sender, [RequestLine::End(end)]).await;
                     return;
                 }
                 Some(None) | None => return,
             }
         }
     });
-    Ok(stream::stream(receiver))
+    Ok(lines::stream(receiver))
 }
 
 fn find<'s>(state: &'s State, stack: &str, id: u64) -> Option<&'s TrackedRequest> {

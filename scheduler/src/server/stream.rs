@@ -3,39 +3,19 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::{Path, Query, State as Inject};
 use axum::http::Response;
 use orch_api::query::ClusterEventQuery;
-use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 
 use super::tail::{EventTail, StackTail};
 use super::{Asked, Refused, Server};
+use crate::lines::{Sender, send, stream};
 use crate::peer::guard::Admitted;
-
-type Sender = mpsc::Sender<std::io::Result<Bytes>>;
 
 /// Chunks that wait for a slow reader; then the stream skips to the present state, since only that matters.
 pub(super) const STREAM_QUEUE: usize = 16;
-
-/// Sends values as one chunk of lines. Fails when the reader has disconnected.
-pub(super) async fn send(sender: &Sender, values: impl IntoIterator<Item = impl Serialize>) -> Result<(), ()> {
-    let mut chunk = Vec::new();
-    for value in values {
-        // Plain data with text keys always serialises.
-        if serde_json::to_writer(&mut chunk, &value).is_ok() {
-            chunk.push(b'\n');
-        }
-    }
-    if chunk.is_empty() { Ok(()) } else { sender.send(Ok(chunk.into())).await.map_err(drop) }
-}
-
-pub(super) fn stream(receiver: mpsc::Receiver<std::io::Result<Bytes>>) -> Response<Body> {
-    let stream =
-        futures_util::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) });
-    Response::new(Body::from_stream(stream))
-}
 
 pub(super) async fn watch(Inject(server): Inject<Arc<Server>>, Path(name): Path<String>) -> Response<Body> {
     let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
@@ -50,7 +30,13 @@ pub(super) async fn watch(Inject(server): Inject<Arc<Server>>, Path(name): Path<
                 let ports = server.control.read(|state| state.mesh_changed);
                 server.control.wait_until(super::ROUTES_TIMEOUT, |state| state.has_applied_ports(ports)).await;
             }
-            if send(&sender, lines).await.is_err() || over || changed(&mut applied, &sender).await.is_err() {
+            if send(&sender, lines).await.is_err() || over {
+                return;
+            }
+            if let Some(pause) = tail.pause() {
+                server.control.wait_until(pause, |state| !state.stacks.contains_key(&name)).await;
+            }
+            if changed(&mut applied, &sender).await.is_err() {
                 return;
             }
         }

@@ -2,12 +2,20 @@
 //! line is missing or repeated, whichever manager's state it is and however far that has advanced meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use orch_api::control::{Event as EventView, StackChange};
 use orch_core::{Event, State};
 use orch_spec::assignment::{NetworkName, TaskId};
 
 use super::view;
+
+/// The client of a stack with up to so many tasks sees every step.
+const MAX_UNPACED_TASKS: usize = 500;
+/// Each step of an update sends the whole stack. This is ten times what a task then costs manager and client.
+const PAUSE_PER_TASK: Duration = Duration::from_micros(500);
+/// A user would take a longer pause for a hang.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// What a client has received of a stack: only names, since each record in the state has the index of its last change.
 #[derive(Debug, Default)]
@@ -25,6 +33,12 @@ pub struct StackTail {
 }
 
 impl StackTail {
+    /// How long to wait before the next lines, unless they are the last.
+    pub(super) fn pause(&self) -> Option<Duration> {
+        let paced = self.tasks.len().checked_sub(MAX_UNPACED_TASKS)?;
+        Some(MAX_PAUSE.min(PAUSE_PER_TASK * u32::try_from(paced).unwrap_or(u32::MAX)))
+    }
+
     /// The lines from the received state to the present one, and whether the stack was removed. Checks every record, and builds views only
     /// of the changed ones.
     pub fn next(&mut self, state: &State, name: &str) -> (Vec<StackChange>, bool) {

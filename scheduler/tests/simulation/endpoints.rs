@@ -58,7 +58,7 @@ pub(crate) fn names_are_right(state: &State, assignment: &Assignment) {
     let vips = state.networks.values().flat_map(|network| network.vips.values());
     let vips: BTreeSet<IpAddr> =
         vips.flat_map(|vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)]).flatten().collect();
-    for name in &assignment.names {
+    for name in assignment.names.iter() {
         let tasks = name.addresses.iter().filter(|address| !vips.contains(*address));
         let standings: Vec<Serving> = tasks
             .map(|address| standing.get(&(name.network.as_str(), *address)).copied().unwrap_or_default())

@@ -409,7 +409,7 @@ impl World {
         if !agent.is_healthy() || agent.session.as_ref().is_none_or(|present| present.number != session) {
             return;
         }
-        let assigned = serde_json::from_slice(bytes).expect("a message of ours");
+        let assigned = orch_scheduler::peer::assignments::decode(bytes).expect("a message of ours");
         // A single manager may have lost what no client waited for.
         agent.floor = agent.floor.min(self.oracle.last_acknowledged);
         if agent.receive(assigned) {

@@ -16,6 +16,7 @@ use orch_netd::{
 use orch_spec::assignment::{Assignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment};
 
 use super::{encryption, underlay};
+use crate::shared::Lowered;
 use crate::{Shared, chain};
 
 /// Longest pause after applying, during which changes are collected.
@@ -46,6 +47,7 @@ pub(crate) fn waits_for_address(shared: &Shared) -> bool {
 /// assignment still has the former one. `software_checksums` is the address of a network card that computes wrong checksums inside tunnels.
 pub(crate) fn lower(
     assignment: &Assignment,
+    former: &Lowered,
     own: &NodeId,
     address: Option<IpAddr>,
     software_checksums: Option<IpAddr>,
@@ -70,8 +72,8 @@ pub(crate) fn lower(
         underlay,
         peers: peers.into_iter().collect(),
         encryption: None,
-        overlays: overlays.iter().map(|(network, overlay)| lower_overlay(network, overlay)).collect(),
-        services: assignment.services.iter().flat_map(lower_service).collect(),
+        overlays: overlays.iter().map(|(network, overlay)| lower_overlay(network, overlay, former)).collect(),
+        services: assignment.services.iter().flat_map(|it| lower_service(it)).collect(),
         // Without an address of its own, this node has no tunnels and publishes no ports for other nodes.
         mesh: underlay.and(assignment.mesh.as_ref()).map(|mesh| Mesh {
             vni: mesh.vni,
@@ -115,18 +117,31 @@ fn addresses<'a>(
     members.chain(meshed).collect()
 }
 
-fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment) -> Overlay {
-    let nodes: BTreeMap<&NodeId, IpAddr> = overlay.peers.iter().map(|peer| (&peer.node, peer.underlay)).collect();
-    let remote = overlay.endpoints.iter().filter_map(|endpoint| {
+fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment, former: &Lowered) -> Overlay {
+    let lower = |endpoint: &orch_spec::assignment::RemoteEndpoint| {
+        let peer = overlay.peers.binary_search_by_key(&&endpoint.node, |peer| &peer.node).ok()?;
         let (ipv4, ipv6) = match endpoint.ip {
             IpAddr::V4(v4) => (Some(v4), None),
             IpAddr::V6(v6) => (None, Some(v6)),
         };
         // The control plane sends valid MAC addresses. Without one, netd derives it from the IP address.
         let mac = endpoint.mac.parse().ok();
-        Some(RemoteEndpoint { ipv4, ipv6, mac, node: *nodes.get(&endpoint.node)? })
-    });
-    Overlay { network: network.clone(), vni: overlay.vni, underlay_mtu: overlay.underlay_mtu, remote: remote.collect() }
+        Some(RemoteEndpoint { ipv4, ipv6, mac, node: overlay.peers[peer].underlay })
+    };
+    let assigned =
+        former.assignment.networks.iter().find(|it| it.name.0 == network.0).and_then(|it| it.overlay.as_ref());
+    let lowered = former.overlays.iter().find(|it| it.network == *network);
+    let mut remote: Vec<RemoteEndpoint> = match assigned.filter(|it| it.peers == overlay.peers).zip(lowered) {
+        Some((assigned, lowered)) => {
+            let change = assigned.endpoints.change_to(&overlay.endpoints);
+            let mut removed = BTreeSet::from_iter(change.removed.into_iter().filter_map(lower));
+            let kept = lowered.remote.iter().copied().filter(|it| !removed.remove(it));
+            kept.chain(change.added.into_iter().filter_map(lower)).collect()
+        }
+        None => overlay.endpoints.iter().filter_map(lower).collect(),
+    };
+    remote.sort();
+    Overlay { network: network.clone(), vni: overlay.vni, underlay_mtu: overlay.underlay_mtu, remote }
 }
 
 /// One entry per virtual address of a service. Services with `endpoint_mode: dnsrr` have none.
@@ -232,7 +247,9 @@ pub(crate) fn apply(shared: &Arc<Shared>) -> bool {
         return true;
     }
     let (own, address) = (&shared.config.node, shared.config.address);
-    let mut desired = lower(&assignment, own, address, underlay::software_checksums(shared));
+    let mut lowered = shared.network.applying.lowered.lock();
+    let mut desired = lower(&assignment, &lowered, own, address, underlay::software_checksums(shared));
+    *lowered = Lowered { assignment: assignment.clone(), overlays: desired.overlays.clone() };
     if let Some(underlay) = desired.underlay.as_mut().filter(|_| shared.config.translated.load(Relaxed)) {
         underlay.translated = source_towards(underlay.address);
     }
@@ -321,7 +338,36 @@ mod tests {
     #[test]
     fn single_host_has_no_cluster_configuration() {
         let alone = Assignment { version: 7, networks: vec![network(None)], ..Assignment::default() };
-        assert_eq!(lower(&alone, &"a".into(), Some(ip("192.0.2.1")), None), DesiredCluster::default());
+        assert_eq!(
+            lower(&alone, &Lowered::default(), &"a".into(), Some(ip("192.0.2.1")), None),
+            DesiredCluster::default()
+        );
+    }
+
+    #[test]
+    fn overlay_is_the_same_whatever_was_translated_before() {
+        let assignment = |(number, lasts): (u16, &[u8])| {
+            let endpoint = |last: &u8| orch_spec::assignment::RemoteEndpoint {
+                ip: [10, 1, 0, *last].into(),
+                mac: String::new(),
+                node: "b".into(),
+            };
+            let overlay = OverlayAssignment {
+                underlay: Some(ip("192.0.2.1")),
+                peers: vec![OverlayPeer { node: "b".into(), underlay: peer("b", number).underlay }],
+                endpoints: lasts.iter().map(endpoint).collect(),
+                ..OverlayAssignment::default()
+            };
+            Arc::new(Assignment { networks: vec![network(Some(overlay))], ..Assignment::default() })
+        };
+        let mut former = Lowered::default();
+        for step in [(2, &[3, 5][..]), (2, &[2, 3, 4, 5]), (2, &[4, 6]), (9, &[4, 6]), (9, &[])] {
+            let assignment = assignment(step);
+            let [overlays, fresh] =
+                [former, Lowered::default()].map(|it| lower(&assignment, &it, &"a".into(), None, None).overlays);
+            assert_eq!((&overlays, overlays[0].remote.len()), (&fresh, step.1.len()));
+            former = Lowered { assignment, overlays };
+        }
     }
 
     #[test]
@@ -332,25 +378,27 @@ mod tests {
             underlay: Some(ip("192.0.2.1")),
             underlay_mtu: 1400,
             peers: vec![OverlayPeer { node: "b".into(), underlay: ip("192.0.2.2") }],
-            endpoints: vec![orch_spec::assignment::RemoteEndpoint {
+            endpoints: [orch_spec::assignment::RemoteEndpoint {
                 ip: ip("10.1.0.3"),
                 mac: "02:42:0a:01:00:03".into(),
                 node: "b".into(),
-            }],
+            }]
+            .into_iter()
+            .collect(),
         };
         let backends = vec![backend("10.1.0.2", "a", true), backend("10.1.0.3", "b", false)];
         let assignment = Assignment {
             version: 9,
             endpoints_version: 8,
             networks: vec![network(Some(overlay))],
-            services: vec![ServiceAssignment {
+            services: vec![Arc::new(ServiceAssignment {
                 network: NetworkName("shop_default".into()),
                 stack: "shop".into(),
                 service: "web".into(),
                 endpoint_mode: EndpointMode::Vip,
                 vips: vec![ip("10.1.0.9"), ip("fd00::9")],
                 backends: backends.clone(),
-            }],
+            })],
             mesh_ports: vec![MeshPortAssignment {
                 stack: "shop".into(),
                 service: "web".into(),
@@ -368,9 +416,9 @@ mod tests {
             }),
             ..Assignment::default()
         };
-        let moved = lower(&assignment, &"a".into(), Some(ip("192.0.2.22")), None);
+        let moved = lower(&assignment, &Lowered::default(), &"a".into(), Some(ip("192.0.2.22")), None);
         assert_eq!(moved.underlay.map(|underlay| underlay.address), Some(ip("192.0.2.22")), "the host has moved");
-        let lowered = lower(&assignment, &"a".into(), None, None);
+        let lowered = lower(&assignment, &Lowered::default(), &"a".into(), None, None);
         assert_eq!(lowered.version, 8);
         assert_eq!(
             lowered.underlay,

@@ -4,19 +4,19 @@
 //! the names of containers that it is starting, which the control plane has not seen running yet. Without those, a program that resolves
 //! its own name as its first act would fail.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use orch_netd::config::DnsRules;
-use orch_netd::dns::{NetworkRecords, RecordKind, SandboxDns, resolv_conf};
+use orch_netd::dns::{NetworkRecords, SandboxDns, resolv_conf};
 use orch_netd::{NetworkId, SandboxId};
 use orch_spec::assignment::{
-    Assignment, DesiredTask, NameAssignment, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork,
+    Assignment, DesiredTask, NameAssignment, NetworkAssignment, NetworkName, SharedSet, TaskAssignment, TaskId,
+    TaskNetwork,
 };
 
-use crate::shared::ServedNames;
+use crate::shared::{OwnNames, ServedNames, ServedNetwork, warn_refused};
 use crate::state::State;
 use crate::task::{Activity, ContainerState, ObservedTask};
 use crate::{Shared, chain};
@@ -54,21 +54,11 @@ pub(crate) fn add_starting(shared: &Shared, task: &TaskAssignment) {
     };
     for network in &assignment.networks {
         let addresses = addresses(task, &network.name);
-        if addresses.is_empty() {
-            continue;
-        }
-        // Without a digest, the next assignment writes all records of this network again.
-        served.digests.remove(&network.name);
+        let Some(served) = served.networks.get_mut(&network.name).filter(|_| !addresses.is_empty()) else { continue };
         let names: Vec<String> = here.task_names(network).into_iter().chain(here.host_names(network)).collect();
         shared.dns.update(|table| {
             table.edit_network(&NetworkId(network.name.0.clone()), |records| {
-                for name in &names {
-                    let has_address =
-                        records.get(name).is_some_and(|known| !(known.v4.is_empty() && known.v6.is_empty()));
-                    if !has_address {
-                        add(records, name, &addresses);
-                    }
-                }
+                names.into_iter().for_each(|name| served.add_unanswered(records, name, &addresses));
             });
         });
     }
@@ -111,7 +101,7 @@ fn short_id(seen: Option<&ObservedTask>) -> String {
     seen.and_then(|seen| seen.container.as_ref()).map(|container| container.id.short().to_owned()).unwrap_or_default()
 }
 
-/// Updates the name server from the assignment and this node's containers. Networks whose names did not change keep their table.
+/// Updates the name server from the assignment and this node's containers.
 fn update(shared: &Shared, served: &mut ServedNames, assignment: &Assignment) {
     let (locals, ids, sandboxes) = {
         let state = shared.lock();
@@ -132,24 +122,22 @@ fn update(shared: &Shared, served: &mut ServedNames, assignment: &Assignment) {
             starting: served.starting.contains(&task.id),
         })
         .collect();
-    let mut names: HashMap<&NetworkName, Vec<&NameAssignment>> = HashMap::new();
-    for name in &assignment.names {
-        names.entry(&name.network).or_default().push(name);
-    }
+    let former = std::mem::replace(&mut served.assigned, assignment.names.clone());
+    let change = former.change_to(&assignment.names);
     for network in &assignment.networks {
-        let names = NetworkNames::new(network, names.remove(&network.name).unwrap_or_default(), &here);
-        for task in &names.assigned_tasks {
-            served.starting.remove(*task);
-        }
-        let digest = names.digest();
-        if served.digests.insert(network.name.clone(), digest) != Some(digest) {
-            shared.dns.set_network(NetworkId(network.name.0.clone()), names.records(network));
+        let own = own_names(network, &assignment.names, &here, &mut served.starting);
+        let (id, settings) = (NetworkId(network.name.0.clone()), settings(network));
+        if let Some(known) = served.networks.get_mut(&network.name).filter(|known| known.settings == settings) {
+            shared.dns.update(|table| {
+                table.edit_network(&id, |records| known.update(records, &assignment.names, &change, own))
+            });
+        } else {
+            let (new, records) = ServedNetwork::new(&network.name, settings, &assignment.names, own);
+            served.networks.insert(network.name.clone(), new);
+            shared.dns.set_network(id, records);
         }
     }
-    let gone: Vec<NetworkName> =
-        served.digests.keys().filter(|n| !assignment.networks.iter().any(|a| a.name == **n)).cloned().collect();
-    for name in gone {
-        served.digests.remove(&name);
+    for (name, _) in served.networks.extract_if(.., |name, _| assignment.networks.iter().all(|it| it.name != *name)) {
         shared.dns.remove_network(&NetworkId(name.0));
     }
     let sandboxes: Vec<(SandboxId, SandboxDns)> = here
@@ -235,129 +223,62 @@ impl LocalNames<'_> {
     }
 }
 
-/// The names of one network.
-struct NetworkNames<'a> {
-    /// Names from the control plane.
-    assigned: Vec<&'a NameAssignment>,
-    /// Names that only this node knows.
-    local: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// Address → name.
-    reverse: BTreeMap<IpAddr, &'a str>,
-    /// Tasks whose names the control plane has assigned.
-    assigned_tasks: Vec<&'a TaskId>,
+/// The names on a network that only this node knows. Tasks whose names the control plane has assigned are no longer `starting`.
+fn own_names(
+    network: &NetworkAssignment,
+    assigned: &SharedSet<NameAssignment>,
+    tasks: &[LocalNames<'_>],
+    starting: &mut BTreeSet<TaskId>,
+) -> OwnNames {
+    let known = |name: &str| assigned.of_name(&network.name, name).next().map(|it| &it.addresses);
+    let mut own = OwnNames::default();
+    for task in tasks {
+        let addresses = addresses(task.task, &network.name);
+        if addresses.is_empty() {
+            continue;
+        }
+        own.reverse.extend(addresses.iter().map(|address| (*address, task.task.container_name.clone())));
+        let container = task.task.container_name.to_ascii_lowercase();
+        if known(&container).is_some_and(|all| all.iter().any(|one| addresses.contains(one))) {
+            starting.remove(&task.task.id);
+        } else if task.starting {
+            for name in task.task_names(network).into_iter().filter(|name| known(name).is_none_or(Vec::is_empty)) {
+                own.forward.entry(name).or_default().extend(&addresses);
+            }
+        } else {
+            continue;
+        }
+        // A name that the control plane has assigned to another container is not replaced.
+        for name in task.host_names(network).filter(|name| known(name).is_none()) {
+            own.forward.entry(name).or_default().extend(&addresses);
+        }
+    }
+    own
 }
 
-impl<'a> NetworkNames<'a> {
-    fn new(network: &NetworkAssignment, assigned: Vec<&'a NameAssignment>, tasks: &[LocalNames<'a>]) -> Self {
-        let known: HashMap<&str, &[IpAddr]> =
-            assigned.iter().map(|name| (name.name.as_str(), name.addresses.as_slice())).collect();
-        let mut local: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
-        let mut reverse = remote_names(&assigned);
-        let mut assigned_tasks = Vec::new();
-        for task in tasks {
-            let addresses = addresses(task.task, &network.name);
-            if addresses.is_empty() {
-                continue;
-            }
-            reverse.extend(addresses.iter().map(|address| (*address, task.task.container_name.as_str())));
-            let container = task.task.container_name.to_ascii_lowercase();
-            let is_named = known.get(&*container).is_some_and(|all| all.iter().any(|one| addresses.contains(one)));
-            if is_named {
-                assigned_tasks.push(&task.task.id);
-            } else if task.starting {
-                let unanswered = |name: &String| known.get(name.as_str()).is_none_or(|all| all.is_empty());
-                for name in task.task_names(network).into_iter().filter(unanswered) {
-                    local.entry(name).or_default().extend(&addresses);
-                }
-            } else {
-                continue;
-            }
-            // A name that the control plane has assigned to another container is not replaced.
-            for name in task.host_names(network).filter(|name| !known.contains_key(name.as_str())) {
-                local.entry(name).or_default().extend(&addresses);
-            }
-        }
-        Self { assigned, local, reverse, assigned_tasks }
+/// The records of a network without any name.
+fn settings(network: &NetworkAssignment) -> NetworkRecords {
+    let mut records = NetworkRecords::new(network.name.as_str()).unwrap_or_default();
+    if !network.key.is_empty()
+        && network.key != network.name.0
+        && let Err(e) = records.suffix(&network.key)
+    {
+        warn_refused(&network.key, &e);
     }
-
-    fn digest(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        for name in &self.assigned {
-            (&name.name, &name.addresses).hash(&mut hasher);
-        }
-        (&self.local, &self.reverse).hash(&mut hasher);
-        hasher.finish()
-    }
-
-    fn records(&self, network: &NetworkAssignment) -> NetworkRecords {
-        let mut records = NetworkRecords::new(network.name.as_str()).unwrap_or_default();
-        if !network.key.is_empty()
-            && network.key != network.name.0
-            && let Err(e) = records.suffix(&network.key)
-        {
-            warn_refused(&network.key, &e);
-        }
-        // Other hosts on a LAN are resolved by the LAN's own name server.
-        let subnets = [&network.subnet4, &network.subnet6].into_iter().filter(|_| network.lan.is_none());
-        for subnet in subnets.flatten() {
-            if let Ok(prefix) = subnet.parse() {
-                records.subnet(prefix);
-            }
-        }
-        records.set_internal(network.internal);
-        for name in &self.assigned {
-            add(&mut records, &name.name, &name.addresses);
-        }
-        for (name, addresses) in &self.local {
-            add(&mut records, name, addresses);
-        }
-        for (address, container) in &self.reverse {
-            if let Err(e) = records.set_reverse(*address, container) {
-                warn_refused(container, &e);
-            }
-        }
-        records
-    }
-}
-
-/// Reverse names for containers of other nodes: the longest name that resolves to this address alone, which is the container's own name if
-/// it has one. The name resolves back to the address, which clients verify.
-fn remote_names<'a>(assigned: &[&'a NameAssignment]) -> BTreeMap<IpAddr, &'a str> {
-    let mut found: BTreeMap<IpAddr, &str> = BTreeMap::new();
-    for name in assigned.iter().filter(|name| !name.name.contains('.')) {
-        for is_ipv4 in [true, false] {
-            let mut addresses = name.addresses.iter().filter(|address| address.is_ipv4() == is_ipv4);
-            if let (Some(address), None) = (addresses.next(), addresses.next()) {
-                let best = found.entry(*address).or_insert(&name.name);
-                if best.len() < name.name.len() {
-                    *best = &name.name;
-                }
-            }
+    // Other hosts on a LAN are resolved by the LAN's own name server.
+    let subnets = [&network.subnet4, &network.subnet6].into_iter().filter(|_| network.lan.is_none());
+    for subnet in subnets.flatten() {
+        if let Ok(prefix) = subnet.parse() {
+            records.subnet(prefix);
         }
     }
-    found
-}
-
-/// Adds the addresses of a name. A name without addresses is declared too, so that queries for it are not forwarded.
-fn add<'a>(records: &mut NetworkRecords, name: &str, addresses: impl IntoIterator<Item = &'a IpAddr>) {
-    // Clients of this name need the addresses of all tasks.
-    let kind = if name.starts_with("tasks.") { RecordKind::Tasks } else { RecordKind::Service };
-    let mut result = records.declare(name, kind);
-    for address in addresses {
-        result = result.and_then(|()| records.add(name, kind, *address));
-    }
-    if let Err(e) = result {
-        warn_refused(name, &e);
-    }
-}
-
-fn warn_refused(name: &str, error: &dyn std::error::Error) {
-    tracing::warn!(%name, %error, "failed to add a name to the name server");
+    records.set_internal(network.internal);
+    records
 }
 
 #[cfg(test)]
 mod tests {
-    use orch_netd::dns::{DnsTable, Lookup, Wanted};
+    use orch_netd::dns::{DnsTable, Lookup, RecordKind, Wanted};
     use orch_spec::assignment::EndpointAssignment;
     use orch_spec::model::{NetworkAttachment, ServiceSpec};
 
@@ -418,12 +339,10 @@ mod tests {
     }
 
     fn table(names: &[NameAssignment], here: &[LocalNames<'_>]) -> (DnsTable, SandboxDns) {
-        let network = network();
+        let (network, names) = (network(), names.iter().cloned().collect());
+        let own = own_names(&network, &names, here, &mut BTreeSet::new());
         let mut table = DnsTable::default();
-        table.set_network(
-            "shop_default".into(),
-            NetworkNames::new(&network, names.iter().collect(), here).records(&network),
-        );
+        table.set_network("shop_default".into(), ServedNetwork::new(&network.name, settings(&network), &names, own).1);
         (table, SandboxDns { networks: vec!["shop_default".into()], ..SandboxDns::default() })
     }
 

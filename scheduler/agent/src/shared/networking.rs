@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use orch_netd::key::Key;
-use orch_netd::{NetworkId, Underlay};
-use orch_spec::assignment::{EncryptionAssignment, MeshPeer, NetworkName, TaskId};
+use orch_netd::{NetworkId, Overlay, Underlay};
+use orch_spec::assignment::{
+    Assignment, EncryptionAssignment, MeshPeer, NameAssignment, NetworkName, SharedSet, TaskId,
+};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::removals::Removals;
+use super::served_network::ServedNetwork;
 use super::underlays::Underlays;
 
 /// The state of this node's networks.
@@ -46,10 +49,18 @@ pub(crate) struct Encrypting {
 /// The records that were last sent to the name server.
 #[derive(Debug, Default)]
 pub(crate) struct ServedNames {
-    /// Digest of each network's records.
-    pub(crate) digests: BTreeMap<NetworkName, u64>,
+    /// The names of the last assignment.
+    pub(crate) assigned: SharedSet<NameAssignment>,
+    pub(crate) networks: BTreeMap<NetworkName, ServedNetwork>,
     /// Tasks that were started here and whose names the control plane has not assigned yet.
     pub(crate) starting: BTreeSet<TaskId>,
+}
+
+/// An assignment with the translation of its overlays for netd. The next one is translated from its difference to this one.
+#[derive(Debug, Default)]
+pub(crate) struct Lowered {
+    pub(crate) assignment: Arc<Assignment>,
+    pub(crate) overlays: Vec<Overlay>,
 }
 
 /// The cluster network configuration that was last applied.
@@ -58,6 +69,7 @@ pub(crate) struct Applying {
     /// The version that was applied without any refusal. Locked before the assignment is read and until it is applied, so that two threads
     /// do not undo each other's changes.
     pub(crate) complete: Mutex<Option<u64>>,
+    pub(crate) lowered: Mutex<Lowered>,
     /// The overlay networks that netd knows, with the MTU of their underlay.
     pub(crate) overlays: Mutex<Vec<(NetworkId, u32)>>,
     /// Ports that are not published here, because another program uses them, each with the reason.

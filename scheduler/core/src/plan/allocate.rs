@@ -249,7 +249,7 @@ pub(crate) fn addresses(draft: &mut Draft<'_>, network: &NetworkName, claim: &Cl
         let Some(pool) = pool_mut(draft, network, family) else { continue };
         let address = match decision {
             Decision::Certain(address, former) => {
-                pool.held.insert(address, claim.holder.clone());
+                pool.held.insert(address, claim.holder.as_str().into());
                 after.extend(former);
                 Some(address)
             }
@@ -299,7 +299,7 @@ fn decide(draft: &Draft<'_>, network: &NetworkName, claim: &Claim<'_>, family: u
                 fault(format!("the address {address} of {} is not usable in {}", claim.name, pool.subnet)).into()
             );
         }
-        let present = pool.held.get(&address).filter(|present| **present != claim.holder);
+        let present = pool.held.get(&address).map(|it| it.as_str()).filter(|present| *present != claim.holder);
         let retiring = present.and_then(|holder| retiring_task(draft, holder));
         return match (present, retiring) {
             (Some(present), None) => {
@@ -312,7 +312,7 @@ fn decide(draft: &Draft<'_>, network: &NetworkName, claim: &Claim<'_>, family: u
     }
     if let Some((former, addresses)) = &claim.former
         && let Some(address) = addresses[family]
-        && pool.held.get(&address) == Some(former)
+        && pool.held.get(&address).is_some_and(|it| it.as_str() == former)
         && !pool.reserved.contains_key(&address)
     {
         return Ok(Decision::Certain(address, None));

@@ -165,7 +165,7 @@ impl Network {
     pub(crate) fn release(&mut self, container: &str) -> bool {
         let holder = reservation_holder(container);
         for pool in [&mut self.pool4, &mut self.pool6].into_iter().flatten() {
-            pool.held.retain(|_, present| *present != holder);
+            pool.held.retain(|_, present| present.as_str() != holder);
         }
         self.reservations.remove(container).is_some()
     }

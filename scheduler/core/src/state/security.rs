@@ -20,7 +20,7 @@ const MAX_TOKENS: usize = 256;
 /// Maximum number of client certificates.
 const MAX_CLIENTS: usize = 4096;
 /// Maximum number of nodes: twice what was measured. Every manager answers the heartbeats of all.
-const MAX_NODES: usize = 2000;
+pub const MAX_NODES: usize = 2000;
 
 /// The security settings of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

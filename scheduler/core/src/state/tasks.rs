@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::{Index, RangeBounds};
+use std::sync::Arc;
 
 use orch_spec::assignment::TaskId;
 use serde::{Deserialize, Serialize};
 
 use super::Task;
 
-/// Tasks by id. Each is boxed, so that a lookup touches only ids and an insertion moves no tasks.
+/// Tasks by id. Each is copied on write: a clone of the state copies none, and an unchanged task keeps its address.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Tasks(BTreeMap<TaskId, Box<Task>>);
+pub struct Tasks(BTreeMap<TaskId, Arc<Task>>);
 
 impl Tasks {
     /// The task with this id.
@@ -19,14 +20,19 @@ impl Tasks {
         self.0.get(id).map(|task| &**task)
     }
 
+    /// The same for a caller that keeps this version of it.
+    pub(crate) fn get_shared(&self, id: &TaskId) -> Option<&Arc<Task>> {
+        self.0.get(id)
+    }
+
     /// The task with this id, mutable.
     pub fn get_mut(&mut self, id: &TaskId) -> Option<&mut Task> {
-        self.0.get_mut(id).map(|task| &mut **task)
+        self.0.get_mut(id).map(Arc::make_mut)
     }
 
     /// The task with this id, created if missing.
     pub(crate) fn get_or_insert_with(&mut self, id: &TaskId, make: impl FnOnce() -> Task) -> &mut Task {
-        self.0.entry(id.clone()).or_insert_with(|| Box::new(make()))
+        Arc::make_mut(self.0.entry(id.clone()).or_insert_with(|| Arc::new(make())))
     }
 
     /// Whether there is a task with this id.
@@ -34,14 +40,14 @@ impl Tasks {
         self.0.contains_key(id)
     }
 
-    /// Inserts a task; returns the previous one with this id.
-    pub fn insert(&mut self, id: TaskId, task: Task) -> Option<Task> {
-        self.0.insert(id, Box::new(task)).map(|former| *former)
+    /// Inserts a task, or replaces the one with this id.
+    pub fn insert(&mut self, id: TaskId, task: Task) {
+        self.0.insert(id, Arc::new(task));
     }
 
     /// Removes a task.
     pub fn remove(&mut self, id: &TaskId) -> Option<Task> {
-        self.0.remove(id).map(|task| *task)
+        self.0.remove(id).map(Arc::unwrap_or_clone)
     }
 
     /// Number of tasks.
@@ -55,7 +61,7 @@ impl Tasks {
     }
 
     /// All ids, sorted.
-    pub fn keys(&self) -> btree_map::Keys<'_, TaskId, Box<Task>> {
+    pub fn keys(&self) -> btree_map::Keys<'_, TaskId, Arc<Task>> {
         self.0.keys()
     }
 
@@ -66,7 +72,7 @@ impl Tasks {
 
     /// All tasks, sorted by id, mutable.
     pub fn values_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut Task> {
-        self.0.values_mut().map(|task| &mut **task)
+        self.0.values_mut().map(Arc::make_mut)
     }
 
     /// All ids and tasks, sorted by id.
@@ -90,9 +96,9 @@ impl Index<&TaskId> for Tasks {
 
 impl IntoIterator for Tasks {
     type Item = (TaskId, Task);
-    type IntoIter = std::iter::Map<btree_map::IntoIter<TaskId, Box<Task>>, fn((TaskId, Box<Task>)) -> (TaskId, Task)>;
+    type IntoIter = std::iter::Map<btree_map::IntoIter<TaskId, Arc<Task>>, fn((TaskId, Arc<Task>)) -> (TaskId, Task)>;
 
     fn into_iter(self) -> Self::IntoIter {
-        self.0.into_iter().map(|(id, task)| (id, *task))
+        self.0.into_iter().map(|(id, task)| (id, Arc::unwrap_or_clone(task)))
     }
 }

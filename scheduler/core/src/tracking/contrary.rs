@@ -7,8 +7,8 @@ use super::Subject;
 use crate::prospect::Prospect;
 use crate::state::{RolloutState, Task, Wish};
 
-/// What was done, if the wait would never end or end as a false success.
-pub(super) fn find(subject: Subject<'_>) -> Option<Fault> {
+/// What was done, if the wait would never end or end as a false success. `is_request`: the entry is neither a report nor a tick.
+pub(super) fn find(subject: Subject<'_>, is_request: bool) -> Option<Fault> {
     let (state, open) = (subject.state, subject.open);
     let of_service =
         |name: &str, what| Fault::of_service(name, format!("service {name} was {what} by another command"));
@@ -16,7 +16,7 @@ pub(super) fn find(subject: Subject<'_>) -> Option<Fault> {
     let mut wishes = open.wishes.iter();
     let service = match subject.goal {
         Goal::Created | Goal::Started | Goal::Ready => {
-            wishes.find_map(|(name, wish)| Some(of_service(name, undone(subject, name, wish)?)))
+            wishes.find_map(|(name, wish)| Some(of_service(name, undone(subject, name, wish, is_request)?)))
         }
         Goal::Stopped => {
             let is_started = |task: &&Task| !task.is_kept_stopped() && !task.is_retiring();
@@ -45,7 +45,7 @@ pub(super) fn find(subject: Subject<'_>) -> Option<Fault> {
 }
 
 /// What has happened to a service that was to be created or to run.
-fn undone(subject: Subject<'_>, name: &str, wish: &Wish) -> Option<&'static str> {
+fn undone(subject: Subject<'_>, name: &str, wish: &Wish, is_request: bool) -> Option<&'static str> {
     let replicas = || subject.service_tasks(name).filter(|task| task.is_replica());
     let Some(service) = subject.service(name).filter(|_| replicas().next().is_some()) else { return Some("removed") };
     let is_stopped = |task: &Task| task.is_kept_stopped() && !wish.stopped_slots.contains(&task.slot);
@@ -58,7 +58,9 @@ fn undone(subject: Subject<'_>, name: &str, wish: &Wish) -> Option<&'static str>
     let has_other_image =
         ![&wish.image_id, &service.image_id].contains(&&String::new()) && wish.image_id != service.image_id;
     let is_changed = has_other_image || subject.state.revision(service.revision).hash != wish.hash;
-    if *subject.goal != Goal::Created && !is_late && replicas().any(is_stopped) {
+    // The many entries of an update leave no replica stopped.
+    let may_be_stopped = is_request || !service.is_rolling();
+    if *subject.goal != Goal::Created && !is_late && may_be_stopped && replicas().any(is_stopped) {
         Some("stopped")
     } else {
         (subject.open.targets.sets_versions && is_changed && !is_rolled_back).then_some("changed")

@@ -51,7 +51,8 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
     let (updating, mut faults) = judge_updates(subject);
     let (mut awaited, mut uptime_ms, mut last_faults) = (None, 0, Vec::new());
     let has_failed_update = !faults.is_empty();
-    for task in subject.tasks().filter(|_| !has_failed_update) {
+    // In an update only a task that is stuck counts, and that is not settled.
+    for task in subject.tasks_but_settled(|name| updating.contains(name)).filter(|_| !has_failed_update) {
         let prospect = state.prospect(task);
         let judgement = match subject.goal {
             _ if updating.contains(task.service.as_str()) => judge_in_update(subject, task, prospect),

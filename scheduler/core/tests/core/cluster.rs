@@ -543,7 +543,8 @@ fn standalone_container_is_routed_until_it_or_its_node_is_removed() {
         let assigned = fleet.assignments.of(&fleet.state, &node.into());
         let found =
             assigned.networks.iter().find(|known| known.name == network).and_then(|known| known.overlay.clone());
-        (found.map(|overlay| overlay.endpoints).unwrap_or_default(), assigned.endpoints_version)
+        let endpoints = found.iter().flat_map(|overlay| overlay.endpoints.iter().cloned());
+        (Vec::from_iter(endpoints), assigned.endpoints_version)
     };
     let names = |fleet: &Fleet| fleet.assignments.of(&fleet.state, &"n1".into()).names;
     assert!(fleet.state.networks[&network].nodes == BTreeSet::from(["n1".into()]));

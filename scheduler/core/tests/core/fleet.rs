@@ -33,6 +33,7 @@ pub(crate) struct Host {
 pub(crate) struct Fleet {
     pub(crate) state: State,
     pub(crate) assignments: Assignments,
+    assemblers: BTreeMap<NodeId, orch_spec::assignment::Assembler>,
     pub(crate) log: Vec<Entry>,
     pub(crate) hosts: BTreeMap<NodeId, Host>,
     /// Services whose tasks exit as soon as they run, with their exit code.
@@ -61,6 +62,7 @@ impl Fleet {
         let state = State::new("test-cluster");
         let mut fleet = Self {
             assignments: Assignments::new(&state),
+            assemblers: BTreeMap::new(),
             state,
             log: Vec::new(),
             hosts: BTreeMap::new(),
@@ -150,7 +152,11 @@ impl Fleet {
         for node in self.state.nodes.keys() {
             assert_eq!(
                 fresh.of(&self.state, node),
-                self.assignments.of(&self.state, node),
+                *self
+                    .assemblers
+                    .entry(node.clone())
+                    .or_default()
+                    .advance(self.assignments.parts_of(&self.state, node).into()),
                 "what is kept for {node} is not what would be derived"
             );
         }

@@ -407,6 +407,7 @@ fn addresses_have_one_holder(state: &State) {
         assert!(network.vni.is_none_or(|vni| numbers.insert(vni)), "two networks have the same VNI");
         for pool in network.pools() {
             for (address, holder) in &pool.held {
+                let holder = holder.as_str();
                 let there = match holder.split_once(':') {
                     Some(("task", id)) => state.tasks.contains_key(&id.into()),
                     Some(("container", id)) => network.reservations.get(id).is_some_and(|container| {

@@ -263,6 +263,7 @@ fn addresses_have_one_holder(state: &State) {
     for network in state.networks.values() {
         for pool in network.pools() {
             for (address, holder) in &pool.held {
+                let holder = holder.as_str();
                 let task = holder.strip_prefix("task:").map(|id| state.tasks.contains_key(&id.into()));
                 assert_eq!(task, Some(true), "{address} is held by {holder}, which is gone");
             }

@@ -495,7 +495,7 @@ impl Script {
     }
 
     fn names(&self, out: &mut String) {
-        for name in self.world.assignment().names {
+        for name in self.world.assignment().names.iter() {
             let addresses: Vec<String> = name.addresses.iter().map(ToString::to_string).collect();
             let _ = writeln!(out, "{} {} {}", name.network, name.name, addresses.join(" "));
         }

@@ -34,6 +34,27 @@ fn stop_first_update_stops_a_task_only_when_its_replacement_is_created() {
 }
 
 #[test]
+fn wide_update_starts_its_slots_in_groups() {
+    let mut fleet = Fleet::new(5);
+    let text = |tag: u8| {
+        format!(
+            "services: {{app: {{image: 'app:{tag}', deploy: {{replicas: 110, update_config: {{parallelism: 50}}}}}}}}"
+        )
+    };
+    up(&mut fleet, &text(1));
+    fleet.up(&file(&text(2))).expect("it can be updated");
+    for _ in 0..50 {
+        while fleet.step() {
+            assert!(fleet.running("app").len() >= 60, "more than 50 are unavailable");
+        }
+        fleet.pass(500);
+    }
+    assert_eq!(rollout(&fleet, "app"), (RolloutState::Completed, String::new()));
+    let starts = BTreeSet::from_iter(fleet.tasks("app").iter().map(|task| task.created_at));
+    assert!((3..=4).contains(&starts.len()), "{starts:?}");
+}
+
+#[test]
 fn start_first_update_keeps_all_replicas_available() {
     let mut fleet = Fleet::new(3);
     let text = |tag: u8| {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{NetworkName, NodeId};
+use super::{NetworkName, NodeId, SharedSet};
 use crate::model::EndpointMode;
 
 /// The part of a network that extends to other nodes: a VXLAN with static forwarding and neighbour entries. Nothing is learnt or
@@ -24,7 +24,7 @@ pub struct OverlayAssignment {
     pub peers: Vec<OverlayPeer>,
     /// Containers on other nodes, in the order of their addresses. Those of a node that is suspect or down are listed as well: only load
     /// balancing leaves them out, so that a node that comes back is reachable at once.
-    pub endpoints: Vec<RemoteEndpoint>,
+    pub endpoints: SharedSet<RemoteEndpoint>,
 }
 
 /// Another node of an overlay.

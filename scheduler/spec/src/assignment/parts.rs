@@ -2,7 +2,7 @@
 //!
 //! The lists that grow with the cluster are sets of rows, so a manager derives them once for all nodes, and a change is a few rows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Assignment, Backend, IngressAssignment, KeyedChain, MeshPeer, MeshPortAssignment, NameAssignment, NetworkName,
-    NodeId, NodeKeys, OverlayAssignment, OverlayPeer, RemoteEndpoint, RouteAssignment, RouteBackend, ServiceAssignment,
+    Assignment, Backend, IngressAssignment, KeyedChain, MeshPeer, MeshPortAssignment, NetworkName, NodeId, NodeKeys,
+    RemoteEndpoint, RouteAssignment, RouteBackend, ServiceAssignment, SharedSet,
 };
 
 /// What a table is about.
@@ -29,7 +29,7 @@ pub enum Topic {
 }
 
 /// The rows of a topic. Their order is that of the lists in an assignment.
-pub type Table = BTreeSet<Arc<Row>>;
+pub type Table = SharedSet<Row>;
 
 /// One item of a list in an assignment. A list within the item is empty: it has rows of its own, whose variants come later.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -101,98 +101,15 @@ impl Parts {
             && self.own == former.own
     }
 
-    /// Puts the parts together.
-    pub fn whole(&self) -> Assignment {
-        let mut whole =
-            Assignment { version: self.version, endpoints_version: self.endpoints_version, ..self.own.clone() };
-        let mut peers = Vec::new();
-        for row in self.rows(&Topic::Nodes) {
-            match (row, &mut whole.encryption) {
-                (Row::Node(peer), _) if Some(peer.underlay) != self.address => peers.push(peer.clone()),
-                (Row::Keys(node, keys), Some(encryption)) => _ = encryption.keys.insert(node.clone(), keys.clone()),
-                (Row::UserSpace, Some(encryption)) => encryption.has_user_space = true,
-                _ => {}
-            }
-        }
-        for network in &mut whole.networks {
-            let topic = Topic::Network(network.name.clone());
-            if let Some(overlay) = &mut network.overlay {
-                fill_overlay(overlay, self.rows(&topic), &peers);
-            }
-            whole.names.extend(names(&network.name, self.rows(&topic)));
-            let backends = backends(self.rows(&topic));
-            for row in self.rows(&topic) {
-                if let Row::Service(it) = row {
-                    let backends = backends.get(&(&it.stack, &it.service)).cloned().unwrap_or_default();
-                    whole.services.push(ServiceAssignment { backends, ..(**it).clone() });
-                }
-            }
-        }
-        let backends = backends(self.rows(&Topic::Ports));
-        for row in self.rows(&Topic::Ports) {
-            if let Row::Port(it) = row {
-                let backends = backends.get(&(&it.stack, &it.service)).cloned().unwrap_or_default();
-                whole.mesh_ports.push(MeshPortAssignment { backends, ..(**it).clone() });
-            }
-        }
-        whole.ingress = ingress(self.rows(&Topic::Ingress)).map(Arc::new);
-        if let Some(mesh) = &mut whole.mesh {
-            mesh.peers = peers;
-        }
-        whole
+    /// The rows of a topic.
+    pub(super) fn table(&self, topic: &Topic) -> &Table {
+        static EMPTY: Table = Table::new();
+        self.tables.get(topic).map_or(&EMPTY, |table| table)
     }
-
-    fn rows(&self, topic: &Topic) -> impl Iterator<Item = &Row> + use<'_> {
-        self.tables.get(topic).into_iter().flat_map(|table| table.iter().map(|row| &**row))
-    }
-}
-
-/// `peers` are in the order of their ids.
-fn fill_overlay<'r>(overlay: &mut OverlayAssignment, rows: impl Iterator<Item = &'r Row>, peers: &[MeshPeer]) {
-    for row in rows {
-        match row {
-            Row::Member(node) => {
-                if let Ok(place) = peers.binary_search_by_key(&node, |peer| &peer.node) {
-                    overlay.peers.push(OverlayPeer { node: node.clone(), underlay: peers[place].underlay });
-                }
-            }
-            Row::Mtu(mtu) => overlay.underlay_mtu = *mtu,
-            Row::Endpoint(it) if overlay.peers.binary_search_by_key(&&it.node, |peer| &peer.node).is_ok() => {
-                overlay.endpoints.push(it.clone());
-            }
-            _ => {}
-        }
-    }
-}
-
-fn names<'r>(network: &NetworkName, rows: impl Iterator<Item = &'r Row>) -> Vec<NameAssignment> {
-    let mut names: Vec<NameAssignment> = Vec::new();
-    for row in rows {
-        let Row::Name(name, address) = row else { continue };
-        match names.last_mut().filter(|last| last.name == *name) {
-            Some(last) => last.addresses.extend(address),
-            None => {
-                let addresses = Vec::from_iter(*address);
-                names.push(NameAssignment { network: network.clone(), name: name.clone(), addresses });
-            }
-        }
-    }
-    names
-}
-
-/// By stack and service.
-fn backends<'r>(rows: impl Iterator<Item = &'r Row>) -> BTreeMap<(&'r String, &'r String), Vec<Backend>> {
-    let mut backends: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
-    for row in rows {
-        if let Row::Backend(stack, service, _, backend) = row {
-            backends.entry((stack, service)).or_default().push(backend.clone());
-        }
-    }
-    backends
 }
 
 /// The reverse of [`IngressAssignment::into_rows`].
-fn ingress<'r>(mut rows: impl Iterator<Item = &'r Row>) -> Option<IngressAssignment> {
+pub(super) fn ingress<'r>(mut rows: impl Iterator<Item = &'r Row>) -> Option<IngressAssignment> {
     let Row::Ingress(settings) = rows.next()? else { return None };
     let mut ingress = (**settings).clone();
     let mut routes: BTreeMap<&RouteKey, RouteAssignment> = BTreeMap::new();
@@ -271,7 +188,7 @@ mod tests {
             certificates: [("z.test".to_owned(), pair)].into(),
             ..IngressAssignment::default()
         };
-        let table = ingress.clone().into_rows().into_iter().map(Arc::new).collect();
+        let table = ingress.clone().into_rows().into_iter().collect();
         let parts = Parts { tables: [(Topic::Ingress, Arc::new(table))].into(), ..Parts::default() };
         assert_eq!(parts.whole().ingress, Some(Arc::new(ingress)));
     }

@@ -1,0 +1,229 @@
+//! The part of one task in the assignments.
+//!
+//! It follows from [`TaskInputs`] alone, whose methods cannot see the state. So what was derived from equal inputs is never outdated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use orch_spec::assignment::{DesiredTask, EndpointAssignment, PreStart, TaskAssignment, TaskNetwork, Topic};
+use orch_spec::model::{EffectiveRestart, EndpointMode};
+
+use crate::state::{Revision, Service, Serving, State, Task};
+use crate::tables::Rows;
+use crate::{endpoint, pre_start, restart};
+
+/// A shared value, which a comparison reads only if the addresses differ.
+#[derive(Debug, Clone)]
+pub(super) struct Shared<T>(Arc<T>);
+
+impl<T: PartialEq> PartialEq for Shared<T> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+    }
+}
+
+impl<T> Deref for Shared<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+/// See the module.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct TaskInputs {
+    pub(super) task: Shared<Task>,
+    pub(super) revision: Shared<Revision>,
+    pub(super) stack: Arc<StackInputs>,
+    /// One for each of the task's endpoints.
+    pub(super) endpoints: Vec<EndpointInputs>,
+    /// Every node publishes ports of its service.
+    has_mesh_ports: bool,
+    /// No task of its service is ready. A busy node may also become suspect, so healthy tasks on such nodes are better than none.
+    is_last: bool,
+    /// It must not run on its node: for example, not on whatever that has under the name of a volume whose data is elsewhere.
+    must_stop: bool,
+    bequeaths_volumes: bool,
+    image_digest: Option<String>,
+    route_ports: BTreeSet<Option<u16>>,
+    pre_start: PreStart,
+    default_restart: Option<EffectiveRestart>,
+}
+
+/// The inputs that all tasks of a stack share.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StackInputs {
+    pub(super) is_cluster: bool,
+    pub(super) is_copy: bool,
+    files: Arc<Vec<String>>,
+    /// See [`copy_links`].
+    copy_links: BTreeMap<String, String>,
+}
+
+/// The inputs of one endpoint of a task.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct EndpointInputs {
+    /// The task belongs to a copy, and this network does not.
+    pub(super) is_shared_with_original: bool,
+    /// The virtual addresses of its service on this network, unless its file disables them.
+    pub(super) vips: [Option<IpAddr>; 2],
+    /// Its service has backends on this network.
+    is_balanced: bool,
+    remote_addresses: [Option<IpAddr>; 2],
+}
+
+impl TaskInputs {
+    /// Visits those of all tasks of a stack. They share `former` if that is unchanged, so no comparison reads it.
+    pub(super) fn visit(state: &State, name: &str, former: Option<Arc<StackInputs>>, mut visit: impl FnMut(Self)) {
+        let Some(record) = state.stacks.get(name) else { return };
+        let (is_cluster, is_copy) = (state.is_cluster(), record.data.copy.is_some());
+        let copy_links = if is_copy { copy_links(state, name) } else { BTreeMap::new() };
+        let stack = Arc::new(StackInputs { is_cluster, is_copy, files: Arc::new(record.files.clone()), copy_links });
+        let stack = former.filter(|former| *former == stack).unwrap_or(stack);
+        let awaited = restart::awaited(state, name);
+        for (service, ids) in &record.tasks {
+            let (key, service) = (endpoint::service_key(name, service), record.services.get(service));
+            let tasks = Vec::from_iter(ids.iter().filter_map(|id| state.tasks.get_shared(id)));
+            let is_last = tasks.iter().all(|task| task.one_off || task.serving != Serving::Ready);
+            for task in tasks {
+                let endpoint = |it| EndpointInputs::new(state, &stack, (&key, service), task, it);
+                let updates = service.and_then(|it| it.auto_updates.as_ref());
+                visit(Self {
+                    task: Shared(task.clone()),
+                    revision: Shared(state.revision(task.revision).clone()),
+                    stack: stack.clone(),
+                    endpoints: task.endpoints().iter().map(endpoint).collect(),
+                    has_mesh_ports: is_cluster && service.is_some_and(|it| !it.mesh_ports.is_empty()),
+                    is_last: is_last && task.serving == Serving::Unready,
+                    must_stop: state.has_data_elsewhere(task) || is_unguarded(state, task),
+                    bequeaths_volumes: task.assigned == Some(DesiredTask::Removed) && state.bequeaths_volumes(task),
+                    image_digest: updates.and_then(|it| Some(it.image(&task.image_id)?.digest.clone())),
+                    route_ports: state.route_ports(task),
+                    pre_start: pre_start::steps(state, task),
+                    default_restart: restart::default_policy(state, task, &awaited),
+                });
+            }
+        }
+    }
+
+    /// Its rows as an endpoint and as a backend.
+    pub(super) fn rows(&self) -> Rows {
+        let (task, mut rows) = (&*self.task, Rows::default());
+        for (endpoint, inputs) in task.endpoints().iter().zip(&self.endpoints) {
+            let rows = rows.of_network(&endpoint.network);
+            rows.extend(inputs.remote_addresses.into_iter().filter_map(|ip| endpoint::remote(task, endpoint, ip?)));
+            if inputs.is_balanced {
+                rows.extend(endpoint::backends(task, Some(&endpoint.network), self.is_last));
+            }
+        }
+        if self.has_mesh_ports {
+            rows.of(Topic::Ports).extend(endpoint::backends(task, None, self.is_last));
+        }
+        rows
+    }
+
+    /// What its node gets, if anything.
+    pub(super) fn assignment(&self) -> Option<TaskAssignment> {
+        let Self { task, revision, stack, .. } = self;
+        let assigned = task.assigned.filter(|_| !task.cleared)?;
+        Some(TaskAssignment {
+            id: task.id.clone(),
+            stack: task.stack.clone(),
+            stack_files: stack.files.clone(),
+            service: task.service.clone(),
+            slot: task.slot,
+            container_name: task.container_name.clone(),
+            spec: Arc::clone(&revision.spec),
+            spec_hash: revision.public_hash(),
+            image_id: task.image_id.clone(),
+            image_digest: self.image_digest.clone(),
+            desired: if assigned != DesiredTask::Removed && self.must_stop { DesiredTask::Stopped } else { assigned },
+            restart_generation: task.assigned_generation,
+            default_restart: self.default_restart,
+            stop_timeout: task.stop_timeout,
+            stop_signal: task.stop_signal.clone(),
+            remove_volumes: task.remove_volumes,
+            network: self.network(),
+            pid_of: task.pid_of.clone(),
+            ipc_of: task.ipc_of.clone(),
+            volumes: revision.volumes.clone(),
+            files: revision.files.clone(),
+            renew_anonymous_volumes: task.renew_anonymous_volumes,
+            anonymous_volumes_of: task.anonymous_volumes_of.clone(),
+            bequeaths_volumes: self.bequeaths_volumes,
+            one_off: task.one_off,
+            // A single host restarts containers as Docker does.
+            comes_back: stack.is_cluster && !task.one_off,
+            in_cluster: stack.is_cluster,
+            needs_devices: revision.needs_devices,
+            sends_logs: revision.sends_logs,
+            lease_ms: revision.lease_ms.filter(|_| !task.one_off),
+            route_ports: self.route_ports.clone(),
+            idle_ms: revision.idle_ms.filter(|_| !task.one_off && !revision.spec.deploy.mode.is_job()),
+            unconfirmed_stop: task.unconfirmed_stop,
+            wakes: task.wakes.unwrap_or(0),
+            pre_start: self.pre_start,
+            ..TaskAssignment::default()
+        })
+    }
+
+    fn network(&self) -> TaskNetwork {
+        let mut network = self.task.network.clone().unwrap_or(TaskNetwork::None);
+        let shared = self.endpoints.iter().rposition(|it| it.is_shared_with_original);
+        let (TaskNetwork::Endpoints { endpoints, .. }, Some(shared)) = (&mut network, shared) else { return network };
+        let own = &self.stack.copy_links;
+        let links = endpoints[shared].links.iter();
+        let links = Vec::from_iter(links.filter_map(|(alias, target)| Some((alias.clone(), own.get(target)?.clone()))));
+        endpoints.iter_mut().for_each(|endpoint| endpoint.links.extend(own.clone().into_iter().chain(links.clone())));
+        network
+    }
+}
+
+impl EndpointInputs {
+    fn new(
+        state: &State,
+        stack: &StackInputs,
+        (service_key, service): (&String, Option<&Service>),
+        task: &Task,
+        endpoint: &EndpointAssignment,
+    ) -> Self {
+        let (network, revision) =
+            (state.networks.get(&endpoint.network), service.map(|it| state.revision(it.revision)));
+        let has_vip = revision.is_none_or(|it| it.spec.deploy.endpoint_mode != Some(EndpointMode::Dnsrr));
+        let vip = network.and_then(|it| it.vips.get(service_key)).filter(|_| has_vip);
+        Self {
+            is_shared_with_original: stack.is_copy && network.is_some_and(|it| it.stack != task.stack),
+            vips: vip.map_or([None; 2], |vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)]),
+            is_balanced: stack.is_cluster
+                && revision.is_some_and(|it| it.networks.values().any(|it| *it == endpoint.network)),
+            remote_addresses: endpoint::remote_addresses(state, task, endpoint),
+        }
+    }
+}
+
+/// Whether the node of a task with `x-egress` has returned to a version that ignores the key.
+fn is_unguarded(state: &State, task: &Task) -> bool {
+    let node = || state.nodes.get(task.node.as_ref()?);
+    state.revision(task.revision).limits_egress && node().is_some_and(|node| !node.has_ability(orch_spec::egress::KEY))
+}
+
+/// On a network that a copy shares with its original, the names of services mean the copy's own.
+fn copy_links(state: &State, copy: &str) -> BTreeMap<String, String> {
+    let (original, mut own) = (state.original_of(copy), BTreeMap::new());
+    // Also those of services that only the original runs.
+    for (name, service) in
+        [original, copy].iter().filter_map(|it| state.stacks.get(*it)).flat_map(|stack| &stack.services)
+    {
+        let spec = &state.revision(service.revision).spec;
+        let aliases = spec.networks.values().flat_map(|attachment| &attachment.aliases).chain(&spec.hostname);
+        let aliases = aliases.chain(&spec.container_name).chain([name]).cloned().chain([format!("{name}.{original}")]);
+        own.extend(aliases.map(|alias| (alias, format!("{name}.{copy}"))));
+        own.insert(format!("{original}-{name}-1"), format!("{name}.{copy}"));
+        own.insert(format!("tasks.{name}"), format!("tasks.{name}.{copy}"));
+        own.extend((1..=service.replicas).map(|slot| (format!("{slot}.{name}"), format!("{slot}.{name}.{copy}"))));
+    }
+    own
+}

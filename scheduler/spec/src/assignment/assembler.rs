@@ -1,0 +1,178 @@
+//! Puts the parts of one assignment after another together. Each shares with the one before what has not changed, so the agent finds
+//! their difference without reading all names and endpoints.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{
+    Assignment, Backend, MeshPeer, MeshPortAssignment, NameAssignment, NetworkName, NodeId, OverlayAssignment,
+    OverlayPeer, Parts, RemoteEndpoint, Row, ServiceAssignment, SetChange, SharedSet, Table, Topic, parts,
+};
+
+/// The last assignment of a node, in parts and whole.
+#[derive(Debug, Default)]
+pub struct Assembler {
+    parts: Arc<Parts>,
+    whole: Arc<Assignment>,
+}
+
+impl Parts {
+    /// Puts the parts together.
+    pub fn whole(&self) -> Assignment {
+        Assembler::default().assemble(self)
+    }
+}
+
+impl Assembler {
+    /// The same as [`Parts::whole`].
+    pub fn advance(&mut self, parts: Arc<Parts>) -> Arc<Assignment> {
+        *self = Self { whole: Arc::new(self.assemble(&parts)), parts };
+        self.whole.clone()
+    }
+
+    fn assemble(&self, parts: &Parts) -> Assignment {
+        let Parts { version, endpoints_version, .. } = *parts;
+        let mut whole = Assignment { version, endpoints_version, names: self.whole.names.clone(), ..parts.own.clone() };
+        let mut peers = Vec::new();
+        for row in parts.table(&Topic::Nodes).iter() {
+            match (row, &mut whole.encryption) {
+                (Row::Node(peer), _) if Some(peer.underlay) != parts.address => peers.push(peer.clone()),
+                (Row::Keys(node, keys), Some(encryption)) => _ = encryption.keys.insert(node.clone(), keys.clone()),
+                (Row::UserSpace, Some(encryption)) => encryption.has_user_space = true,
+                _ => {}
+            }
+        }
+        let is_same = |topic| self.parts.table(&topic) == parts.table(&topic);
+        let has_same_peers = self.parts.address == parts.address && is_same(Topic::Nodes);
+        for gone in self.whole.networks.iter().filter(|it| parts.own.networks.iter().all(|new| new.name != it.name)) {
+            self.whole.names.range(|it| it.network.cmp(&gone.name)).for_each(|it| _ = whole.names.remove(it));
+        }
+        for network in &mut whole.networks {
+            let (topic, empty) = (Topic::Network(network.name.clone()), Table::new());
+            let former = self.whole.networks.iter().find(|it| it.name == network.name);
+            let table = parts.table(&topic);
+            let change = former.map_or(&empty, |_| self.parts.table(&topic)).change_to(table);
+            if let Some(overlay) = &mut network.overlay {
+                let former = former.and_then(|it| it.overlay.as_ref()).filter(|_| has_same_peers);
+                fill_overlay(overlay, former, table, &change, &peers);
+            }
+            self.change_names(&mut whole.names, &network.name, table, &change);
+            whole.services.extend(self.services(table, &change));
+        }
+        whole.mesh_ports = ports(parts.table(&Topic::Ports));
+        whole.ingress = match is_same(Topic::Ingress) {
+            true => self.whole.ingress.clone(),
+            false => parts::ingress(parts.table(&Topic::Ingress).iter()).map(Arc::new),
+        };
+        if let Some(mesh) = &mut whole.mesh {
+            mesh.peers = peers;
+        }
+        whole
+    }
+
+    fn change_names(
+        &self,
+        names: &mut SharedSet<NameAssignment>,
+        network: &NetworkName,
+        table: &Table,
+        change: &SetChange<'_, Row>,
+    ) {
+        let changed = change.items().filter_map(|row| if let Row::Name(name, _) = row { Some(name) } else { None });
+        for name in BTreeSet::from_iter(changed) {
+            self.whole.names.of_name(network, name).for_each(|former| _ = names.remove(former));
+            let first = Row::Name(name.clone(), None);
+            let rows = table.range(|row| if let Row::Name(other, _) = row { other.cmp(name) } else { row.cmp(&first) });
+            let mut rows = rows.peekable();
+            if rows.peek().is_some() {
+                let addresses = rows.filter_map(|row| if let Row::Name(_, address) = row { *address } else { None });
+                names.insert(NameAssignment {
+                    network: network.clone(),
+                    name: name.clone(),
+                    addresses: addresses.collect(),
+                });
+            }
+        }
+    }
+
+    fn services(&self, table: &Table, change: &SetChange<'_, Row>) -> Vec<Arc<ServiceAssignment>> {
+        let changed = BTreeSet::from_iter(change.items().filter_map(|row| match row {
+            Row::Service(it) => Some((&it.stack, &it.service)),
+            Row::Backend(stack, service, ..) => Some((stack, service)),
+            _ => None,
+        }));
+        let rows = table.range(|row| match row {
+            Row::Service(_) => Ordering::Equal,
+            Row::Backend(..) => Ordering::Greater,
+            _ => Ordering::Less,
+        });
+        let service = |row: &Row| {
+            let Row::Service(it) = row else { return None };
+            let (former, key) = (&self.whole.services, (&it.network, &it.stack, &it.service));
+            Some(match former.binary_search_by_key(&key, |it| (&it.network, &it.stack, &it.service)) {
+                Ok(place) if !changed.contains(&(&it.stack, &it.service)) => former[place].clone(),
+                _ => {
+                    Arc::new(ServiceAssignment { backends: backends(table, &it.stack, &it.service), ..(**it).clone() })
+                }
+            })
+        };
+        rows.filter_map(service).collect()
+    }
+}
+
+/// `peers` are in the order of their ids. `former` is the overlay before the change, if they were the same then.
+fn fill_overlay(
+    overlay: &mut OverlayAssignment,
+    former: Option<&OverlayAssignment>,
+    table: &Table,
+    change: &SetChange<'_, Row>,
+    peers: &[MeshPeer],
+) {
+    let is_about_nodes = |row: &&Row| matches!(row, Row::Member(_) | Row::Mtu(_));
+    let added = match former.filter(|_| !change.items().any(|row| is_about_nodes(&row))) {
+        Some(former) => {
+            (overlay.peers, overlay.underlay_mtu) = (former.peers.clone(), former.underlay_mtu);
+            overlay.endpoints = former.endpoints.clone();
+            change.removed.iter().copied().filter_map(endpoint).for_each(|it| _ = overlay.endpoints.remove(it));
+            Vec::from_iter(change.added.iter().copied().filter_map(endpoint))
+        }
+        None => {
+            for row in table.iter().take_while(is_about_nodes) {
+                match row {
+                    Row::Member(node) => overlay.peers.extend(overlay_peer(node, peers)),
+                    Row::Mtu(mtu) => overlay.underlay_mtu = *mtu,
+                    _ => {}
+                }
+            }
+            Vec::from_iter(table.iter().skip_while(is_about_nodes).map_while(endpoint))
+        }
+    };
+    let is_on_peer = |it: &&RemoteEndpoint| overlay.peers.binary_search_by_key(&&it.node, |peer| &peer.node).is_ok();
+    overlay.endpoints.extend(added.into_iter().filter(is_on_peer).cloned());
+}
+
+fn endpoint(row: &Row) -> Option<&RemoteEndpoint> {
+    if let Row::Endpoint(it) = row { Some(it) } else { None }
+}
+
+fn overlay_peer(node: &NodeId, peers: &[MeshPeer]) -> Option<OverlayPeer> {
+    let place = peers.binary_search_by_key(&node, |peer| &peer.node).ok()?;
+    Some(OverlayPeer { node: node.clone(), underlay: peers[place].underlay })
+}
+
+fn ports(table: &Table) -> Vec<MeshPortAssignment> {
+    let port = |row: &Row| {
+        let Row::Port(it) = row else { return None };
+        Some(MeshPortAssignment { backends: backends(table, &it.stack, &it.service), ..(**it).clone() })
+    };
+    table.iter().map_while(port).collect()
+}
+
+/// Backends are the last rows of their tables.
+fn backends(table: &Table, stack: &String, service: &String) -> Vec<Backend> {
+    let rows = table.range(|row| match row {
+        Row::Backend(of_stack, of_service, ..) => (of_stack, of_service).cmp(&(stack, service)),
+        _ => Ordering::Less,
+    });
+    rows.filter_map(|row| if let Row::Backend(.., backend) = row { Some(backend.clone()) } else { None }).collect()
+}
