@@ -20,6 +20,7 @@ pub mod guard;
 pub mod heartbeat;
 pub mod images;
 mod interface;
+mod kept_connections;
 pub mod leader;
 pub mod link;
 pub mod listener;
@@ -41,6 +42,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use hyper::client::conn::http1::SendRequest;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -131,6 +133,7 @@ struct TlsConfigs {
     server: Arc<ServerConfig>,
     certificate: Certificate,
     phase: AuthorityPhase,
+    kept: kept_connections::KeptConnections,
 }
 
 #[derive(Debug)]
@@ -148,6 +151,7 @@ struct Inner {
     leases: watch::Sender<Option<LeaseRenewal>>,
     /// The managers in another manager's state, and its index.
     later_managers: Mutex<(u64, Vec<NodeId>)>,
+    image_queries: Arc<images::QueryQueue>,
 }
 
 /// See the module. Cheap to clone.
@@ -172,6 +176,7 @@ impl Peers {
             doubted: Notify::new(),
             leases: watch::Sender::new(alone),
             later_managers: Mutex::default(),
+            image_queries: Arc::default(),
         };
         let peers = Self(Arc::new(inner));
         peers.reload()?;
@@ -207,6 +212,7 @@ impl Peers {
             server: server_config(&credentials)?,
             certificate: Certificate::read(credentials.chain.first().map_or(&[], |first| first.as_ref()))?,
             phase: orch_identity::phase(&credentials),
+            kept: Default::default(),
         };
         *self.0.present.lock() = Some(Arc::new(present));
         Ok(())
@@ -468,8 +474,12 @@ fn decode<Out: DeserializeOwned>(answer: &[u8]) -> Result<Out, CallError> {
 }
 
 async fn send(stream: TlsStream<TcpStream>, call: RawCall) -> Result<Bytes, CallError> {
+    exchange(&mut orch_api::client::handshake(Box::new(stream)).await?, call).await
+}
+
+async fn exchange(sender: &mut SendRequest<axum::body::Body>, call: RawCall) -> Result<Bytes, CallError> {
     let body = call.body.map_err(CallError::Json)?;
-    let mut sender = orch_api::client::handshake(Box::new(stream)).await?;
+    sender.ready().await?;
     let request = Request::builder().method(&call.rule.method).uri(call.uri).header(HOST, "orch");
     let request = request.header(CONTENT_TYPE, "application/json").body(body.into());
     let response = sender.send_request(request.map_err(io::Error::other)?).await?;

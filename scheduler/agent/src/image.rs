@@ -8,5 +8,6 @@ pub(crate) mod logins;
 pub(crate) mod needs;
 pub(crate) mod pull;
 pub(crate) mod push;
+mod rate;
 pub(crate) mod spares;
 pub(crate) mod trust;

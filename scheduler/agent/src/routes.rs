@@ -104,6 +104,8 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::RESOLVE_IMAGES, transfer::resolve)
         .merge(offers)
         .serve(&routes::IMAGE_BLOB, transfer::blob)
+        .serve(&routes::PEER_IMAGE_TICKET, transfer::issue_ticket)
+        .serve(&routes::PEER_TICKET_BLOB, transfer::ticket_blob)
         .serve(&routes::SEND_BLOB, transfer::import_blob)
         .merge(registry::routes())
         .merge(build::routes())

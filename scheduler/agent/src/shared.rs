@@ -7,6 +7,7 @@ mod networking;
 mod removals;
 mod sent_archives;
 mod served_network;
+mod tickets;
 mod underlays;
 
 use std::sync::Arc;

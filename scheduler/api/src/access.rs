@@ -16,6 +16,8 @@ pub enum Access {
     Renewal,
     /// Nodes, each for itself: its assignment and its reports are bound to the name in its certificate.
     Node,
+    /// Nodes, also at a worker. The handler checks a ticket that a manager has asked for.
+    Ticket,
     /// Managers.
     Manager,
     /// Clients with the role read or higher.
@@ -32,7 +34,7 @@ impl Access {
         match self {
             Self::Socket => false,
             Self::Everybody => true,
-            Self::Renewal | Self::Node => role.is_node(),
+            Self::Renewal | Self::Node | Self::Ticket => role.is_node(),
             Self::Manager => role == Role::Manager,
             Self::Read => matches!(role, Role::Read | Role::Deploy | Role::Admin | Role::Manager),
             Self::Deploy => matches!(role, Role::Deploy | Role::Admin | Role::Manager),
@@ -45,7 +47,7 @@ impl Access {
         match self {
             Self::Socket => "the unix socket of that host",
             Self::Everybody => "nothing",
-            Self::Renewal | Self::Node => "a node's certificate",
+            Self::Renewal | Self::Node | Self::Ticket => "a node's certificate",
             Self::Manager => "a manager's certificate",
             Self::Read => "a client certificate (read, deploy or admin)",
             Self::Deploy => "a client certificate with the role deploy or admin",

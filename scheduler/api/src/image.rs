@@ -77,6 +77,24 @@ pub struct Holder {
     pub hostname: String,
 }
 
+/// The node from which the leader wants another one to fetch an image.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AssignedSource {
+    /// The node.
+    pub holder: Holder,
+    /// `None` from a node of version 0.2: a manager relays its blobs.
+    pub ticket: Option<Ticket>,
+}
+
+/// Lets a node of the cluster read the blobs of one image directly from another node.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Ticket {
+    /// `address:port` of the node that has issued it.
+    pub address: String,
+    /// A random text.
+    pub secret: String,
+}
+
 /// The nodes that have an image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holders {

@@ -18,6 +18,7 @@ pub mod egress;
 pub mod encryption;
 pub mod error;
 pub mod exposition;
+pub mod fan_out;
 pub mod histogram;
 pub mod host_paths;
 pub mod image;

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 use orch_spec::assignment;
 
+use crate::client::Lines;
 use crate::control::{AddressRequest, AddressResponse};
 use crate::error::ErrorDetail;
-use crate::image::{BlobStream, Holder, Holders, ImageOffer, NamedImage};
+use crate::image::{AssignedSource, BlobStream, Holder, Holders, ImageOffer, NamedImage, Ticket};
 use crate::node::ImageView;
 
 /// Images by id or name, each with the name by which a registry may have it.
@@ -49,6 +50,18 @@ pub trait ControlPlane: Send + Sync + 'static {
 
     /// The other nodes that have the image with this id.
     fn image_holders(&self, image: String) -> BoxFuture<'_, Result<Holders, ErrorDetail>>;
+
+    /// Asks the leader for a turn to fetch an image: see [`PEER_IMAGE_TURN`](crate::routes::PEER_IMAGE_TURN). `None` = no leader gives turns.
+    fn image_turn(&self, image: String) -> BoxFuture<'_, Option<Lines<Option<AssignedSource>>>>;
+
+    /// The bytes of a blob from this offset on, directly from the holder that has issued the ticket. `None` = it does not send them.
+    fn ticket_blob(
+        &self,
+        digest: String,
+        offset: u64,
+        from: Holder,
+        ticket: Ticket,
+    ) -> BoxFuture<'_, Option<BlobStream>>;
 
     /// The images of the other nodes, by host name. Unreachable nodes are left out; a worker has no access.
     fn images_elsewhere(&self) -> BoxFuture<'_, Vec<(String, Vec<ImageView>)>>;

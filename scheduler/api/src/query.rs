@@ -56,6 +56,17 @@ pub struct SourceQuery {
     pub offset: u64,
 }
 
+/// A blob that a ticket gives access to.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct TicketQuery {
+    /// The ticket's secret.
+    pub ticket: String,
+    /// The first byte.
+    pub offset: u64,
+}
+
 /// The filter of a list of services.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::error::{ErrorCode, ErrorDetail};
+use crate::fan_out::fan_out;
 use crate::node::VolumeView;
 use crate::placement::{VolumeRemoval, VolumeRemoved};
 use crate::query::{ImageQuery, VolumeRemovalQuery};
@@ -85,8 +86,7 @@ struct Survey {
 impl Survey {
     async fn of(cluster: &dyn Cluster, names: Option<&[&str]>, limit: Duration) -> Self {
         let nodes = cluster.nodes();
-        let asking = nodes.iter().map(|node| tokio::time::timeout(limit, copies_on(cluster, node, names)));
-        let answers = join_all(Vec::from_iter(asking)).await;
+        let answers = fan_out(&nodes, |node| tokio::time::timeout(limit, copies_on(cluster, node, names))).await;
         let mut survey = Self { has_one_node: nodes.len() == 1, ..Self::default() };
         for (node, answer) in nodes.into_iter().zip(answers) {
             match answer.ok().flatten() {

@@ -72,6 +72,14 @@ pub trait Admission: Send + Sync + 'static {
     /// The reason for the refusal.
     fn admit(&self, certificate: &Certificate) -> Result<Role, ErrorDetail>;
 
+    /// The same for a route that also needs a ticket.
+    ///
+    /// # Errors
+    /// The reason for the refusal.
+    fn admit_with_ticket(&self, certificate: &Certificate) -> Result<Role, ErrorDetail> {
+        self.admit(certificate)
+    }
+
     /// The control plane that knows the stacks of clients; a worker serves none.
     fn control(&self) -> Option<&Control> {
         None
@@ -134,7 +142,7 @@ impl Admission for Members {
     }
 }
 
-/// Admission on a worker, which serves managers only and knows the revoked ones.
+/// Admission on a worker, which serves only managers and nodes with a ticket, and knows the revoked ones.
 #[derive(Debug, Clone, Default)]
 pub struct ManagersOnly {
     /// The cluster.
@@ -145,13 +153,23 @@ pub struct ManagersOnly {
 
 impl Admission for ManagersOnly {
     fn admit(&self, certificate: &Certificate) -> Result<Role, ErrorDetail> {
+        self.admit_if(certificate, certificate.subject.role == Role::Manager)
+    }
+
+    fn admit_with_ticket(&self, certificate: &Certificate) -> Result<Role, ErrorDetail> {
+        self.admit_if(certificate, certificate.subject.role.is_node())
+    }
+}
+
+impl ManagersOnly {
+    fn admit_if(&self, certificate: &Certificate, has_role: bool) -> Result<Role, ErrorDetail> {
         let subject = &certificate.subject;
         let is_revoked = self.revoked.read().contains(&subject.name);
-        if subject.role != Role::Manager || subject.cluster != self.cluster || is_revoked {
+        if !has_role || subject.cluster != self.cluster || is_revoked {
             let text = "this node is a worker: it serves managers only";
             return Err(ErrorDetail::new(ErrorCode::Forbidden, text).with_hint("ask a manager"));
         }
-        Ok(Role::Manager)
+        Ok(subject.role)
     }
 }
 
@@ -228,7 +246,11 @@ fn authorize(
         Validity::Expired => return Err(validity_error(certificate, now, "expired", certificate.not_after)),
         Validity::Early => return Err(validity_error(certificate, now, "begins", certificate.not_before)),
     }
-    let role = admission.admit(certificate)?;
+    let role = if rule == Access::Ticket {
+        admission.admit_with_ticket(certificate)?
+    } else {
+        admission.admit(certificate)?
+    };
     if !rule.allows(role) {
         let text = format!("{role} {} may not do this; it needs {}", subject.name, rule.needs());
         return Err(ErrorDetail::new(ErrorCode::Forbidden, text));

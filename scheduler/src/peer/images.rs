@@ -3,8 +3,12 @@
 //! The state does not record which node has which image: that changes without a report, and asking is cheaper. Nodes whose containers run
 //! an image certainly have it, so they are asked first.
 //!
-//! A worker may only get the images of its own tasks, which only managers know. So managers relay the blobs to it. Workers serve managers
-//! only.
+//! A worker may only get the images of its own tasks, which only managers know. So it needs a ticket from a manager to read from
+//! another node. Without one, or where workers cannot reach each other, a manager relays the blobs.
+
+mod query;
+mod spread;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,13 +20,12 @@ use axum::extract::{Path, Query, Request, State as Inject};
 use axum::http::Uri;
 use axum::response::Response;
 use axum::{Extension, Router};
-use futures_util::future::join_all;
 use orch_api::client::Client;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::image::{Holder, Holders, NamedImage};
 use orch_api::node::ImageView;
 use orch_api::plane::TrustRules;
-use orch_api::query::{BlobQuery, ImageListQuery, ImageQuery, ImagesQuery, SourceQuery};
+use orch_api::query::{BlobQuery, ImageListQuery, ImageQuery, SourceQuery};
 use orch_api::route::RawCall;
 use orch_api::router::Serve;
 use orch_api::routes;
@@ -32,6 +35,9 @@ use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 use parking_lot::Mutex;
 
+use self::query::Answers;
+pub(super) use self::query::QueryQueue;
+use self::turn::Turns;
 use super::forward::Leader;
 use super::guard::Admitted;
 use super::relay::relay;
@@ -40,8 +46,8 @@ use crate::refused::{Refused, Reply};
 
 /// How long a node may take to answer whether it has an image.
 const IMAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Nodes asked at the same time: in a large cluster the first few that have the image are enough.
-const MAX_PARALLEL_QUERIES: usize = 16;
+/// Nodes that are asked first: in a large cluster the first few that have the image are enough.
+const FIRST_CANDIDATES: usize = 16;
 /// The search ends after this many nodes that have the image.
 const ENOUGH_HOLDERS: usize = 3;
 /// Remembered answers to workers. Forgetting them costs one more question to the nodes.
@@ -86,21 +92,30 @@ fn candidates(state: &State, image: &str, asker: &NodeId) -> Vec<Source> {
     sources.into_iter().map(|(.., source)| source).collect()
 }
 
-/// The images that the references name on these nodes; `None` for a node that does not answer.
-async fn ask(
-    leader: &Leader,
-    sources: &[Source],
-    references: &[String],
-) -> Vec<Option<BTreeMap<String, Option<NamedImage>>>> {
-    let query = &ImagesQuery { name: references.to_vec() };
-    let asking = sources.iter().map(|source| {
-        let client = source.client(leader);
-        async move {
-            let answer = async { client?.call(&routes::RESOLVE_IMAGES, [], query).await.ok() };
-            tokio::time::timeout(IMAGE_QUERY_TIMEOUT, answer).await.ok().flatten()
-        }
-    });
-    join_all(asking).await
+/// The ready nodes other than this manager.
+fn ready_sources(leader: &Leader) -> Vec<Source> {
+    leader.control.read(|state| {
+        let others = state.security.members.keys().filter(|node| *node != leader.peers.node());
+        others.filter_map(|node| source(state, node)).filter(|source| source.ready).collect()
+    })
+}
+
+/// Asks the ready nodes other than the asker.
+async fn ask_all(leader: &Leader, references: &[String], asker: &NodeId) -> Answers {
+    let own = leader.control.read(|state| source(state, leader.peers.node())).filter(|it| it.holder.node != *asker);
+    let (mut answers, others) =
+        tokio::join!(query::ask(leader, own.as_slice(), references), query::ask_others(leader, references));
+    for (node, images) in others.iter().filter(|(node, _)| *node != asker) {
+        let wanted =
+            references.iter().filter_map(|reference| Some((reference.clone(), images.get(reference)?.clone())));
+        answers.insert(node.clone(), wanted.collect());
+    }
+    answers
+}
+
+/// `None` = the node has not answered.
+fn has_image(answers: &Answers, node: &NodeId, image: &str) -> Option<bool> {
+    Some(answers.get(node)?.get(image).is_some_and(Option::is_some))
 }
 
 /// The images that the references name on the other ready nodes; the one that was tagged last wins.
@@ -110,12 +125,8 @@ pub async fn resolve(leader: &Leader, references: &[String]) -> BTreeMap<String,
 
 /// The images that the references name on the ready nodes other than the asker.
 async fn resolve_for(leader: &Leader, references: &[String], asker: &NodeId) -> BTreeMap<String, NamedImage> {
-    let sources: Vec<Source> = leader.control.read(|state| {
-        let others = state.security.members.keys().filter(|node| *node != asker);
-        others.filter_map(|node| source(state, node)).filter(|source| source.ready).collect()
-    });
     let mut found: BTreeMap<String, NamedImage> = BTreeMap::new();
-    for (reference, named) in ask(leader, &sources, references).await.into_iter().flatten().flatten() {
+    for (reference, named) in ask_all(leader, references, asker).await.into_values().flatten() {
         let Some(named) = named else { continue };
         // Of the nodes with the same image, only the one that has pulled it knows that.
         let order = |it: &NamedImage| (it.since, it.is_pulled);
@@ -129,40 +140,31 @@ async fn resolve_for(leader: &Leader, references: &[String], asker: &NodeId) -> 
 /// The other nodes that have an image.
 pub async fn holders(leader: &Leader, image: &str, asker: &NodeId) -> Holders {
     let sources = leader.control.read(|state| candidates(state, image, asker));
-    let mut holders = Holders { alone: sources.is_empty(), ..Holders::default() };
-    let reference = [image.to_owned()];
-    for some in sources.chunks(MAX_PARALLEL_QUERIES) {
-        for (source, answer) in some.iter().zip(ask(leader, some, &reference).await) {
-            match answer.map(|mut named| named.remove(image).flatten()) {
-                Some(Some(_)) => holders.have.push(source.holder.clone()),
-                Some(None) => {}
-                None => holders.silent.push(source.holder.hostname.clone()),
-            }
-        }
-        if holders.have.len() >= ENOUGH_HOLDERS {
-            break;
-        }
+    let (reference, first) = ([image.to_owned()], &sources[..sources.len().min(FIRST_CANDIDATES)]);
+    let holders = holders_among(first, image, &query::ask(leader, first, &reference).await);
+    if holders.have.len() >= ENOUGH_HOLDERS || first.len() == sources.len() {
+        return holders;
     }
-    holders
+    holders_among(&sources, image, &ask_all(leader, &reference, asker).await)
+}
+
+fn holders_among(sources: &[Source], image: &str, answers: &Answers) -> Holders {
+    let with =
+        |answer| sources.iter().map(|it| &it.holder).filter(move |it| has_image(answers, &it.node, image) == answer);
+    Holders {
+        have: with(Some(true)).take(FIRST_CANDIDATES).cloned().collect(),
+        silent: with(None).map(|holder| holder.hostname.clone()).collect(),
+        alone: sources.is_empty(),
+    }
 }
 
 /// The images of the other nodes that answer, by host name.
 pub async fn elsewhere(leader: &Leader) -> Vec<(String, Vec<ImageView>)> {
-    let own = leader.peers.node().clone();
-    let sources: Vec<Source> = leader.control.read(|state| {
-        let others = state.security.members.keys().filter(|node| **node != own);
-        others.filter_map(|node| source(state, node)).filter(|source| source.ready).collect()
+    let sources = ready_sources(leader);
+    let lists = query::each(&sources, |source| async move {
+        source.client(leader)?.call(&routes::IMAGES, [], &ImageListQuery::default()).await.ok()
     });
-    let asking = sources.into_iter().map(|source| async move {
-        let client = source.client(leader)?;
-        let images =
-            tokio::time::timeout(IMAGE_QUERY_TIMEOUT, client.call(&routes::IMAGES, [], &ImageListQuery::default()))
-                .await
-                .ok()?
-                .ok()?;
-        Some((source.holder.hostname, images))
-    });
-    join_all(asking).await.into_iter().flatten().collect()
+    lists.await.into_iter().map(|(source, images)| (source.holder.hostname.clone(), images)).collect()
 }
 
 /// A client of the source node.
@@ -177,12 +179,13 @@ pub fn source_client(leader: &Leader, node: &NodeId) -> Result<Client, ErrorDeta
 
 /// Routes through which workers get images.
 pub fn routes(leader: Leader) -> Router {
-    let leader = Asked { leader, granted: Mutex::default() };
+    let leader = Asked { leader, granted: Mutex::default(), turns: Turns::default() };
     Router::new()
         .serve(&routes::PEER_RESOLVE_IMAGE, named)
         .serve(&routes::PEER_NEEDED_IMAGES, needed)
         .serve(&routes::PEER_TRUST_RULES, trust)
         .serve(&routes::PEER_IMAGE_HOLDERS, who)
+        .serve(&routes::PEER_IMAGE_TURN, take_turn)
         .serve(&routes::PEER_IMAGE_OFFER, offer)
         .serve(&routes::PEER_IMAGE_BLOB, blob)
         .with_state(Arc::new(leader))
@@ -195,6 +198,7 @@ struct Asked {
     leader: Leader,
     /// Images that tasks name beside their own, by worker: tasks have no ids of these.
     granted: Mutex<BTreeSet<(NodeId, String)>>,
+    turns: Turns,
 }
 
 /// The tasks that were assigned to a node.
@@ -294,6 +298,15 @@ async fn who(
 ) -> Reply<Holders> {
     let asker = asked.admit(admitted, &image).await?;
     Ok(Json(holders(&asked.leader, &image, &asker).await))
+}
+
+async fn take_turn(
+    Inject(asked): Injected,
+    admitted: Option<Extension<Admitted>>,
+    Path(image): Path<String>,
+) -> Result<Response, Refused> {
+    let asker = asked.admit(admitted, &image).await?;
+    Ok(asked.turns.serve(asked.leader.clone(), image, asker))
 }
 
 async fn offer(

@@ -16,8 +16,8 @@ use super::guard::{Caller, Closer};
 use super::slots::{Slot, Slots};
 use crate::arrival;
 
-/// Connections of nodes at the same time: each node keeps a handful.
-const MAX_NODE_CONNECTIONS: usize = 4096;
+/// Connections of nodes at the same time: a node may wait for three images, fetch them, and make further requests.
+const MAX_NODE_CONNECTIONS: usize = 8 * orch_core::security::MAX_NODES;
 /// Connections without a certificate at the same time. The next one replaces the oldest.
 const MAX_ANONYMOUS_CONNECTIONS: usize = 1024;
 /// Time for the TLS handshake, for the first byte after it and for a header: a slow client occupies a slot that others need.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State as Inject};
-use futures_util::future::join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::fan_out::fan_out;
 use orch_api::host_paths::{LocalBind, PathsQuery};
 use orch_api::routes;
 use orch_core::{Availability, Initiator, NodeState, State};
@@ -102,14 +102,11 @@ pub(super) async fn plan(
             }
         }
     }
-    let ask = async |(node, paths): (&NodeId, BTreeSet<String>)| {
-        Some((node.clone(), lacking(server.nodes.as_ref()?, node, &Vec::from_iter(paths)).await?))
-    };
-    let mut asking = Vec::new();
-    for question in questions {
-        asking.push(ask(question));
-    }
-    let answers: BTreeMap<NodeId, BTreeSet<String>> = join_all(asking).await.into_iter().flatten().collect();
+    let nodes = server.nodes.as_ref();
+    let answers = fan_out(questions, |(node, paths)| async move {
+        Some((node.clone(), lacking(nodes?, node, &Vec::from_iter(paths)).await?))
+    });
+    let answers: BTreeMap<NodeId, BTreeSet<String>> = answers.await.into_iter().flatten().collect();
     let is_sent = |(bind, rule): &(LocalBind, &Rule)| {
         let lacks = |nodes: &BTreeSet<NodeId>| {
             Vec::from_iter(nodes.iter().filter_map(|it| Some(answers.get(it)?.contains(&bind.path))))

@@ -98,9 +98,10 @@ fn every_node_fetches_a_missing_image_once_from_another_node() {
 }
 
 #[test]
-fn worker_fetches_an_image_from_another_worker() {
+fn manager_relays_an_image_between_workers_that_cannot_reach_each_other() {
     let hosts = Hosts::cluster(&["worker", "worker"]);
     import(hosts.host(2), "app", 1);
+    hosts.host(2).run(Place::Host, "ip", &["route", "add", "blackhole", "192.0.2.3"]).expect("a route can be added");
     let host = hosts.host(1);
     host.stack(
         "
@@ -117,9 +118,55 @@ services:
     host.up();
     let (count, tasks) = running(host);
     assert_eq!(count, 1, "{tasks:?}");
-    assert!(hosts.host(3).agent_log().contains("fetching image"));
+    assert!(hosts.host(3).agent_log().contains("cannot fetch an image directly"));
     let names = host.orch(&["image", "ls", "-q"]).ok();
     assert_eq!(names.text(), "", "the manager only relays the image");
+}
+
+#[test]
+fn manager_relays_the_rest_of_an_image_when_the_direct_connection_stalls() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    import(hosts.host(2), "app", 1);
+    let rule = "table ip test { chain out { type filter hook output priority 0; ip daddr 192.0.2.3 tcp sport 7373 ct bytes > 200000 drop; }; }";
+    hosts.host(2).run(Place::Host, "nft", &[rule]).expect("a rule can be added");
+    let host = hosts.host(1);
+    host.stack("services: {a: {image: app, command: [sleep, infinity], init: true, deploy: {placement: {constraints: [node.hostname == host3]}}}}");
+    host.up();
+    assert_eq!(running(host).0, 1);
+    assert_eq!(hosts.host(3).agent_log().matches("no data received").count(), 1);
+    hosts.host(2).run(Place::Host, "nft", &["delete table ip test"]).expect("it exists");
+}
+
+#[test]
+fn node_leaves_a_slow_source_for_a_faster_one() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let host = hosts.host(1);
+    import(host, "app", 24);
+    slow(hosts.host(2));
+    // The first receiver is the source of the second.
+    for node in ["host2", "host3"] {
+        host.stack(&format!("services: {{a: {{image: app, command: [sleep, infinity], init: true, deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}}}}}"));
+        host.up();
+    }
+    let log = hosts.host(3).agent_log();
+    let sources = Vec::from_iter(log.lines().filter(|line| line.contains("fetching image")));
+    assert!(sources[0].contains(&hosts.id(2)) && sources[sources.len() - 1].contains(&hosts.id(1)), "{log}");
+    fast(hosts.host(2));
+}
+
+#[test]
+fn nodes_pass_on_an_image_that_all_want_at_once() {
+    let hosts = Hosts::cluster(&["worker"; 4]);
+    let source = hosts.host(1);
+    import(source, "app", 4);
+    let size: u64 = blobs(source).iter().map(|path| path.metadata().expect("it exists").len()).sum();
+    source.stack("services: {a: {image: app, command: [sleep, infinity], init: true, deploy: {mode: global}}}");
+    source.up();
+    assert_eq!(running(source).0, 5);
+    let link = source.run(Place::Host, "ip", &["-json", "-stats", "link", "show", "eth0"]).expect("it exists");
+    let sent =
+        serde_json::from_str::<Value>(&link).expect("JSON")[0]["stats64"]["tx"]["bytes"].as_u64().expect("a counter");
+    assert!((size..3 * size).contains(&sent), "the source has sent {sent} bytes for an image of {size}");
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn needs(rule: &Rule) -> &'static str {
     match rule.access.as_str() {
         "Socket" => "the unix socket of that host",
         "Everybody" => "nothing",
-        "Renewal" | "Node" => "a node's certificate",
+        "Renewal" | "Node" | "Ticket" => "a node's certificate",
         "Manager" => "a manager's certificate",
         "Read" => "a client certificate (read, deploy or admin)",
         "Deploy" => "a client certificate with the role deploy or admin",
@@ -72,6 +72,9 @@ fn needs(rule: &Rule) -> &'static str {
         other => panic!("unknown access level {other}: add its wording here"),
     }
 }
+
+/// The refusal of a handler, which does not name the route.
+const NO_TICKET: &str = "the ticket is unknown or has expired";
 
 fn forbidden(text: &str) -> Expected {
     Some((403, "forbidden", text.to_owned()))
@@ -81,14 +84,16 @@ fn unauthenticated(text: &str) -> Expected {
     Some((401, "unauthenticated", text.to_owned()))
 }
 
-/// A client with a valid certificate: a manager grants what its role allows, a worker nothing.
+/// A client with a valid certificate: a manager grants what its role allows, a worker nothing. It has no ticket.
 fn known(client: &'static str, own: PathBuf, role: &'static str, name: &str, may: &'static [&'static str]) -> Client {
     let name = name.to_owned();
+    let no_ticket = move |rule: &Rule| forbidden(NO_TICKET).filter(|_| rule.access == "Ticket" && role == "worker");
     let manager = move |rule: &Rule| {
         let text = format!("{role} {name} may not do this; it needs {}", needs(rule));
-        if may.contains(&rule.access.as_str()) { None } else { forbidden(&text) }
+        if may.contains(&rule.access.as_str()) { no_ticket(rule) } else { forbidden(&text) }
     };
-    let worker = |_: &Rule| forbidden("this node is a worker: it serves managers only");
+    let worker =
+        move |rule: &Rule| no_ticket(rule).or_else(|| forbidden("this node is a worker: it serves managers only"));
     Client { name: client, own: Some(own), manager: Box::new(manager), worker: Box::new(worker) }
 }
 
@@ -120,7 +125,11 @@ fn differences(client: &Client, call: &Call, expected: &dyn Fn(&Rule) -> Expecte
         } else {
             answer.code == *code
                 && said["error"]["code"] == *kind
-                && message.starts_with(&format!("{} {}: {text}", asked.method, asked.path))
+                && if text == NO_TICKET {
+                    message == text
+                } else {
+                    message.starts_with(&format!("{} {}: {text}", asked.method, asked.path))
+                }
         };
         let name = client.name;
         (!matches).then(|| format!("{name}: {} {}: {answer:?} instead of {refusal:?}", asked.method, asked.path))
@@ -184,7 +193,7 @@ fn every_api_route_refuses_unauthorized_clients_with_the_reason() {
             worker: Box::new(|_| unauthenticated("this needs ")),
         },
         refused("another authority's manager", foreign, alert(), alert()),
-        known("a worker", worker, "worker", &worker_id, &["Everybody", "Renewal", "Node"]),
+        known("a worker", worker, "worker", &worker_id, &["Everybody", "Renewal", "Node", "Ticket"]),
         known("a reader", reader, "read", &reader_name, &["Everybody", "Read"]),
         known("a deployer", deployer, "deploy", &deployer_name, &["Everybody", "Read", "Deploy"]),
         Client {

@@ -152,7 +152,8 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     transport.attach(control.clone());
     let leader = Leader { control: control.clone(), peers: peers.clone() };
     let (link, evict) = evictable(link::local(leader.clone()));
-    let plane = ControlPlaneClient { peers: peers.clone(), leader: Some(leader.clone()) };
+    let plane =
+        ControlPlaneClient { peers: peers.clone(), leader: Some(leader.clone()), knowledge: ClusterInfo::default() };
     let agent = start_agent(args, &peers, link, Arc::new(plane)).await?;
     if agent.host_has_booted() {
         tokio::spawn(boot::start_stopped(leader.clone()));
@@ -210,7 +211,7 @@ async fn worker(
     keep_single_host_state(&args.data_dir)?;
     let knowledge = ClusterInfo::default();
     let (link, evict) = evictable(link::remote(peers.clone(), knowledge.clone()));
-    let plane = ControlPlaneClient { peers: peers.clone(), leader: None };
+    let plane = ControlPlaneClient { peers: peers.clone(), leader: None, knowledge: knowledge.clone() };
     let agent = start_agent(args, &peers, link, Arc::new(plane)).await?;
     let source = Source { agent: agent.clone(), plane: Plane::Worker(peers.clone(), knowledge.clone()) };
     let router = worker_routes(Worker { host: host.clone(), knowledge: knowledge.clone() })

@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use orch_agent::Agent;
-use orch_api::client::{Client, ClientError};
+use orch_api::client::{Client, ClientError, Lines};
 use orch_api::control::{AddressRequest, AddressResponse, ImageResolver};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::image::{self, BlobStream, Holder, Holders, ImageOffer, NamedImage};
+use orch_api::image::{self, AssignedSource, BlobStream, Holder, Holders, ImageOffer, NamedImage, Ticket};
 use orch_api::node::ImageView;
 use orch_api::plane::{ControlPlane, SpareImages};
-use orch_api::query::{BlobQuery, HolderQuery, ImageQuery, SourceQuery};
+use orch_api::query::{BlobQuery, HolderQuery, ImageQuery, SourceQuery, TicketQuery};
 use orch_api::routes;
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::{Command, ReportOrder};
+use orch_identity::ManagerAddress;
 use orch_scheduler::peer::forward::{Leader, Place};
+use orch_scheduler::peer::link::ClusterInfo;
 use orch_scheduler::peer::{Peers, images};
 use orch_spec::assignment::{self, NodeReport};
 use parking_lot::Mutex;
@@ -93,23 +95,22 @@ pub(super) struct ControlPlaneClient {
     pub(super) peers: Peers,
     /// Set on a manager.
     pub(super) leader: Option<Leader>,
+    /// Empty on a manager.
+    pub(super) knowledge: ClusterInfo,
 }
 
 impl ControlPlaneClient {
     /// Clients for the managers, the leader first.
     fn managers(&self) -> Vec<Client> {
-        let leader = self.leader.as_ref().map(Leader::place);
-        let first = match leader {
-            Some(Place::There(leader)) => self.peers.endpoint(&leader.address, &node_name(&leader.node)),
-            _ => None,
-        };
         let membership = self.peers.membership();
-        let known = membership.borrow().as_ref().map(|membership| membership.managers.clone()).unwrap_or_default();
-        let others = known.iter().filter_map(|manager| {
+        let mut known = membership.borrow().as_ref().map(|membership| membership.managers.clone()).unwrap_or_default();
+        let leader = self.leading_manager();
+        known.retain(|manager| Some(manager) != leader.as_ref());
+        let endpoints = leader.iter().chain(&known).filter_map(|manager| {
             let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
             self.peers.endpoint(&manager.address, &name)
         });
-        first.into_iter().chain(others).map(Client::new).collect()
+        endpoints.map(Client::new).collect()
     }
 
     /// Sends a request to one manager after the other while `retry` accepts the error.
@@ -129,6 +130,19 @@ impl ControlPlaneClient {
             }
         }
         Err(last)
+    }
+
+    /// The leader of the cluster, if this node knows one.
+    fn leading_manager(&self) -> Option<ManagerAddress> {
+        let node = match self.leader.as_ref().map(Leader::place) {
+            Some(Place::There(leader)) => {
+                return Some(ManagerAddress { node: leader.node.into(), address: leader.address });
+            }
+            Some(Place::Here) => self.peers.node().0.clone(),
+            Some(Place::Nowhere) => return None,
+            None => self.knowledge.leader.read().clone(),
+        };
+        self.peers.membership().borrow().as_ref()?.managers.iter().find(|manager| manager.node.0 == node).cloned()
     }
 
     /// The leader, if it is this node.
@@ -284,6 +298,29 @@ impl ControlPlane for ControlPlaneClient {
                 manager.call(&routes::PEER_IMAGE_HOLDERS, [image], &()).await
             })
             .await
+        })
+    }
+
+    fn image_turn(&self, image: String) -> BoxFuture<'_, Option<Lines<Option<AssignedSource>>>> {
+        Box::pin(async move {
+            let leader = self.leading_manager()?;
+            let client = Client::new(self.peers.endpoint(&leader.address, &node_name(&leader.node.0))?);
+            tokio::time::timeout(ANSWER_TIMEOUT, client.call(&routes::PEER_IMAGE_TURN, [&image], &())).await.ok()?.ok()
+        })
+    }
+
+    fn ticket_blob(
+        &self,
+        digest: String,
+        offset: u64,
+        from: Holder,
+        ticket: Ticket,
+    ) -> BoxFuture<'_, Option<BlobStream>> {
+        Box::pin(async move {
+            let source = Client::new(self.peers.endpoint(&ticket.address, &node_name(&from.node.0))?);
+            let call = routes::PEER_TICKET_BLOB.with([&digest], &TicketQuery { ticket: ticket.secret, offset });
+            // A firewall between workers may drop the connection without an answer.
+            tokio::time::timeout(ANSWER_TIMEOUT, image::blob(&source, call)).await.ok()?.ok()
         })
     }
 

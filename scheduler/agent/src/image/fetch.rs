@@ -2,22 +2,24 @@
 //! node that has it. If the source node fails, the next one resumes a partial layer. All tasks that need an image wait for one fetch, and
 //! their statuses show its progress.
 //!
-//! The image store verifies the content ([`orch_engine::image::Offer`]). The control plane chooses the source nodes: workers receive
-//! everything through a manager, which knows what a worker may have.
+//! The image store verifies the content ([`orch_engine::image::Offer`]). The control plane chooses the source nodes: the leader gives
+//! each node a turn with one source, so that an image which many want spreads from node to node.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use orch_api::error::ErrorCode;
-use orch_api::image::{BlobStream, Holder, ImageName, ImageOffer, MissingBlob, NamedImage};
+use orch_api::client::Lines;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::image::{AssignedSource, BlobStream, Holder, ImageName, ImageOffer, MissingBlob, NamedImage, Ticket};
 use orch_engine::image::{BlobTransfer, Digest, MissingContent, Naming, Offer, TransferError, is_disk_full};
 use orch_spec::assignment::TaskAssignment;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::download::pull_by_id;
+use super::rate::RateMeter;
 use crate::body::{MAX_QUEUED_LAYER_CHUNKS, reader};
 use crate::plan::Resource;
 use crate::retry_delay::retry_delay;
@@ -25,6 +27,8 @@ use crate::{Shared, chain, now_ms};
 
 /// A source node that sends nothing for this time is given up. A disk under load needs less for the next chunk.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// After so many slow sources, this node's own link is the likely cause, and it stays with the fastest of them.
+const MAX_SLOW_SOURCES: usize = 4;
 /// Delay before the first retry in milliseconds, doubled with each further one.
 const FIRST_FETCH_RETRY_MS: u64 = 500;
 /// Longest delay before a retry in milliseconds: short, so that a returning node is soon used.
@@ -38,21 +42,23 @@ struct FetchError {
     is_transient: bool,
     /// Whether the disk of this node is full: no source node is at fault.
     is_disk_full: bool,
+    /// The source works, but only at this rate, bytes a second.
+    slow_rate: Option<u64>,
 }
 
 impl FetchError {
     fn transient(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_transient: true, is_disk_full: false }
+        Self { text: text.into(), is_transient: true, is_disk_full: false, slow_rate: None }
     }
 
     fn permanent(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_transient: false, is_disk_full: false }
+        Self { text: text.into(), is_transient: false, is_disk_full: false, slow_rate: None }
     }
 }
 
 impl From<TransferError> for FetchError {
     fn from(error: TransferError) -> Self {
-        Self { text: chain(&error), is_transient: false, is_disk_full: error.is_disk_full() }
+        Self { text: chain(&error), is_transient: false, is_disk_full: error.is_disk_full(), slow_rate: None }
     }
 }
 
@@ -185,10 +191,27 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
         return Ok(());
     }
     let name = display_name(shared, image);
+    let mut fetch = Fetch {
+        shared,
+        image,
+        name: name.clone(),
+        partial: None,
+        ticket: None,
+        failures: Vec::new(),
+        slow: Some(Vec::new()),
+    };
+    // The turn lasts until this function returns, so the next nodes find the image here.
+    let mut turn = shared.control.image_turn(image.to_owned()).await;
+    if let Some(turn) = &mut turn
+        && let Some(AssignedSource { holder, ticket }) = fetch.wait_for(turn).await
+        && fetch.try_source(holder, ticket).await?
+    {
+        return Ok(());
+    }
     let holders = shared.control.image_holders(image.to_owned()).await;
     let holders =
         holders.map_err(|error| FetchError::transient(format!("cannot find nodes that have image {name}: {error}")))?;
-    if holders.have.is_empty() {
+    if holders.have.is_empty() && fetch.slow_count() == 0 {
         show_progress(shared, image, format!("pulling {name}: no node has it"));
         let pulled = pull_by_id(shared, &name, image).await;
         return pulled.map_err(|error| {
@@ -198,33 +221,33 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
             }
             // An unreachable node may answer later.
             let is_transient = error.code == ErrorCode::Unavailable || !holders.silent.is_empty();
-            FetchError { text, is_transient, is_disk_full: false }
+            FetchError { text, is_transient, is_disk_full: false, slow_rate: None }
         });
     }
-    let mut fetch = Fetch { shared, image, name, partial: None };
-    let (mut is_transient, mut reasons) = (false, Vec::new());
-    for holder in &holders.have {
-        match fetch.from(holder).await {
-            Ok(()) => return Ok(()),
-            Err(error) if error.is_disk_full => {
-                let text = format!(
-                    "image {} could not be fetched: the disk of {} is full: {}",
-                    fetch.name,
-                    crate::facts::hostname(),
-                    error.text
-                );
-                return Err(FetchError { text, ..error });
-            }
-            Err(error) => {
-                tracing::warn!(image, node = %holder.node, error = error.text, "failed to fetch an image from a node");
-                is_transient |= error.is_transient;
-                reasons.push(format!("{}: {}", holder.hostname, error.text));
-            }
+    for holder in holders.have {
+        let is_new = fetch.failures.iter().all(|(tried, _)| *tried != holder);
+        if is_new && fetch.slow_count() < MAX_SLOW_SOURCES && fetch.try_source(holder, None).await? {
+            return Ok(());
         }
     }
+    let mut slow = fetch.slow.take().unwrap_or_default();
+    slow.sort_by_key(|(rate, _)| std::cmp::Reverse(*rate));
+    for (_, AssignedSource { holder, ticket }) in slow {
+        if fetch.try_source(holder, ticket).await? {
+            return Ok(());
+        }
+    }
+    let is_transient = fetch.failures.is_empty() || fetch.failures.iter().any(|(_, error)| error.is_transient);
+    let reasons =
+        Vec::from_iter(fetch.failures.iter().map(|(holder, error)| format!("{}: {}", holder.hostname, error.text)));
     let text = format!("image {} could not be fetched: {}", fetch.name, reasons.join("; "));
     // An unreachable node may have the image and answer later.
-    Err(FetchError { text, is_transient: is_transient || !holders.silent.is_empty(), is_disk_full: false })
+    Err(FetchError {
+        text,
+        is_transient: is_transient || !holders.silent.is_empty(),
+        is_disk_full: false,
+        slow_rate: None,
+    })
 }
 
 /// One fetch, from one or more source nodes.
@@ -234,9 +257,71 @@ struct Fetch<'s> {
     name: String,
     /// A partially received layer, and from how many nodes it came.
     partial: Option<(Digest, BlobTransfer, u32)>,
+    /// For the present source, as long as it works.
+    ticket: Option<Ticket>,
+    /// The sources that have failed.
+    failures: Vec<(Holder, FetchError)>,
+    /// The sources that it has left because they are slow, with their rates; `None` = it leaves no further one.
+    slow: Option<Vec<(u64, AssignedSource)>>,
 }
 
 impl Fetch<'_> {
+    fn slow_count(&self) -> usize {
+        self.slow.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Waits for the source of a turn; `None` = there is none, or the leader no longer answers.
+    async fn wait_for(&self, turn: &mut Lines<Option<AssignedSource>>) -> Option<AssignedSource> {
+        loop {
+            match tokio::time::timeout(SOURCE_TIMEOUT, turn.next()).await.ok()?.ok()?? {
+                None => {
+                    show_progress(self.shared, self.image, format!("waiting for a node that can send {}", self.name))
+                }
+                source => return source,
+            }
+        }
+    }
+
+    /// Returns whether the image has arrived from this node. Fails only if no other node would help.
+    async fn try_source(&mut self, holder: Holder, ticket: Option<Ticket>) -> Result<bool, FetchError> {
+        self.ticket = ticket;
+        let Err(error) = self.from(&holder).await else { return Ok(true) };
+        if let Some((rate, slow)) = error.slow_rate.zip(self.slow.as_mut()) {
+            tracing::info!(image = self.image, node = %holder.node, rate, "the source of an image is slow, trying others");
+            slow.push((rate, AssignedSource { holder, ticket: self.ticket.take() }));
+            return Ok(false);
+        }
+        if error.is_disk_full {
+            let (name, host) = (&self.name, crate::facts::hostname());
+            let text = format!("image {name} could not be fetched: the disk of {host} is full: {}", error.text);
+            return Err(FetchError { text, ..error });
+        }
+        tracing::warn!(image = self.image, node = %holder.node, error = error.text, "failed to fetch an image from a node");
+        // Only the direct path may be at fault, so this node gets another attempt through a manager.
+        if self.ticket.take().is_none() || !error.is_transient {
+            self.failures.push((holder, error));
+        }
+        Ok(false)
+    }
+
+    /// Asks for a layer: directly if that works, else through a manager.
+    async fn request(&mut self, digest: Digest, offset: u64, holder: &Holder) -> Result<BlobStream, ErrorDetail> {
+        let control = &self.shared.control;
+        if let Some(ticket) = self.ticket.take() {
+            if let Some(stream) = control.ticket_blob(digest.to_string(), offset, holder.clone(), ticket.clone()).await
+            {
+                self.ticket = Some(ticket);
+                return Ok(stream);
+            }
+            tracing::info!(
+                image = self.image,
+                address = ticket.address,
+                "cannot fetch an image directly from its source"
+            );
+        }
+        control.image_blob(self.image.to_owned(), digest.to_string(), offset, holder.clone()).await
+    }
+
     async fn from(&mut self, holder: &Holder) -> Result<(), FetchError> {
         let request = self.shared.control.image_offer(self.image.to_owned(), holder.clone());
         let offer = match tokio::time::timeout(SOURCE_TIMEOUT, request).await {
@@ -252,8 +337,8 @@ impl Fetch<'_> {
         loop {
             let store = self.shared.engine.images();
             let wanted = store.missing_blobs(&offer)?;
+            let bytes = wanted.iter().map(|missing| missing.size).sum();
             if !std::mem::replace(&mut is_announced, true) {
-                let bytes = wanted.iter().map(|missing| missing.size).sum();
                 let layers = if wanted.len() == 1 { "1 layer".to_owned() } else { format!("{} layers", wanted.len()) };
                 let text =
                     format!("fetching {} from {} ({layers}, {})", self.name, holder.hostname, format_bytes(bytes));
@@ -264,7 +349,7 @@ impl Fetch<'_> {
             let partly =
                 |missing: &&MissingContent| self.partial.as_ref().is_some_and(|(digest, ..)| *digest == missing.digest);
             let Some(missing) = wanted.iter().find(partly).or(wanted.first()).copied() else { break };
-            self.blob(&missing, holder).await?;
+            self.blob(&missing, holder, bytes).await?;
         }
         let inner = self.shared.clone();
         let adopted = tokio::task::spawn_blocking(move || inner.engine.images().adopt(&offer).map(drop)).await;
@@ -275,12 +360,11 @@ impl Fetch<'_> {
         })
     }
 
-    /// Receives a layer, or the rest of it.
-    async fn blob(&mut self, missing: &MissingContent, holder: &Holder) -> Result<(), FetchError> {
+    /// Receives a layer, or the rest of it. `wanted_bytes`: of all missing layers.
+    async fn blob(&mut self, missing: &MissingContent, holder: &Holder, wanted_bytes: u64) -> Result<(), FetchError> {
         let partial = self.partial.take().filter(|(digest, ..)| *digest == missing.digest);
         let offset = partial.as_ref().map_or(0, |(_, incoming, _)| incoming.received());
-        let request =
-            self.shared.control.image_blob(self.image.to_owned(), missing.digest.to_string(), offset, holder.clone());
+        let request = self.request(missing.digest, offset, holder);
         let stream = match tokio::time::timeout(SOURCE_TIMEOUT, request).await {
             Ok(Ok(stream)) => stream,
             failed => {
@@ -299,13 +383,15 @@ impl Fetch<'_> {
                 begun => (begun?.from_start(), 1),
             },
         };
-        let (incoming, read) = receive(incoming, stream).await?;
+        let mut meter =
+            self.slow.is_some().then(|| RateMeter::new(wanted_bytes.saturating_sub(offset), Instant::now()));
+        let (incoming, read) = receive(incoming, stream, meter.as_mut()).await?;
         if let Err(error) = read {
             let text = format!("layer {} failed after {}: {error}", missing.digest, format_bytes(incoming.received()));
             return Err(match error.kind() {
                 ErrorKind::ConnectionAborted | ErrorKind::TimedOut => {
                     self.partial = Some((missing.digest, incoming, sources));
-                    FetchError::transient(text)
+                    FetchError { slow_rate: meter.and_then(|meter| meter.slow_rate), ..FetchError::transient(text) }
                 }
                 // Space may be free later. The part received so far is deleted.
                 _ if is_disk_full(&error) => FetchError { is_disk_full: true, ..FetchError::transient(text) },
@@ -336,6 +422,7 @@ impl Fetch<'_> {
 async fn receive(
     mut incoming: BlobTransfer,
     stream: BlobStream,
+    mut meter: Option<&mut RateMeter>,
 ) -> Result<(BlobTransfer, std::io::Result<()>), FetchError> {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_LAYER_CHUNKS);
     let BlobStream { compressed, mut bytes } = stream;
@@ -345,6 +432,11 @@ async fn receive(
     });
     loop {
         let piece = match tokio::time::timeout(SOURCE_TIMEOUT, bytes.next()).await {
+            Ok(Ok(Some(piece)))
+                if meter.as_mut().is_some_and(|meter| meter.finds_slow(piece.len(), Instant::now())) =>
+            {
+                Err(std::io::Error::new(ErrorKind::TimedOut, "too slow"))
+            }
             Ok(Ok(Some(piece))) => Ok(piece),
             Ok(Ok(None)) => break,
             Ok(Err(error)) => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::Json;
 use axum::body::Body;
@@ -10,7 +11,7 @@ use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, HeaderValue, Response};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::image::{ImageOffer, NamedImage, Offered, ZSTD};
-use orch_api::query::{BlobQuery, ImageQuery};
+use orch_api::query::{BlobQuery, ImageQuery, TicketQuery};
 use orch_engine::image::{Digest, TransferError};
 
 use super::image::repeated;
@@ -67,6 +68,22 @@ pub(super) async fn blob(
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static(ZSTD));
     }
     Ok(response)
+}
+
+pub(super) async fn issue_ticket(State(shared): State<Arc<Shared>>, Path(image): Path<String>) -> Answer<String> {
+    let secret = crate::random::random_id().map_err(|error| ErrorDetail::new(ErrorCode::Failed, chain(&error)))?;
+    shared.images.tickets.lock().add(&secret, digest(&image)?.to_string(), Instant::now());
+    Ok(Json(secret))
+}
+
+pub(super) async fn ticket_blob(
+    shared: State<Arc<Shared>>,
+    name: Path<String>,
+    Query(query): Query<TicketQuery>,
+) -> Result<Response<Body>, Refusal> {
+    let image = shared.images.tickets.lock().image(&query.ticket, Instant::now());
+    let image = image.ok_or_else(|| ErrorDetail::new(ErrorCode::Forbidden, "the ticket is unknown or has expired"))?;
+    blob(shared, name, Query(BlobQuery { image, offset: query.offset })).await
 }
 
 pub(super) async fn take_offer(State(shared): State<Arc<Shared>>, Json(offer): Json<ImageOffer>) -> Answer<Offered> {

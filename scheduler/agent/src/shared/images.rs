@@ -9,6 +9,8 @@ use orch_registry::Registries;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
+use super::tickets::Tickets;
+
 /// Concurrent layer downloads of all pulls. More would share the same bandwidth and CPUs without finishing sooner.
 const MAX_CONCURRENT_LAYERS: usize = 6;
 /// Concurrent fetches: a few saturate the network, and each needs a thread that writes.
@@ -31,6 +33,7 @@ pub(crate) struct Images {
     pub(crate) fetches: Semaphore,
     /// A permit is held while a layer is sent to another node.
     pub(crate) uploads: Arc<Semaphore>,
+    pub(crate) tickets: Mutex<Tickets>,
 }
 
 impl Images {
@@ -43,6 +46,7 @@ impl Images {
             downloads: Semaphore::new(MAX_CONCURRENT_LAYERS),
             fetches: Semaphore::new(MAX_CONCURRENT_FETCHES),
             uploads: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)),
+            tickets: Mutex::default(),
         }
     }
 }

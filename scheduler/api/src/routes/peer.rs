@@ -4,8 +4,8 @@ use crate::cluster::{
     Admission, AdmissionRequest, CertificateAnswer, CertificateRequest, KnownManagers, Readmission, ReadmissionRequest,
 };
 use crate::control::{AddressRequest, AddressResponse, IndexResponse};
-use crate::image::{Holders, ImageOffer, NamedImage};
-use crate::query::{ForceQuery, HolderQuery, ImageQuery, SessionQuery, SourceQuery};
+use crate::image::{AssignedSource, Holders, ImageOffer, NamedImage};
+use crate::query::{ForceQuery, HolderQuery, ImageQuery, SessionQuery, SourceQuery, TicketQuery};
 use crate::quorum::LogPosition;
 use crate::route::{Blob, Frames, Json, Lines, Opaque, Query};
 use crate::snapshot::step::{ChangesQuery, Step, StepReport};
@@ -47,6 +47,12 @@ rules! {
     PEER_NEEDED_IMAGES: GET "/v1/peer/needed-images", () => std::collections::BTreeSet<String>, Node, Closed, CalledNode;
     /// The nodes that have an image.
     PEER_IMAGE_HOLDERS: GET "/v1/peer/images/{id}", () => Holders, Node, Closed, CalledNode;
+    /// Sends `null` each second until the calling node may fetch an image, then its source. The turn ends with the connection.
+    PEER_IMAGE_TURN: GET "/v1/peer/images/{id}/turn", () => Lines<Option<AssignedSource>>, Node, Closed, CalledNode;
+    /// Issues the secret of a ticket for an image of this node.
+    PEER_IMAGE_TICKET: POST "/v1/peer/images/{id}/ticket", () => String, Manager, Closed, CalledNode;
+    /// A blob of the image that a ticket is for.
+    PEER_TICKET_BLOB: GET "/v1/peer/blobs/{digest}", Query<TicketQuery> => Blob, Ticket, Closed, CalledNode;
     /// The offer of an image, relayed from a node that has it.
     PEER_IMAGE_OFFER: GET "/v1/peer/images/{id}/offer", Query<SourceQuery> => ImageOffer, Node, Closed, CalledNode;
     /// A blob of an image, relayed from a node that has it.

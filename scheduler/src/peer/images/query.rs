@@ -1,0 +1,88 @@
+//! Asks nodes which images some references name. Requests that come at the same time share one round over all nodes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use orch_api::fan_out::fan_out;
+use orch_api::image::NamedImage;
+use orch_api::query::ImagesQuery;
+use orch_api::routes;
+use orch_api::tls::node_name;
+use orch_spec::assignment::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::{IMAGE_QUERY_TIMEOUT, Source, ready_sources};
+use crate::peer::forward::Leader;
+
+/// A round that waits for a silent node does not delay the next request.
+const MAX_ROUNDS_UNDER_WAY: usize = 2;
+/// The references of several requests are no longer than this, bytes: escaped, they must fit into a header.
+const MAX_ROUND_BYTES: usize = 8 << 10;
+
+/// The images by reference, of the nodes that have answered.
+pub(super) type Answers = BTreeMap<NodeId, BTreeMap<String, Option<NamedImage>>>;
+type Waiting = (Vec<String>, oneshot::Sender<Arc<Answers>>);
+
+/// The requests that wait for a round. None gets the answers of a round that has begun before it.
+#[derive(Debug)]
+pub(in crate::peer) struct QueryQueue {
+    waiting: Mutex<VecDeque<Waiting>>,
+    under_way: Semaphore,
+}
+
+impl Default for QueryQueue {
+    fn default() -> Self {
+        Self { waiting: Mutex::default(), under_way: Semaphore::new(MAX_ROUNDS_UNDER_WAY) }
+    }
+}
+
+impl QueryQueue {
+    async fn run_round(self: Arc<Self>, leader: Leader) {
+        let _permit = self.under_way.acquire().await;
+        let (references, replies): (Vec<_>, Vec<_>) = self.take_round().into_iter().unzip();
+        if !replies.is_empty() {
+            let references = Vec::from_iter(BTreeSet::from_iter(references.into_iter().flatten()));
+            let answers = Arc::new(ask(&leader, &ready_sources(&leader), &references).await);
+            replies.into_iter().for_each(|reply| _ = reply.send(answers.clone()));
+        }
+    }
+
+    fn take_round(&self) -> Vec<Waiting> {
+        let size = |(references, _): &Waiting| references.iter().map(String::len).sum::<usize>();
+        let (mut waiting, mut round, mut bytes) = (self.waiting.lock(), Vec::new(), 0);
+        while let Some(next) = waiting.pop_front_if(|next| round.is_empty() || bytes + size(next) <= MAX_ROUND_BYTES) {
+            bytes += size(&next);
+            round.push(next);
+        }
+        round
+    }
+}
+
+/// Asks all other ready nodes. The answers may have further references.
+pub(super) async fn ask_others(leader: &Leader, references: &[String]) -> Arc<Answers> {
+    let (queue, (reply, answers)) = (&leader.peers.0.image_queries, oneshot::channel());
+    queue.waiting.lock().push_back((references.to_vec(), reply));
+    // One task for each request, so none is left waiting. It goes on for the others when this request ends.
+    tokio::spawn(queue.clone().run_round(leader.clone()));
+    answers.await.unwrap_or_default()
+}
+
+/// Asks these nodes.
+pub(super) async fn ask(leader: &Leader, sources: &[Source], references: &[String]) -> Answers {
+    let query = &ImagesQuery { name: references.to_vec() };
+    let call = || routes::RESOLVE_IMAGES.with([], query);
+    let answers = each(sources, |source| async move {
+        leader.peers.query(&source.address, &node_name(&source.holder.node.0), call).await.ok()
+    });
+    answers.await.into_iter().map(|(source, answer)| (source.holder.node.clone(), answer)).collect()
+}
+
+/// The answers of those nodes that give one in time.
+pub(super) async fn each<'s, T, F: Future<Output = Option<T>>>(
+    sources: &'s [Source],
+    ask: impl Fn(&'s Source) -> F,
+) -> Vec<(&'s Source, T)> {
+    let answers = fan_out(sources, |source| tokio::time::timeout(IMAGE_QUERY_TIMEOUT, ask(source))).await;
+    sources.iter().zip(answers).filter_map(|(source, answer)| Some((source, answer.ok()??))).collect()
+}
