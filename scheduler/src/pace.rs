@@ -7,11 +7,13 @@ use orch_core::State;
 /// Up to so many nodes, every change is handled at once.
 const MAX_UNPACED_NODES: usize = 50;
 /// Long enough for the answers to a round to be in the log, so that the next round has all that follows from them.
-const ROUND_INTERVAL_PER_NODE: Duration = Duration::from_micros(750);
+const ROUND_INTERVAL_PER_NODE: Duration = Duration::from_millis(1);
 /// A third of the time for which a task waits until the nodes have drained it.
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// A round that concerns few nodes still compares the assignments of all.
 const MIN_ROUND_SHARE: f64 = 0.25;
+/// A round that concerns this part of the nodes gets the whole interval: most steps of a large update concern no more.
+const FULL_ROUND_SHARE: f64 = 0.4;
 /// Rounds that may follow each other at once after a quiet time: those of one new task.
 const BURST_ROUNDS: u32 = 3;
 /// Half the time in which the answers to a round arrive.
@@ -26,7 +28,7 @@ fn paced_nodes(state: &State) -> u32 {
 pub(crate) fn next_round(state: &State, share: f64, allowed: Instant, now: Instant) -> Instant {
     let interval = MAX_ROUND_INTERVAL.min(ROUND_INTERVAL_PER_NODE * paced_nodes(state));
     allowed.max(now.checked_sub(interval * (BURST_ROUNDS - 1)).unwrap_or(now))
-        + interval.mul_f64(share.max(MIN_ROUND_SHARE))
+        + interval.mul_f64((share / FULL_ROUND_SHARE).clamp(MIN_ROUND_SHARE, 1.0))
 }
 
 /// How long a report waits for others that can share its entry: first for those of its own node, then for those of other nodes.
@@ -49,6 +51,6 @@ mod tests {
                 allowed.saturating_duration_since(now).as_millis()
             })
         };
-        assert_eq!([3, 50, 1050].map(waits_ms), [[0, 0, 0], [0, 0, 0], [0, 0, 750]]);
+        assert_eq!([3, 50, 1050].map(waits_ms), [[0, 0, 0], [0, 0, 0], [0, 0, 1000]]);
     }
 }
