@@ -9,6 +9,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -188,12 +189,15 @@ fn vip(n: u32) -> Ipv4Addr {
 }
 
 /// `count` services: the first has the two containers as backends, the others have unused addresses.
-fn services(count: u32) -> Vec<Service> {
+fn services(count: u32) -> Vec<Arc<Service>> {
     let backends = |n: u32| {
         let of = |m: u32| Backend { address: if n == 0 { nth(m) } else { nth(1000 + n) }.into(), weight: 1 };
         vec![of(0), of(1)]
     };
-    (0..count).map(|n| Service { vip: vip(n).into(), networks: vec!["a".into()], backends: backends(n) }).collect()
+    (0..count)
+        .map(|n| Service { vip: vip(n).into(), networks: vec!["a".into()], backends: backends(n) })
+        .map(Arc::new)
+        .collect()
 }
 
 fn main() {
@@ -295,7 +299,7 @@ fn updates(host: &Host, base: &DesiredCluster) {
         let mut times = Vec::new();
         for n in 0..50 {
             desired.version += 1;
-            desired.services[0].backends[0].weight = n % 2;
+            Arc::make_mut(&mut desired.services[0]).backends[0].weight = n % 2;
             times.push(host.apply(&desired));
         }
         println!("  a backend of 1 of {count:>6} services, {sandboxes:>3} sandboxes: {:?}", median(times));
@@ -310,7 +314,8 @@ fn updates(host: &Host, base: &DesiredCluster) {
         let mut times = Vec::new();
         for n in 0..50 {
             desired.version += 1;
-            desired.overlays[0].remote[0] = RemoteEndpoint::new(nth(900 + n % 2), node);
+            desired.overlays[0].remote.remove(&RemoteEndpoint::new(nth(901 - n % 2), node));
+            desired.overlays[0].remote.insert(RemoteEndpoint::new(nth(900 + n % 2), node));
             times.push(host.apply(&desired));
         }
         println!("  a container of {count:>6} on another host: {:?} (loaded in {loaded:.1?})", median(times));
@@ -328,7 +333,11 @@ fn mesh(hosts: &[Host; 2], wire: &Namespace, desired: &dyn Fn(usize, u64) -> Des
                 let backend = MeshBackend { address: nth(target as u32), target: target_port, weight: 1, node };
                 MeshPort { protocol: Protocol::Tcp, host_ip: None, port, backends: vec![backend] }
             };
-            let mesh = Some(Mesh { vni: 9, containers: Vec::new(), ports: vec![port(8080, 5001), port(8081, 5002)] });
+            let mesh = Some(Mesh {
+                vni: 9,
+                containers: Vec::new(),
+                ports: vec![port(8080, 5001).into(), port(8081, 5002).into()],
+            });
             host.apply(&DesiredCluster { mesh, ..desired(n, 4 + target as u64) });
         }
         let door = |port: u16| SocketAddr::new(hosts[0].address.into(), port);

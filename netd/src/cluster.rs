@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use orch_shared_set::SharedSet;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Mac;
@@ -14,7 +16,7 @@ use crate::error::NetdError;
 use crate::key::Key;
 use crate::port::PortError;
 
-/// The cluster as one node needs it. The default value: no cluster.
+/// The cluster as one node needs it. The default value: no cluster. What a value shares with the one before is neither read nor copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DesiredCluster {
@@ -27,23 +29,12 @@ pub struct DesiredCluster {
     /// Networks that span nodes. Those that this node does not have are ignored until it does.
     pub overlays: Vec<Overlay>,
     /// Services with their backends.
-    pub services: Vec<Service>,
+    pub services: Vec<Arc<Service>>,
     /// Ports that every node publishes.
     pub mesh: Option<Mesh>,
     /// WireGuard below the tunnels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
-}
-
-impl DesiredCluster {
-    /// Whether the two differ at most in their services, and in the containers of their overlay networks.
-    pub(crate) fn has_same_tunnels_and_ports(&self, other: &Self) -> bool {
-        let Self { version: _, services: _, underlay, peers, overlays, mesh, encryption } = self;
-        let settings =
-            |Overlay { network, vni, underlay_mtu, remote: _ }: &Overlay| (network.clone(), *vni, *underlay_mtu);
-        (underlay, peers, mesh, encryption) == (&other.underlay, &other.peers, &other.mesh, &other.encryption)
-            && overlays.iter().map(settings).eq(other.overlays.iter().map(settings))
-    }
 }
 
 /// The network below the tunnels, as seen from this node.
@@ -87,7 +78,7 @@ pub struct Encryption {
     /// Some node runs WireGuard in user space, which takes no jumbo frames.
     pub has_user_space: bool,
     /// The other nodes, by their addresses.
-    pub peers: BTreeMap<IpAddr, EncryptedPeer>,
+    pub peers: Arc<BTreeMap<IpAddr, EncryptedPeer>>,
 }
 
 /// The use of tunnels in clear beside WireGuard.
@@ -125,7 +116,7 @@ pub struct Overlay {
     /// The smallest MTU below the tunnels among all nodes with this network; 0 = unknown: this node's own is used.
     pub underlay_mtu: u32,
     /// Its containers on other nodes.
-    pub remote: Vec<RemoteEndpoint>,
+    pub remote: SharedSet<RemoteEndpoint>,
 }
 
 /// A container's interface on another node.
@@ -186,7 +177,7 @@ pub struct Mesh {
     /// VXLAN network identifier of that tunnel, different from those of all overlays.
     pub vni: u32,
     /// The ports.
-    pub ports: Vec<MeshPort>,
+    pub ports: Vec<Arc<MeshPort>>,
     /// Further containers to which programs of this host connect, each with the address of its node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub containers: Vec<(Ipv4Addr, IpAddr)>,

@@ -14,7 +14,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::cluster::{Clear, ClusterReport, DesiredCluster, Mesh, Overlay, Underlay};
+use crate::cluster_record::{ChangeFile, ClusterRecord};
 use crate::config::NetworkId;
+use crate::container_change::ContainerChange;
 use crate::error::NetdError;
 use crate::host::Host;
 use crate::link::tunnel::Ours;
@@ -24,10 +26,10 @@ use crate::nft::ruleset::{self, Set};
 use crate::nft::table::Change;
 use crate::offload::{INNER_CHECKSUMS, Offloads};
 use crate::probe::{self, UnderlayVerdict};
-use crate::record::{self, ClusterRecord, NewClusterRecord, NodeNumbers};
+use crate::record::NodeNumbers;
 use crate::service::Balancer;
 use crate::state::Networks;
-use crate::tunnel::{self, Tunnel, TunnelSetup, overhead};
+use crate::tunnel::{self, Route, Tunnel, TunnelSetup, overhead};
 use crate::wireguard::Wireguard;
 use install::Installed;
 use remotes::Remotes;
@@ -53,6 +55,10 @@ struct ClusterState {
     mtu: Option<(IpAddr, u32)>,
     /// What the kernel has; `None` when it must be read again.
     installed: Option<Installed>,
+    /// The containers of `installed`, if there is that.
+    remotes: Remotes,
+    /// Leads from the record to `desired`.
+    change_file: Option<ChangeFile>,
     /// All tunnels and ports of `desired` were applied without a failure.
     is_applied: bool,
 }
@@ -140,49 +146,80 @@ impl Fabric {
         report: &mut ClusterReport,
     ) -> Result<Arc<DesiredCluster>, NetdError> {
         let was_applied = std::mem::take(&mut self.cluster().is_applied);
-        let before = if was_applied && self.desired().has_same_tunnels_and_ports(desired) {
-            let before = self.save(desired)?;
-            if !self.update_remotes(report) {
-                self.update_tunnels(networks, true, report);
-            }
-            before
-        } else {
-            self.apply_all(desired, networks, report)?
-        };
+        let before = self.desired();
+        match ContainerChange::between(&before, desired).filter(|_| was_applied) {
+            Some(change) => self.apply_change(&before, desired, &change, networks, report)?,
+            None => self.apply_all(&before, desired, networks, report)?,
+        }
         let has_ports = self.ports.lock().has_all(desired);
         self.cluster().is_applied = has_ports && report.is_applied();
         Ok(before)
     }
 
-    /// Changes only the entries of containers on other nodes. Returns whether the cached state has allowed that.
-    fn update_remotes(&self, report: &mut ClusterReport) -> bool {
-        let mut cluster = self.cluster();
-        let Some(mut installed) = cluster.installed.take() else { return false };
-        let remotes = Remotes::between(&installed.cluster, &cluster.desired);
-        let tunnels = TunnelSetup { tunnels: installed.setup.tunnels.clone(), ..TunnelSetup::default() };
-        let [desired, observed] =
-            [&cluster.desired, &installed.cluster].map(|it| self.with_remotes(tunnels.clone(), it, &remotes));
-        let plan = tunnel::plan(&desired, &observed);
-        if !install::execute(&self.host, &plan, &mut installed.indices).is_empty() {
-            return false;
+    /// The same as [`Fabric::apply_all`], at the cost of the changed containers and ports.
+    fn apply_change(
+        &self,
+        before: &DesiredCluster,
+        desired: &DesiredCluster,
+        change: &ContainerChange,
+        networks: &Networks,
+        report: &mut ClusterReport,
+    ) -> Result<(), NetdError> {
+        self.save(desired, Some(change))?;
+        let [before, after] = &change.mesh_parts(before, desired).unwrap_or_default();
+        let ([old_routes, all_routes, new_routes], [old, new]) = {
+            let (numbers, link) = (&self.cluster().numbers, self.host.names.mesh());
+            let steps = [(before, None), (after, before.mesh.as_ref()), (after, None)];
+            (
+                steps.map(|(it, previous)| mesh::container_routes(it, previous, numbers, &link)),
+                [before, after].map(|it| mesh::port_elements(it, numbers, |_| true)),
+            )
+        };
+        self.update_containers([&old_routes, &all_routes], networks, report);
+        if self.cluster().previous_mesh.take().is_some() {
+            self.replace_elements(&old, &new, report);
+            self.update_containers([&all_routes, &new_routes], networks, report);
+            self.host.flows.delete_forwarded(mesh::removed_forwards(before, after));
         }
-        report.done.extend(plan.iter().map(ToString::to_string));
-        cluster.installed = Some(Installed { cluster: Arc::clone(&cluster.desired), ..installed });
-        true
+        Ok(())
     }
 
-    fn with_remotes(&self, setup: TunnelSetup, desired: &DesiredCluster, remotes: &Remotes) -> TunnelSetup {
-        remotes.add(setup, desired, |network| self.host.names.tunnel(network))
+    /// Replaces some routes, and the entries of the changed containers. If the cached state does not allow that, it compares everything.
+    fn update_containers(&self, [old, new]: [&BTreeSet<Route>; 2], networks: &Networks, report: &mut ClusterReport) {
+        let mut cluster = self.cluster();
+        if let Some(mut installed) = cluster.installed.take() {
+            installed.cluster = Arc::clone(&cluster.desired);
+            let (before, after) = cluster.remotes.advance(&installed.cluster.overlays);
+            let [observed, desired] = [(before, old - new), (after, new - old)].map(|(overlays, routes)| {
+                let setup = TunnelSetup { tunnels: installed.setup.tunnels.clone(), routes, ..TunnelSetup::default() };
+                self.with_remotes(setup, &overlays, &installed.cluster)
+            });
+            let plan = tunnel::plan(&desired, &observed);
+            if install::execute(&self.host, &plan, &mut installed.indices).is_empty() {
+                report.done.extend(plan.iter().map(ToString::to_string));
+                observed.routes.iter().for_each(|route| _ = installed.setup.routes.remove(route));
+                installed.setup.routes.extend(desired.routes);
+                cluster.installed = Some(installed);
+                return;
+            }
+        }
+        drop(cluster);
+        self.update_tunnels(networks, true, report);
+    }
+
+    fn with_remotes(&self, setup: TunnelSetup, overlays: &[Overlay], cluster: &DesiredCluster) -> TunnelSetup {
+        remotes::add(setup, overlays, cluster.encryption.as_ref(), |network| self.host.names.tunnel(network))
     }
 
     fn apply_all(
         &self,
+        before: &DesiredCluster,
         desired: &DesiredCluster,
         networks: &Networks,
         report: &mut ClusterReport,
-    ) -> Result<Arc<DesiredCluster>, NetdError> {
-        let old: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
-        let before = self.save(desired)?;
+    ) -> Result<(), NetdError> {
+        let old = self.elements().into_iter().collect();
+        self.save(desired, None)?;
         // Inner addresses are confined to their interface before the filter admits them.
         report.failed.extend(self.wireguard().apply(desired, false).err());
         // The filter for tunnel packets exists before any tunnel does.
@@ -195,17 +232,15 @@ impl Fabric {
             let bridges = networks.values().map(|network| network.record.bridge.clone()).collect();
             self.ports.lock().reserve_missing(&self.host, &bridges, desired, report);
         }
-        let new: BTreeSet<(Set, Element)> = self.elements().into_iter().collect();
-        let (removed, added) = (old.difference(&new).cloned().collect(), new.difference(&old).cloned().collect());
-        self.change_table(removed, added, report);
+        self.replace_elements(&old, &self.elements().into_iter().collect(), report);
         if self.cluster().previous_mesh.take().is_some() {
             self.update_tunnels(networks, false, report);
         }
         if report.is_applied() {
             report.failed.extend(self.wireguard().remove_if_unused().err());
         }
-        self.host.flows.delete_forwarded(mesh::removed_forwards(&before, desired));
-        Ok(before)
+        self.host.flows.delete_forwarded(mesh::removed_forwards(before, desired));
+        Ok(())
     }
 
     /// Applies checksum settings and services.
@@ -214,23 +249,25 @@ impl Fabric {
         self.services.apply(&desired.services, report);
     }
 
-    /// Records the desired state before the kernel is changed, so that the next agent continues after a kill. Returns the previous one.
-    fn save(&self, desired: &DesiredCluster) -> Result<Arc<DesiredCluster>, NetdError> {
+    /// Records the desired state before the kernel is changed, so that the next agent continues after a kill.
+    fn save(&self, desired: &DesiredCluster, change: Option<&ContainerChange>) -> Result<(), NetdError> {
         let mut cluster = self.cluster();
-        let before = Arc::clone(&cluster.desired);
-        if *desired == *before {
-            cluster.previous_mesh = None;
-            return Ok(before);
+        if *desired != *cluster.desired {
+            let is_cluster = *desired != DesiredCluster::default();
+            cluster.change_file =
+                cluster.change_file.take().filter(|_| is_cluster).and_then(|file| file.append(change?));
+            if cluster.change_file.is_none() {
+                let numbers = mesh::assign_numbers(&desired.peers, &cluster.numbers);
+                let record = ClusterRecord { desired: desired.clone(), numbers };
+                if is_cluster {
+                    cluster.change_file = record.write(&self.host.run_dir)?;
+                }
+                cluster.numbers = record.numbers;
+            }
         }
-        let numbers = mesh::assign_numbers(&desired.peers, &cluster.numbers);
-        if *desired != DesiredCluster::default() {
-            self.host.run_dir.create()?;
-            record::write(&self.host.run_dir.cluster(), &NewClusterRecord { desired, numbers: &numbers })?;
-        }
-        cluster.previous_mesh = before.mesh.clone().filter(|mesh| desired.mesh.as_ref() != Some(mesh));
-        cluster.numbers = numbers;
-        cluster.desired = Arc::new(desired.clone());
-        Ok(before)
+        let before = std::mem::replace(&mut cluster.desired, Arc::new(desired.clone()));
+        cluster.previous_mesh = before.mesh.as_ref().filter(|_| before.mesh != desired.mesh).cloned();
+        Ok(())
     }
 
     /// All elements that the nftables table has for the cluster.
@@ -240,6 +277,15 @@ impl Fabric {
         let mut elements = tunnel_elements(&cluster.desired);
         elements.extend(mesh::elements(&cluster.desired, &cluster.numbers, &reserved, &self.host.names));
         elements
+    }
+
+    fn replace_elements(
+        &self,
+        old: &BTreeSet<(Set, Element)>,
+        new: &BTreeSet<(Set, Element)>,
+        report: &mut ClusterReport,
+    ) {
+        self.change_table(old.difference(new).cloned().collect(), new.difference(old).cloned().collect(), report);
     }
 
     fn change_table(&self, remove: Vec<(Set, Element)>, add: Vec<(Set, Element)>, report: &mut ClusterReport) {
@@ -337,16 +383,23 @@ impl Fabric {
         // A cached state may be wrong: then a second attempt reads the kernel's.
         let attempts = if cached.is_some() { 2 } else { 1 };
         let (mut failed, mesh_link) = (Vec::new(), self.host.names.mesh());
+        let present = Arc::clone(&cluster.desired);
+        let changed = cluster.remotes.advance(&present.overlays);
         for _ in 0..attempts {
             let configured = cached.as_ref().and_then(|cached| cached.indices.get(&mesh_link).copied());
-            let same_tunnels = cached.as_ref().filter(|it| it.setup.tunnels == desired.tunnels);
-            let remotes = same_tunnels.map_or(Remotes::All, |it| Remotes::between(&it.cluster, &cluster.desired));
-            let known = cached.take().map(|it| (self.with_remotes(it.setup, &it.cluster, &remotes), it.indices));
+            let has_same_tunnels =
+                |it: &Installed| it.setup.tunnels == desired.tunnels && it.cluster.encryption == present.encryption;
+            let changed = Some(&changed).filter(|_| cached.as_ref().is_some_and(has_same_tunnels));
+            let known = cached.take().map(|it| {
+                let overlays = changed.map_or(&it.cluster.overlays, |(before, _)| before);
+                (self.with_remotes(it.setup, overlays, &it.cluster), it.indices)
+            });
             let (observed, mut indices) = match known.map_or_else(|| self.observe_tunnels(networks), Ok) {
                 Ok(observed) => observed,
                 Err(error) => return report.failed.push(error),
             };
-            let plan = tunnel::plan(&self.with_remotes(desired.clone(), &cluster.desired, &remotes), &observed);
+            let overlays = changed.map_or(&present.overlays, |(_, after)| after);
+            let plan = tunnel::plan(&self.with_remotes(desired.clone(), overlays, &present), &observed);
             failed = install::execute(&self.host, &plan, &mut indices);
             // An interface that is new or recreated has another index.
             if let Some(index) = indices.get(&mesh_link).filter(|index| configured != Some(**index)) {
@@ -354,7 +407,7 @@ impl Fabric {
             }
             if failed.is_empty() {
                 report.done.extend(plan.iter().map(ToString::to_string));
-                cluster.installed = Some(Installed { setup: desired, cluster: Arc::clone(&cluster.desired), indices });
+                cluster.installed = Some(Installed { setup: desired, cluster: present, indices });
                 return;
             }
         }

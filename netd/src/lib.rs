@@ -27,8 +27,10 @@
 pub mod address;
 mod check;
 pub mod cluster;
+mod cluster_record;
 pub mod config;
 mod conntrack;
+mod container_change;
 pub mod dns;
 pub mod egress;
 pub mod error;

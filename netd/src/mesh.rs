@@ -23,7 +23,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use nix::errno::Errno;
 
-use crate::address::Mac;
+use crate::address::{Mac, octets};
 use crate::cluster::{ClusterReport, DesiredCluster, Mesh, MeshBackend, MeshPort};
 use crate::config::{PortRequest, Protocol};
 use crate::conntrack::PortForward;
@@ -61,7 +61,7 @@ fn key(port: &MeshPort) -> PortKey {
 }
 
 fn ports(desired: &DesiredCluster) -> impl Iterator<Item = &MeshPort> {
-    desired.mesh.iter().flat_map(|mesh| &mesh.ports)
+    desired.mesh.iter().flat_map(|mesh| &mesh.ports).map(|port| &**port)
 }
 
 /// All routing tables that this crate may use.
@@ -169,18 +169,25 @@ pub(crate) fn add_tunnel(
         RouteRule { preference: FIRST_RULE_PREFERENCE, mark: Some((0, MESH_MARKS)), action: RouteAction::Goto(last) };
     let containers = RouteRule { preference: last, mark: None, action: RouteAction::Table(FIRST_ROUTE_TABLE) };
     setup.rules.extend([skip, containers]);
+    setup.routes.extend(container_routes(desired, previous, numbers, &link));
+}
+
+/// The routes to containers on other nodes. See [`add_tunnel`] for `previous`.
+pub(crate) fn container_routes(
+    desired: &DesiredCluster,
+    previous: Option<&Mesh>,
+    numbers: &NodeNumbers,
+    link: &str,
+) -> BTreeSet<Route> {
+    let (Some(mesh), Some(_)) = (&desired.mesh, desired.underlay) else { return BTreeSet::new() };
     let ports = previous.into_iter().chain([mesh]).flat_map(|mesh| &mesh.ports);
-    let of_ports = ports
-        .flat_map(|port| reachable(port, desired, numbers))
-        .filter_map(|it| Some((it.address, remote_node(it, desired)?)));
-    let mut hops = BTreeMap::new();
-    for (container, node) in of_ports.chain(mesh.containers.iter().copied()) {
-        // If two backends have the same address, the later one counts.
-        hops.extend(numbers.get(&node).map(|number| (container, next_hop(node, *number))));
-    }
-    for (container, node) in hops {
-        setup.routes.insert(Route { table: FIRST_ROUTE_TABLE, to: Some(container), node, link: link.clone() });
-    }
+    let of_ports = ports.flat_map(|port| &port.backends).filter_map(|it| Some((it.address, remote_node(it, desired)?)));
+    let hop = |(container, node)| Some((container, next_hop(node, *numbers.get(&node)?)));
+    // If two backends have the same address, the later one counts.
+    let hops = BTreeMap::from_iter(of_ports.chain(mesh.containers.iter().copied()).filter_map(hop));
+    hops.into_iter()
+        .map(|(to, node)| Route { table: FIRST_ROUTE_TABLE, to: Some(to), node, link: link.to_owned() })
+        .collect()
 }
 
 /// The mesh's elements of the nftables table, with those ports that are `reserved` on this host.
@@ -190,7 +197,7 @@ pub(crate) fn elements(
     reserved: &BTreeSet<PortKey>,
     names: &Names,
 ) -> Vec<(Set, Element)> {
-    let (Some(mesh), Some(underlay)) = (&desired.mesh, desired.underlay) else { return Vec::new() };
+    let (Some(_), Some(underlay)) = (&desired.mesh, desired.underlay) else { return Vec::new() };
     let link = names.mesh();
     let mut elements = vec![(Set::MeshLinks, ruleset::interface(&link))];
     let source = |node| match node {
@@ -204,7 +211,18 @@ pub(crate) fn elements(
         elements.push((Set::NodeSources, ruleset::marked_source(mark, source(*peer))));
         elements.push((Set::Zones, ruleset::zone(tunnel_mac(*peer), *number)));
     }
-    for port in mesh.ports.iter().filter(|port| reserved.contains(&key(port))) {
+    elements.extend(port_elements(desired, numbers, |port| reserved.contains(port)));
+    elements
+}
+
+/// Those of [`elements`] that belong to ports.
+pub(crate) fn port_elements(
+    desired: &DesiredCluster,
+    numbers: &NodeNumbers,
+    is_reserved: impl Fn(&PortKey) -> bool,
+) -> BTreeSet<(Set, Element)> {
+    let (Some(underlay), mut elements) = (desired.underlay, Vec::new()) else { return BTreeSet::new() };
+    for port in ports(desired).filter(|port| is_reserved(&key(port))) {
         let host = match port.host_ip {
             Some(IpAddr::V4(host)) => Some(host),
             None => None,
@@ -215,6 +233,11 @@ pub(crate) fn elements(
         elements.push((if host.is_some() { Set::MeshPortsAt } else { Set::MeshPorts }, element.clone()));
         let mut backends: Vec<&MeshBackend> = reachable(port, desired, numbers).collect();
         backends.sort();
+        if backends.len() > slots::MAX_COUNT as usize {
+            // The last ones get no slot. They differ from node to node, so each gets connections.
+            let own = octets(underlay.address);
+            backends.sort_by_cached_key(|it| crate::hash::hash(&[&it.address.octets()[..], &own]));
+        }
         let weights: Vec<(IpAddr, u16)> =
             backends.iter().map(|backend| (backend.address.into(), backend.weight)).collect();
         let assigned = slots::assign(&weights);
@@ -229,7 +252,7 @@ pub(crate) fn elements(
             }
         }
     }
-    elements
+    BTreeSet::from_iter(elements)
 }
 
 /// Port forwards that no longer exist: to containers that were removed from a port.
@@ -362,6 +385,20 @@ mod tests {
         let second = assign_numbers(&peers(&[3, 4, 1, 5]), &first);
         let text: Vec<String> = second.iter().map(|(peer, number)| format!("{peer}={number}")).collect();
         assert_eq!(text, ["192.0.2.1=1", "192.0.2.3=3", "192.0.2.4=2", "192.0.2.5=4"]);
+    }
+
+    #[test]
+    fn backend_without_a_slot_on_one_node_has_one_on_another() {
+        let backend = |it: u32| MeshBackend { address: it.into(), target: 80, weight: 1, node: None };
+        let port =
+            MeshPort { protocol: Protocol::Tcp, host_ip: None, port: 80, backends: (0..1000).map(backend).collect() };
+        let mesh = Some(Mesh { vni: 1, ports: vec![port.into()], containers: Vec::new() });
+        let targets = peers(&[1, 2, 3, 4, 5, 6, 7, 8]).into_iter().flat_map(|address| {
+            let underlay = Some(crate::Underlay { address, port: 1, own_checksums: false, translated: None });
+            let desired = DesiredCluster { underlay, mesh: mesh.clone(), ..DesiredCluster::default() };
+            port_elements(&desired, &NodeNumbers::new(), |_| true).into_iter().filter_map(|(_, it)| it.value)
+        });
+        assert_eq!(BTreeSet::from_iter(targets).len(), 1000);
     }
 
     #[test]

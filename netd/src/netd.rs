@@ -297,8 +297,8 @@ impl Netd {
     }
 
     /// The state that [`Netd::apply_cluster`] last got, also in an earlier netd.
-    pub fn cluster(&self) -> DesiredCluster {
-        DesiredCluster::clone(&self.sandboxes.fabric.desired())
+    pub fn cluster(&self) -> Arc<DesiredCluster> {
+        self.sandboxes.fabric.desired()
     }
 
     /// Prefixes that the host routes or has addresses in, outside our own bridges. Address pools must avoid them.

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::DesiredCluster;
 use crate::config::{Endpoint, NetworkConfig, PublishedPort, SandboxConfig};
 use crate::error::NetdError;
 
@@ -35,21 +34,6 @@ pub(crate) struct NetworkRecord {
 /// The numbers by which this node identifies its peers in marks and routing tables. A peer keeps its number; on other nodes it has another
 /// one.
 pub(crate) type NodeNumbers = BTreeMap<IpAddr, u16>;
-
-/// The desired state of the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterRecord {
-    pub(crate) desired: DesiredCluster,
-    /// The numbers of the peers.
-    pub(crate) numbers: NodeNumbers,
-}
-
-/// The same, borrowed for writing.
-#[derive(Debug, Serialize)]
-pub(crate) struct NewClusterRecord<'a> {
-    pub(crate) desired: &'a DesiredCluster,
-    pub(crate) numbers: &'a NodeNumbers,
-}
 
 /// A sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +86,11 @@ impl RunDir {
         self.root.join("cluster.json")
     }
 
+    /// Its changes since that was written.
+    pub(crate) fn cluster_changes(&self) -> PathBuf {
+        self.root.join("cluster-changes.jsonl")
+    }
+
     /// The socket of WireGuard in user space.
     pub(crate) fn tunnel_socket(&self) -> PathBuf {
         self.root.join("tunnel.sock")
@@ -138,10 +127,22 @@ impl RunDir {
 
 /// Replaces a record atomically.
 pub(crate) fn write<T: Serialize>(path: &Path, record: &T) -> Result<(), NetdError> {
-    let fail = |error| NetdError::system(format!("write the record {}", path.display()))(error);
-    let text = serde_json::to_vec(record).map_err(|error| fail(error.into()))?;
+    write_bytes(path, &encode(path, record)?)
+}
+
+pub(crate) fn encode<T: Serialize>(path: &Path, record: &T) -> Result<Vec<u8>, NetdError> {
+    serde_json::to_vec(record).map_err(|error| write_error(path, error.into()))
+}
+
+pub(crate) fn write_bytes(path: &Path, bytes: &[u8]) -> Result<(), NetdError> {
     let temporary = path.with_extension("new");
-    std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, path)).map_err(fail)
+    std::fs::write(&temporary, bytes)
+        .and_then(|()| std::fs::rename(&temporary, path))
+        .map_err(|it| write_error(path, it))
+}
+
+fn write_error(path: &Path, error: io::Error) -> NetdError {
+    NetdError::system(format!("write the record {}", path.display()))(error)
 }
 
 /// Removes a record. A missing one is ignored.
@@ -169,7 +170,7 @@ pub(crate) fn read_all<T: DeserializeOwned>(directory: &Path) -> Vec<T> {
 }
 
 /// An unreadable record (damaged, or a file of another program) is logged and removed; its objects are then leftovers.
-fn decode<T: DeserializeOwned>(path: &Path, bytes: io::Result<Vec<u8>>) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(path: &Path, bytes: io::Result<Vec<u8>>) -> Option<T> {
     match bytes.and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from)) {
         Ok(record) => Some(record),
         Err(error) => {

@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::address::Prefix;
 use crate::cluster::{ClusterReport, DesiredCluster};
+use crate::cluster_record::ClusterRecord;
 use crate::config::{Sandbox, SandboxId};
 use crate::egress::Guards;
 use crate::error::{NetdError, NetdErrors};
@@ -16,7 +17,7 @@ use crate::fabric::Fabric;
 use crate::host::{Host, Outside};
 use crate::link::LinkSocket;
 use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX};
-use crate::record::{self, SandboxRecord};
+use crate::record::SandboxRecord;
 use crate::spare::Spares;
 use crate::state::{Networks, SandboxState, State, Vacated};
 
@@ -160,7 +161,7 @@ impl Sandboxes {
         }
         self.fabric.apply_services(&before, desired, &mut report);
         if *desired == DesiredCluster::default() && report.is_applied() {
-            record::remove(&self.host.run_dir.cluster())?;
+            ClusterRecord::remove(&self.host.run_dir)?;
             let mut errors = NetdErrors::default();
             self.clean_up_if_unused(&mut errors);
             report.failed.append(&mut errors.0);

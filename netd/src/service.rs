@@ -98,7 +98,7 @@ impl Balancer {
 
     /// Writes changed services into all sandboxes. When this returns, the tables are up to date; connections to removed backends end soon
     /// after.
-    pub(crate) fn apply(&self, services: &[Service], report: &mut ClusterReport) {
+    pub(crate) fn apply(&self, services: &[Arc<Service>], report: &mut ClusterReport) {
         let mut sandboxes = self.sandboxes.lock();
         let old_slots = Arc::clone(&sandboxes.slots);
         let new_slots = Arc::new(old_slots.with(services));
@@ -106,9 +106,7 @@ impl Balancer {
         // Before any sandbox can connect to a new backend, or such a connection would be ended as stale.
         self.flows.set_services(new);
         let removed = old.keys().filter(|vip| !new.contains_key(vip));
-        let differs = |(vip, service): &(&IpAddr, &Arc<Service>)| {
-            old.get(vip).is_none_or(|present| !Arc::ptr_eq(present, service))
-        };
+        let differs = |(vip, service): &(&IpAddr, &Arc<Service>)| old.get(vip) != Some(*service);
         let changed: Vec<&IpAddr> = removed.chain(new.iter().filter(differs).map(|(vip, _)| vip)).collect();
         sandboxes.slots = Arc::clone(&new_slots);
         let mut changes = Changes::new();
@@ -204,7 +202,7 @@ impl Balancer {
 
     /// Takes over sandboxes from an earlier agent in a cluster. Which services it had written is unknown, so all tables are rewritten, and
     /// connections to other backends are ended.
-    pub(crate) fn adopt(&self, services: &[Service], records: &[SandboxRecord]) {
+    pub(crate) fn adopt(&self, services: &[Arc<Service>], records: &[SandboxRecord]) {
         let known = ServiceSlots::default().with(services);
         self.flows.set_services(&known.services);
         self.sandboxes.lock().slots = Arc::new(known);
@@ -212,7 +210,7 @@ impl Balancer {
             if let Err(error) = self.update_sandbox(record, true) {
                 tracing::warn!(%error, "a sandbox may use outdated service addresses");
             }
-            let on = |service: &&Service| record.endpoints.iter().any(|e| service.networks.contains(&e.network));
+            let on = |service: &&Arc<Service>| record.endpoints.iter().any(|e| service.networks.contains(&e.network));
             let all = services.iter().filter(on);
             let all = all.map(|service| ChangedService { vip: service.vip, is_available: true }).collect();
             self.flows.delete_stale(self.host.run_dir.namespace(&record.config.id.0), all);

@@ -12,7 +12,9 @@ use std::net::IpAddr;
 use crate::hash::hash;
 
 /// Numbers of slots. Twelve can be divided evenly among 1, 2, 3, 4, 6 and 12, sixty also among 5, 10, 15, 20 and 30, and so on.
-pub(crate) const COUNTS: [u32; 4] = [1, 12, 60, 840];
+pub(crate) const COUNTS: [u32; 4] = [1, 12, 60, MAX_COUNT];
+/// It can be divided evenly among up to eight, and a change of all slots still takes only milliseconds.
+pub(crate) const MAX_COUNT: u32 = 840;
 /// How much more than its share a backend may get before the next count is used, in percent. The largest count has no such limit.
 const MAX_EXCESS_PERCENT: u64 = 7;
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use nix::sys::statfs::{FsType, statfs};
 
 use crate::cluster::ClusterReport;
+use crate::cluster_record::ClusterRecord;
 use crate::config::{
     DesiredNetworking, EndpointConfig, NetworkConfig, NetworkId, PortRequest, PublishedPort, SandboxConfig, SandboxId,
 };
@@ -18,7 +19,7 @@ use crate::nft::ruleset::Set;
 use crate::nft::table::{Change, TableError};
 use crate::nft::{self, Element, Family};
 use crate::publish::{self, all_elements};
-use crate::record::{self, ClusterRecord, NetworkRecord, SandboxRecord};
+use crate::record::{self, NetworkRecord, SandboxRecord};
 use crate::sandboxes::Sandboxes;
 use crate::state::{NetworkState, SandboxState};
 
@@ -240,7 +241,7 @@ impl Sandboxes {
             let links = self.host.list_links()?;
             links.into_iter().map(|link| (link.name, link.index)).collect()
         };
-        let clustered: Option<ClusterRecord> = record::read(&self.host.run_dir.cluster());
+        let clustered = ClusterRecord::read(&self.host.run_dir);
         if let Some(record) = &clustered {
             self.fabric.adopt(record);
         }

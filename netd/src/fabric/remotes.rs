@@ -1,70 +1,89 @@
 //! The entries of tunnels for containers on other nodes. A plan needs only those that may differ between two desired states. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use orch_shared_set::SharedSet;
+
 use crate::address::Mac;
-use crate::cluster::{DesiredCluster, RemoteEndpoint};
+use crate::cluster::{Encryption, Overlay, RemoteEndpoint};
 use crate::config::NetworkId;
 use crate::tunnel::TunnelSetup;
 
-/// The containers whose entries a plan compares.
-pub(super) enum Remotes {
-    All,
-    /// Those with one of these MACs or addresses. Several endpoints may share an entry, so an unchanged one may decide it.
-    Changed(BTreeSet<Mac>, BTreeSet<IpAddr>),
+/// What an entry is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Mac(Mac),
+    Address(IpAddr),
 }
 
+fn keys(remote: &RemoteEndpoint) -> impl Iterator<Item = Key> {
+    remote.addresses().map(Key::Address).chain(remote.mac().map(Key::Mac))
+}
+
+/// The containers of one network.
+#[derive(Debug, Default)]
+struct Index {
+    all: SharedSet<RemoteEndpoint>,
+    by_key: SharedSet<(Key, RemoteEndpoint)>,
+}
+
+impl Index {
+    fn advance(&mut self, all: &SharedSet<RemoteEndpoint>) -> [SharedSet<RemoteEndpoint>; 2] {
+        let former = std::mem::replace(&mut self.all, all.clone());
+        let change = former.change_to(all);
+        let sharing = |index: &Self| {
+            let keys = change.items().flat_map(keys);
+            keys.flat_map(|key| index.by_key.range(move |it| it.0.cmp(&key)).map(|it| it.1)).collect()
+        };
+        let before = sharing(self);
+        change.removed.iter().for_each(|it| keys(it).for_each(|key| _ = self.by_key.remove(&(key, **it))));
+        change.added.iter().for_each(|it| self.by_key.extend(keys(it).map(|key| (key, **it))));
+        [before, sharing(self)]
+    }
+}
+
+/// The containers of the last plan.
+#[derive(Debug, Default)]
+pub(super) struct Remotes(BTreeMap<NetworkId, Index>);
+
 impl Remotes {
-    /// For two desired states with the same tunnels. It finds the fewest if their lists are sorted.
-    pub(super) fn between(before: &DesiredCluster, after: &DesiredCluster) -> Self {
-        let [networks_before, networks] = [before, after].map(|it| it.overlays.iter().map(|overlay| &overlay.network));
-        if before.encryption != after.encryption || !networks_before.eq(networks) {
-            return Self::All;
-        }
-        let mut changed: Vec<&RemoteEndpoint> = Vec::new();
-        for (before, after) in before.overlays.iter().zip(&after.overlays) {
-            let mut former = before.remote.iter().peekable();
-            for remote in &after.remote {
-                changed.extend(std::iter::from_fn(|| former.next_if(|it| *it != remote && *it < remote)));
-                changed.extend(former.next_if_eq(&remote).is_none().then_some(remote));
-            }
-            changed.extend(former);
-        }
-        Self::Changed(
-            changed.iter().filter_map(|it| it.mac()).collect(),
-            changed.iter().flat_map(|it| it.addresses()).collect(),
-        )
+    /// Returns these networks as they were and as they are, with only the containers whose entries may differ. Several may share an entry,
+    /// so an unchanged one may decide it.
+    pub(super) fn advance(&mut self, overlays: &[Overlay]) -> (Vec<Overlay>, Vec<Overlay>) {
+        let mut former = std::mem::take(&mut self.0);
+        let advance = |overlay: &Overlay| {
+            let index =
+                self.0.entry(overlay.network.clone()).or_insert(former.remove(&overlay.network).unwrap_or_default());
+            index
+                .advance(&overlay.remote)
+                .map(|remote| Overlay { remote, network: overlay.network.clone(), ..*overlay })
+                .into()
+        };
+        overlays.iter().map::<(Overlay, Overlay), _>(advance).unzip()
     }
+}
 
-    fn has(&self, remote: &RemoteEndpoint) -> bool {
-        let Self::Changed(macs, addresses) = self else { return true };
-        !macs.is_empty()
-            && (remote.mac().is_some_and(|mac| macs.contains(&mac))
-                || remote.addresses().any(|it| addresses.contains(&it)))
-    }
-
-    /// Adds their entries to the tunnels of a setup.
-    pub(super) fn add(
-        &self,
-        mut setup: TunnelSetup,
-        desired: &DesiredCluster,
-        tunnel_of: impl Fn(&NetworkId) -> String,
-    ) -> TunnelSetup {
-        let mut entries = TunnelSetup::default();
-        for overlay in &desired.overlays {
-            let name = tunnel_of(&overlay.network);
-            let Some(bridge) = setup.tunnels.get(&name).and_then(|tunnel| tunnel.bridge.as_ref()) else { continue };
-            for remote in overlay.remote.iter().filter(|remote| self.has(remote)) {
-                let Some(mac) = remote.mac() else { continue };
-                entries.fdb.insert((name.clone(), mac), remote.node);
-                setup.neighbours.extend(remote.addresses().map(|address| ((bridge.clone(), address), mac)));
-            }
+/// Adds the entries of containers to the tunnels of a setup.
+pub(super) fn add(
+    mut setup: TunnelSetup,
+    overlays: &[Overlay],
+    encryption: Option<&Encryption>,
+    tunnel_of: impl Fn(&NetworkId) -> String,
+) -> TunnelSetup {
+    let mut entries = TunnelSetup::default();
+    for overlay in overlays {
+        let name = tunnel_of(&overlay.network);
+        let Some(bridge) = setup.tunnels.get(&name).and_then(|tunnel| tunnel.bridge.as_ref()) else { continue };
+        for remote in overlay.remote.iter() {
+            let Some(mac) = remote.mac() else { continue };
+            entries.fdb.insert((name.clone(), mac), remote.node);
+            setup.neighbours.extend(remote.addresses().map(|address| ((bridge.clone(), address), mac)));
         }
-        desired.encryption.iter().for_each(|encryption| encryption.divert(&mut entries));
-        setup.fdb.extend(entries.fdb);
-        setup
     }
+    encryption.iter().for_each(|encryption| encryption.divert(&mut entries));
+    setup.fdb.extend(entries.fdb);
+    setup
 }
 
 #[cfg(test)]
@@ -72,11 +91,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cluster::Overlay;
     use crate::tunnel::{self, Tunnel};
 
     /// From the last bytes of each container's address, MAC and node.
-    fn cluster(remote: impl IntoIterator<Item = (u8, u8, u8)>) -> DesiredCluster {
+    fn cluster(remote: impl IntoIterator<Item = (u8, u8, u8)>) -> Vec<Overlay> {
         let endpoint = |(address, mac, node)| RemoteEndpoint {
             mac: Some(Mac([2, 0, 0, 0, 0, mac])),
             ..RemoteEndpoint::new([10, 0, 0, address].into(), [192, 0, 2, node].into())
@@ -87,10 +105,10 @@ mod tests {
             underlay_mtu: 0,
             remote: remote.into_iter().map(endpoint).collect(),
         };
-        DesiredCluster { overlays: vec![overlay], ..DesiredCluster::default() }
+        vec![overlay]
     }
 
-    fn setup(remotes: &Remotes, desired: &DesiredCluster) -> TunnelSetup {
+    fn setup(overlays: &[Overlay]) -> TunnelSetup {
         let tunnel = Tunnel {
             vni: 1,
             local: [192, 0, 2, 9].into(),
@@ -101,22 +119,26 @@ mod tests {
             up: true,
         };
         let setup = TunnelSetup { tunnels: [("net".to_owned(), tunnel)].into(), ..TunnelSetup::default() };
-        remotes.add(setup, desired, |network| network.0.clone())
+        add(setup, overlays, None, |network| network.0.clone())
     }
 
     #[test]
     fn one_more_container_is_one_entry() {
         let all = (0..200).map(|it| (it, it, 1));
-        let (before, after) = (cluster(all.clone().filter(|it| it.0 != 70)), cluster(all));
-        assert_eq!(setup(&Remotes::between(&before, &after), &after).fdb.len(), 1);
+        let mut remotes = Remotes::default();
+        remotes.advance(&cluster(all.clone().filter(|it| it.0 != 70)));
+        assert_eq!(setup(&remotes.advance(&cluster(all)).1).fdb.len(), 1);
     }
 
     proptest! {
         #[test]
         fn changed_containers_give_the_plan_of_all(all in prop::collection::vec(((0..8u8, 0..8u8, 0..3u8), 0..8u8), 0..12)) {
-            let [before, after] = [0, 1].map(|left_out| cluster(all.iter().filter(|it| it.1 != left_out).map(|it| it.0)));
-            let plan = |remotes| tunnel::plan(&setup(&remotes, &after), &setup(&remotes, &before));
-            prop_assert_eq!(plan(Remotes::between(&before, &after)), plan(Remotes::All));
+            let (mut remotes, mut before) = (Remotes::default(), Vec::new());
+            for after in [0, 1, 2].map(|left_out| cluster(all.iter().filter(|it| it.1 != left_out).map(|it| it.0))) {
+                let changed = remotes.advance(&after);
+                prop_assert_eq!(tunnel::plan(&setup(&changed.1), &setup(&changed.0)), tunnel::plan(&setup(&after), &setup(&before)));
+                before = after;
+            }
         }
     }
 }

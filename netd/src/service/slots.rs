@@ -19,19 +19,17 @@ pub(super) struct ServiceSlots {
 }
 
 impl ServiceSlots {
-    /// The next state. Unchanged services keep their `Arc`, so they can be compared by pointer.
-    pub(super) fn with(&self, wanted: &[Service]) -> Self {
+    /// The next state.
+    pub(super) fn with(&self, wanted: &[Arc<Service>]) -> Self {
         let (mut services, mut next) = (Services::new(), Self::default());
         for service in wanted {
             let vip = service.vip;
-            let (service, slots) = match self.services.get(&vip).zip(self.slots.get(&vip)) {
-                Some((present, slots)) if **present == *service => (Arc::clone(present), Arc::clone(slots)),
-                _ => (Arc::new(service.clone()), reassign(self.of(&vip), service).into()),
-            };
+            let kept = self.slots.get(&vip).filter(|_| self.services.get(&vip) == Some(service));
+            let slots = kept.cloned().unwrap_or_else(|| reassign(self.of(&vip), service).into());
             if slots.len() > 1 {
                 next.counts.insert((vip.is_ipv4(), slots.len() as u32));
             }
-            services.insert(vip, service);
+            services.insert(vip, Arc::clone(service));
             next.slots.insert(vip, slots);
         }
         Self { services: Arc::new(services), ..next }

@@ -53,7 +53,7 @@ impl ServiceTable {
         transaction.table(Family::Inet, SERVICE_TABLE, 0);
         write_rules(&mut transaction);
         self.write_balance(&mut transaction, &slots.counts);
-        for (layout, elements) in Content::of(slots, vips).by_set() {
+        for (layout, elements) in Content::of(slots, vips, |_| None).by_set() {
             transaction.add_elements(Family::Inet, SERVICE_TABLE, layout, elements);
         }
         transaction.commit(&mut self.socket)
@@ -99,11 +99,11 @@ pub(super) struct Difference {
 
 impl Difference {
     pub(super) fn between(old: &ServiceSlots, before: &[IpAddr], new: &ServiceSlots, after: &[IpAddr]) -> Self {
-        let (mut removed, mut added) = (Content::of(old, before), Content::of(new, after));
-        for (removed, added) in removed.0.iter_mut().flatten().zip(added.0.iter_mut().flatten()) {
-            removed.retain(|element| !added.remove(element));
+        let (former, present) = (BTreeSet::from_iter(before), BTreeSet::from_iter(after));
+        Self {
+            removed: Content::of(old, before, |vip| present.contains(vip).then(|| new.of(vip))),
+            added: Content::of(new, after, |vip| former.contains(vip).then(|| old.of(vip))),
         }
-        Self { removed, added }
     }
 }
 
@@ -112,19 +112,23 @@ impl Difference {
 struct Content([[BTreeSet<Element>; 3]; 2]);
 
 impl Content {
-    fn of(all: &ServiceSlots, vips: &[IpAddr]) -> Self {
+    /// The elements of these services, without those that they have with their `other` slots too.
+    fn of<'s>(all: &ServiceSlots, vips: &[IpAddr], other: impl Fn(&IpAddr) -> Option<&'s [IpAddr]>) -> Self {
         let mut content = Self::default();
         for vip in vips {
             let [vips, counts, slots] = &mut content.0[usize::from(vip.is_ipv4())];
-            let (backends, vip) = (all.of(vip), octets(*vip));
+            let (backends, other, vip) = (all.of(vip), other(vip), octets(*vip));
+            let other_backends = other.unwrap_or_default();
             let key = |number: usize| [&vip[..], &(number as u32).to_ne_bytes()].concat();
-            if backends.len() > 1 {
+            if backends.len() > 1 && backends.len() != other_backends.len() {
                 counts.insert(Element { key: key(backends.len()), last: None, value: None });
             }
-            for (slot, backend) in backends.iter().enumerate() {
+            for (slot, backend) in
+                backends.iter().enumerate().filter(|(slot, it)| other_backends.get(*slot) != Some(it))
+            {
                 slots.insert(Element { key: key(slot), last: None, value: Some(octets(*backend)) });
             }
-            vips.insert(Element { key: vip, last: None, value: None });
+            vips.extend(other.is_none().then_some(Element { key: vip, last: None, value: None }));
         }
         content
     }

@@ -41,7 +41,11 @@ fn ports(cluster: &Cluster, n: usize, backends: &[(usize, u16)]) -> Vec<MeshPort
 
 fn desired(cluster: &Cluster, n: usize, version: u64, backends: &[(usize, u16)]) -> DesiredCluster {
     let all: Vec<(Ipv4Addr, usize)> = (0..cluster.hosts.len()).map(|n| (nth(n), n)).chain([(nth(9), 0)]).collect();
-    let mesh = Some(Mesh { vni: 4096, containers: Vec::new(), ports: ports(cluster, n, backends) });
+    let mesh = Some(Mesh {
+        vni: 4096,
+        containers: Vec::new(),
+        ports: ports(cluster, n, backends).into_iter().map(Into::into).collect(),
+    });
     DesiredCluster { mesh, ..cluster.desired(n, version, &[("a", 7, &all)]) }
 }
 
@@ -298,7 +302,7 @@ fn port_on_one_address_is_published_by_the_host_with_that_address() {
         let only = |cluster: &Cluster, n: usize, version: u64, backends: &[(usize, u16)]| {
             let mut desired = desired(cluster, n, version, backends);
             for port in desired.mesh.iter_mut().flat_map(|mesh| &mut mesh.ports) {
-                port.host_ip = Some(address("198.51.100.77"));
+                std::sync::Arc::make_mut(port).host_ip = Some(address("198.51.100.77"));
             }
             desired
         };

@@ -29,7 +29,10 @@ fn service(weights: &[u16]) -> Service {
 
 fn desired(cluster: &Cluster, n: usize, version: u64, services: Vec<Service>) -> DesiredCluster {
     let all: Vec<(Ipv4Addr, usize)> = (0..cluster.hosts.len()).map(|n| (nth(n), n)).chain([(nth(9), 0)]).collect();
-    DesiredCluster { services, ..cluster.desired(n, version, &[("a", 7, &all)]) }
+    DesiredCluster {
+        services: services.into_iter().map(Into::into).collect(),
+        ..cluster.desired(n, version, &[("a", 7, &all)])
+    }
 }
 
 fn apply(cluster: &Cluster, version: u64, services: &[Service]) {
@@ -215,7 +218,7 @@ fn services_are_available_only_to_sandboxes_on_their_networks() {
         // Replies reach it only if the tunnels have its address.
         let remote = |n: usize| {
             let mut desired = desired(cluster, n, 2, vec![service(&[1, 1, 1])]);
-            desired.overlays[0].remote.push(orch_netd::RemoteEndpoint::new(nth(10), host.address.into()));
+            desired.overlays[0].remote.insert(orch_netd::RemoteEndpoint::new(nth(10), host.address.into()));
             desired
         };
         for n in 1..3 {
@@ -268,10 +271,11 @@ fn services_and_tunnels_support_ipv6() {
         let mut services = vec![Service { vip, networks: vec!["a".into()], backends: Vec::new() }];
         let wanted = |n: usize, version: u64, services: &[Service]| {
             let mut desired = desired(cluster, n, version, services.to_vec());
-            for remote in &mut desired.overlays[0].remote {
+            let with_ipv6 = |remote: &orch_netd::RemoteEndpoint| {
                 let last = remote.ipv4.unwrap().octets()[3];
-                remote.ipv6 = Some(six(usize::from(last) - 2));
-            }
+                orch_netd::RemoteEndpoint { ipv6: Some(six(usize::from(last) - 2)), ..*remote }
+            };
+            desired.overlays[0].remote = desired.overlays[0].remote.iter().map(with_ipv6).collect();
             desired
         };
         let containers: Vec<Container> = (0..2)

@@ -343,7 +343,7 @@ pub(crate) fn overlay(state: &State, network: &Network, own: &NodeId) -> Option<
 /// How published ports reach tasks on other nodes, without the rows of those.
 pub(crate) fn mesh(state: &State, own: &NodeId) -> Option<MeshAssignment> {
     let udp_port = state.cluster_settings.as_ref()?.overlay_port;
-    Some(MeshAssignment { vni: state.vni_base(), udp_port, own: mesh_peer(state, own), peers: Vec::new() })
+    Some(MeshAssignment { vni: state.vni_base(), udp_port, own: mesh_peer(state, own), ..MeshAssignment::default() })
 }
 
 /// The version of a node's endpoints.

@@ -12,7 +12,6 @@ mod encryption;
 mod ingress;
 mod options;
 mod parts;
-mod shared_set;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -31,8 +30,8 @@ pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, En
 pub use ingress::{IngressAssignment, IngressReport, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend};
 pub use options::StandaloneOptions;
 pub use orch_holder::Holder;
+pub use orch_shared_set::{SetChange, SharedSet};
 pub use parts::{Parts, RouteKey, Row, Table, Topic};
-pub use shared_set::{SetChange, SharedSet};
 
 use crate::lan::Lan;
 use crate::model::{ContentBytes, EffectiveRestart, ServiceSpec};
@@ -134,7 +133,7 @@ pub struct Assignment {
     pub services: Vec<Arc<ServiceAssignment>>,
     /// Ports that every node publishes. Empty on a host that is alone.
     #[serde(default)]
-    pub mesh_ports: Vec<MeshPortAssignment>,
+    pub mesh_ports: Vec<Arc<MeshPortAssignment>>,
     /// How such ports reach other nodes; `None` on a host that is alone.
     #[serde(default)]
     pub mesh: Option<MeshAssignment>,
@@ -530,10 +529,10 @@ pub struct NameAssignment {
     pub addresses: Vec<IpAddr>,
 }
 
-impl SharedSet<NameAssignment> {
-    /// The entries of one name on one network.
-    pub fn of_name<'s>(&'s self, network: &NetworkName, name: &str) -> impl Iterator<Item = &'s NameAssignment> {
-        self.range(move |it| (&it.network, it.name.as_str()).cmp(&(network, name)))
+impl NameAssignment {
+    /// Selects the entries of one name on one network, for [`SharedSet::range`].
+    pub fn named(network: &NetworkName, name: &str) -> impl Fn(&Self) -> std::cmp::Ordering {
+        move |it| (&it.network, it.name.as_str()).cmp(&(network, name))
     }
 }
 

@@ -10,10 +10,11 @@ use serde_json::Value;
 /// Our crates and the ones of ours that each may name in its manifest, as any kind of dependency. Everything else is forbidden.
 pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-holder", &[]),
+    ("orch-shared-set", &[]),
     ("orch-stamp", &[]),
     ("orch-template", &[]),
     ("orch-duration", &[]),
-    ("orch-spec", &["orch-duration", "orch-holder", "orch-stamp", "orch-template"]),
+    ("orch-spec", &["orch-duration", "orch-holder", "orch-shared-set", "orch-stamp", "orch-template"]),
     ("orch-core", &["orch-spec", "orch-stamp"]),
     ("orch-kubernetes", &["orch-spec"]),
     ("orch-api", &["orch-spec", "orch-stamp"]),
@@ -46,7 +47,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-volume-backup", &["orch-https"]),
     ("orch-certificate", &["orch-https", "orch-spec"]),
     ("orch-ingress", &["orch-api", "orch-certificate", "orch-spec"]),
-    ("orch-netd", &[]),
+    ("orch-netd", &["orch-shared-set"]),
     ("orch-tunnel", &["orch-netd"]),
     (
         "orch-agent",
@@ -142,6 +143,7 @@ pub const PURE: &[&str] = &[
     "orch-holder",
     "orch-kubernetes",
     "orch-oci",
+    "orch-shared-set",
     "orch-stamp",
     "orch-template",
 ];
@@ -404,6 +406,7 @@ mod tests {
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),
             node("orch-holder", &[]),
+            node("orch-shared-set", &[]),
             node("orch-stamp", &[]),
             node("orch-duration", &[]),
             node("orch-template", &[]),

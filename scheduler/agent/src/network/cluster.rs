@@ -13,7 +13,9 @@ use orch_netd::{
     Backend, DesiredCluster, Mesh, MeshBackend, MeshPort, NetworkId, Overlay, Protocol, RemoteEndpoint, Service,
     Underlay,
 };
-use orch_spec::assignment::{Assignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment};
+use orch_spec::assignment::{
+    Assignment, MeshAssignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment,
+};
 
 use super::{encryption, underlay};
 use crate::shared::Lowered;
@@ -61,25 +63,15 @@ pub(crate) fn lower(
     if underlay.is_none() && assignment.services.is_empty() {
         return DesiredCluster::default();
     }
-    let nodes = addresses(assignment, &overlays);
-    let peers: BTreeSet<IpAddr> = nodes.iter().filter(|(node, _)| **node != own).map(|(_, address)| *address).collect();
-    let remote = |container: &orch_spec::assignment::Backend| match container.address {
-        IpAddr::V4(address) if container.node != *own => Some((address, *nodes.get(&container.node)?)),
-        _ => None,
-    };
     DesiredCluster {
         version: assignment.endpoints_version,
         underlay,
-        peers: peers.into_iter().collect(),
+        peers: lower_peers(assignment, former, own),
         encryption: None,
         overlays: overlays.iter().map(|(network, overlay)| lower_overlay(network, overlay, former)).collect(),
-        services: assignment.services.iter().flat_map(|it| lower_service(it)).collect(),
+        services: lower_services(assignment, former),
         // Without an address of its own, this node has no tunnels and publishes no ports for other nodes.
-        mesh: underlay.and(assignment.mesh.as_ref()).map(|mesh| Mesh {
-            vni: mesh.vni,
-            containers: assignment.ingress.iter().flat_map(|it| &it.containers).filter_map(remote).collect(),
-            ports: assignment.mesh_ports.iter().filter_map(|port| lower_port(port, own, &nodes)).collect(),
-        }),
+        mesh: underlay.and(assignment.mesh.as_ref()).map(|mesh| lower_mesh(assignment, mesh, former, own)),
     }
 }
 
@@ -106,15 +98,20 @@ fn underlay(
     Some(Underlay { address, port, own_checksums: software_checksums == Some(address), translated: None })
 }
 
-/// Addresses of all nodes in the assignment.
-fn addresses<'a>(
-    assignment: &'a Assignment,
-    overlays: &[(NetworkId, &'a OverlayAssignment)],
-) -> BTreeMap<&'a NodeId, IpAddr> {
-    let meshed = assignment.mesh.iter().flat_map(|mesh| mesh.own.iter().chain(&mesh.peers));
-    let meshed = meshed.map(|peer| (&peer.node, peer.underlay));
-    let members = overlays.iter().flat_map(|(_, overlay)| &overlay.peers).map(|peer| (&peer.node, peer.underlay));
-    members.chain(meshed).collect()
+/// Addresses of the other nodes in the assignment.
+fn lower_peers(assignment: &Assignment, former: &Lowered, own: &NodeId) -> Vec<IpAddr> {
+    let [former_members, members] = [&*former.assignment, assignment]
+        .map(|it| it.networks.iter().filter_map(|network| Some(&network.overlay.as_ref()?.peers)));
+    if former.desired.underlay.is_some()
+        && former.assignment.mesh == assignment.mesh
+        && former_members.eq(members.clone())
+    {
+        return former.desired.peers.clone();
+    }
+    let meshed = assignment.mesh.iter().flat_map(|mesh| mesh.peers.iter()).map(|peer| (&peer.node, peer.underlay));
+    let members = members.flat_map(|peers| peers.iter()).map(|peer| (&peer.node, peer.underlay));
+    let others = members.chain(meshed).filter(|(node, _)| *node != own);
+    Vec::from_iter(BTreeSet::from_iter(others.map(|(_, address)| address)))
 }
 
 fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment, former: &Lowered) -> Overlay {
@@ -130,35 +127,70 @@ fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment, former: &Lowe
     };
     let assigned =
         former.assignment.networks.iter().find(|it| it.name.0 == network.0).and_then(|it| it.overlay.as_ref());
-    let lowered = former.overlays.iter().find(|it| it.network == *network);
-    let mut remote: Vec<RemoteEndpoint> = match assigned.filter(|it| it.peers == overlay.peers).zip(lowered) {
+    let lowered = former.desired.overlays.iter().find(|it| it.network == *network);
+    let remote = match assigned.filter(|it| it.peers == overlay.peers).zip(lowered) {
         Some((assigned, lowered)) => {
-            let change = assigned.endpoints.change_to(&overlay.endpoints);
-            let mut removed = BTreeSet::from_iter(change.removed.into_iter().filter_map(lower));
-            let kept = lowered.remote.iter().copied().filter(|it| !removed.remove(it));
-            kept.chain(change.added.into_iter().filter_map(lower)).collect()
+            let (change, mut remote) = (assigned.endpoints.change_to(&overlay.endpoints), lowered.remote.clone());
+            change.removed.iter().filter_map(|it| lower(it)).for_each(|it| _ = remote.remove(&it));
+            // Two endpoints with one address may have the same translation.
+            let present = change.items().flat_map(|changed| overlay.endpoints.range(|it| it.ip.cmp(&changed.ip)));
+            remote.extend(present.filter_map(lower));
+            remote
         }
         None => overlay.endpoints.iter().filter_map(lower).collect(),
     };
-    remote.sort();
     Overlay { network: network.clone(), vni: overlay.vni, underlay_mtu: overlay.underlay_mtu, remote }
 }
 
 /// One entry per virtual address of a service. Services with `endpoint_mode: dnsrr` have none.
-fn lower_service(service: &ServiceAssignment) -> impl Iterator<Item = Service> {
-    service.vips.iter().map(|vip| Service {
-        vip: *vip,
-        networks: vec![NetworkId(service.network.0.clone())],
-        backends: service
-            .backends
-            .iter()
-            .filter(|backend| backend.address.is_ipv4() == vip.is_ipv4())
-            .map(|backend| Backend { address: backend.address, weight: u16::from(backend.ready) })
-            .collect(),
-    })
+fn lower_services(assignment: &Assignment, former: &Lowered) -> Vec<Arc<Service>> {
+    let [former_vips, vips] = [&*former.assignment, assignment]
+        .map(|it| it.services.iter().flat_map(|service| service.vips.iter().map(move |vip| (vip, service))));
+    let known =
+        BTreeMap::from_iter(former_vips.zip(&former.desired.services).map(|((vip, from), to)| (vip, (from, to))));
+    let lower = |(vip, service): (&IpAddr, &Arc<ServiceAssignment>)| match known.get(vip) {
+        Some(&(from, to)) if from == service => Arc::clone(to),
+        _ => Arc::new(lower_service(vip, service)),
+    };
+    vips.map(lower).collect()
 }
 
-fn lower_port(port: &MeshPortAssignment, own: &NodeId, nodes: &BTreeMap<&NodeId, IpAddr>) -> Option<MeshPort> {
+fn lower_service(vip: &IpAddr, service: &ServiceAssignment) -> Service {
+    let backends = service.backends.iter().filter(|backend| backend.address.is_ipv4() == vip.is_ipv4());
+    Service {
+        vip: *vip,
+        networks: vec![NetworkId(service.network.0.clone())],
+        backends: backends.map(|it| Backend { address: it.address, weight: u16::from(it.ready) }).collect(),
+    }
+}
+
+fn lower_mesh(assignment: &Assignment, mesh: &MeshAssignment, former: &Lowered, own: &NodeId) -> Mesh {
+    let lowered = former.desired.mesh.as_ref().filter(|_| former.assignment.mesh == assignment.mesh);
+    let remote = |container: &orch_spec::assignment::Backend| match container.address {
+        IpAddr::V4(address) => Some((address, address_of(&container.node, mesh)?)),
+        IpAddr::V6(_) => None,
+    };
+    let containers = match lowered.filter(|_| former.assignment.ingress == assignment.ingress) {
+        Some(lowered) => lowered.containers.clone(),
+        None => assignment.ingress.iter().flat_map(|it| &it.containers).filter_map(remote).collect(),
+    };
+    let former_ports = &former.assignment.mesh_ports;
+    let lowered = lowered.filter(|it| it.ports.len() == former_ports.len());
+    let port = |(place, port): (usize, &Arc<MeshPortAssignment>)| match lowered
+        .filter(|_| former_ports.get(place) == Some(port))
+    {
+        Some(lowered) => lowered.ports.get(place).cloned(),
+        None => lower_port(port, own, mesh).map(Arc::new),
+    };
+    Mesh { vni: mesh.vni, containers, ports: assignment.mesh_ports.iter().enumerate().filter_map(port).collect() }
+}
+
+/// The address of another node.
+fn address_of(node: &NodeId, mesh: &MeshAssignment) -> Option<IpAddr> {
+    Some(mesh.peers[mesh.peers.binary_search_by_key(&node, |peer| &peer.node).ok()?].underlay)
+}
+
+fn lower_port(port: &MeshPortAssignment, own: &NodeId, mesh: &MeshAssignment) -> Option<MeshPort> {
     let protocol = match port.protocol.as_str() {
         "tcp" => Protocol::Tcp,
         "udp" => Protocol::Udp,
@@ -169,7 +201,7 @@ fn lower_port(port: &MeshPortAssignment, own: &NodeId, nodes: &BTreeMap<&NodeId,
         let IpAddr::V4(address) = backend.address else { return None };
         let node = match backend.node == *own {
             true => None,
-            false => Some(*nodes.get(&backend.node)?),
+            false => Some(address_of(&backend.node, mesh)?),
         };
         Some(MeshBackend { address, target: port.target, weight: u16::from(backend.ready), node })
     });
@@ -246,10 +278,11 @@ pub(crate) fn apply(shared: &Arc<Shared>) -> bool {
     if !assigned || !is_affected(shared, &assignment) {
         return true;
     }
-    let (own, address) = (&shared.config.node, shared.config.address);
+    let (own, address, checksums) = (&shared.config.node, shared.config.address, underlay::software_checksums(shared));
     let mut lowered = shared.network.applying.lowered.lock();
-    let mut desired = lower(&assignment, &lowered, own, address, underlay::software_checksums(shared));
-    *lowered = Lowered { assignment: assignment.clone(), overlays: desired.overlays.clone() };
+    let mut desired = lower(&assignment, &lowered, own, address, checksums);
+    debug_assert_eq!(desired, lower(&assignment, &Lowered::default(), own, address, checksums));
+    *lowered = Lowered { assignment: assignment.clone(), desired: desired.clone() };
     if let Some(underlay) = desired.underlay.as_mut().filter(|_| shared.config.translated.load(Relaxed)) {
         underlay.translated = source_towards(underlay.address);
     }
@@ -354,7 +387,7 @@ mod tests {
             };
             let overlay = OverlayAssignment {
                 underlay: Some(ip("192.0.2.1")),
-                peers: vec![OverlayPeer { node: "b".into(), underlay: peer("b", number).underlay }],
+                peers: vec![OverlayPeer { node: "b".into(), underlay: peer("b", number).underlay }].into(),
                 endpoints: lasts.iter().map(endpoint).collect(),
                 ..OverlayAssignment::default()
             };
@@ -363,10 +396,10 @@ mod tests {
         let mut former = Lowered::default();
         for step in [(2, &[3, 5][..]), (2, &[2, 3, 4, 5]), (2, &[4, 6]), (9, &[4, 6]), (9, &[])] {
             let assignment = assignment(step);
-            let [overlays, fresh] =
-                [former, Lowered::default()].map(|it| lower(&assignment, &it, &"a".into(), None, None).overlays);
-            assert_eq!((&overlays, overlays[0].remote.len()), (&fresh, step.1.len()));
-            former = Lowered { assignment, overlays };
+            let [desired, fresh] =
+                [former, Lowered::default()].map(|it| lower(&assignment, &it, &"a".into(), None, None));
+            assert_eq!((&desired, desired.overlays[0].remote.len()), (&fresh, step.1.len()));
+            former = Lowered { assignment, desired };
         }
     }
 
@@ -377,7 +410,7 @@ mod tests {
             udp_port: 14_789,
             underlay: Some(ip("192.0.2.1")),
             underlay_mtu: 1400,
-            peers: vec![OverlayPeer { node: "b".into(), underlay: ip("192.0.2.2") }],
+            peers: vec![OverlayPeer { node: "b".into(), underlay: ip("192.0.2.2") }].into(),
             endpoints: [orch_spec::assignment::RemoteEndpoint {
                 ip: ip("10.1.0.3"),
                 mac: "02:42:0a:01:00:03".into(),
@@ -399,7 +432,7 @@ mod tests {
                 vips: vec![ip("10.1.0.9"), ip("fd00::9")],
                 backends: backends.clone(),
             })],
-            mesh_ports: vec![MeshPortAssignment {
+            mesh_ports: vec![Arc::new(MeshPortAssignment {
                 stack: "shop".into(),
                 service: "web".into(),
                 host_ip: None,
@@ -407,12 +440,12 @@ mod tests {
                 target: 80,
                 protocol: "tcp".into(),
                 backends,
-            }],
+            })],
             mesh: Some(MeshAssignment {
                 vni: 70_000,
                 udp_port: 14_789,
                 own: Some(peer("a", 1)),
-                peers: vec![peer("b", 2), peer("c", 3)],
+                peers: vec![peer("b", 2), peer("c", 3)].into(),
             }),
             ..Assignment::default()
         };
@@ -425,7 +458,7 @@ mod tests {
             Some(Underlay { address: ip("192.0.2.1"), port: 14_789, own_checksums: false, translated: None })
         );
         assert_eq!(lowered.peers, [ip("192.0.2.2"), ip("192.0.2.3")]);
-        assert_eq!(lowered.overlays[0].remote[0].node, ip("192.0.2.2"));
+        assert_eq!(lowered.overlays[0].remote.iter().next().unwrap().node, ip("192.0.2.2"));
         assert_eq!(lowered.overlays[0].underlay_mtu, 1400);
         let weights: Vec<(String, u16)> =
             lowered.services[0].backends.iter().map(|b| (b.address.to_string(), b.weight)).collect();

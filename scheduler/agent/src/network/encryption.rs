@@ -32,8 +32,8 @@ pub(super) fn add(shared: &Shared, assignment: &Assignment, desired: &mut Desire
     };
     let key_folder = shared.config.data_dir.join("identity");
     let wanted = assigned.keys.get(&own.node).and_then(|keys| Key::parse(&keys.key));
-    let former = shared.network.encryption.borrow().as_ref().and_then(|former| former.keys.clone().ok());
-    let keys = match former {
+    let former = shared.network.encryption.borrow().clone();
+    let keys = match former.as_ref().and_then(|former| former.keys.clone().ok()) {
         Some((key, next)) if Some(key) == wanted && next.is_some() == assigned.needs_next_key => Ok((key, next)),
         _ => KeyFiles(&key_folder).settle(wanted, assigned.needs_next_key),
     };
@@ -48,6 +48,8 @@ pub(super) fn add(shared: &Shared, assignment: &Assignment, desired: &mut Desire
         };
         (peer.underlay, lowered)
     });
+    let unchanged = former.filter(|it| it.peers == mesh.peers && it.assigned.keys == assigned.keys);
+    let lowered_peers = unchanged.map_or_else(|| Arc::new(peers.collect()), |it| it.lowered_peers.clone());
     desired.encryption = Some(Encryption {
         clear: match assigned.step {
             EncryptionStep::Off | EncryptionStep::Prepared => Clear::Sent,
@@ -60,9 +62,9 @@ pub(super) fn add(shared: &Shared, assignment: &Assignment, desired: &mut Desire
         key_folder,
         key: keys.as_ref().ok().map(|(key, _)| *key),
         has_user_space: assigned.has_user_space,
-        peers: peers.collect(),
+        peers: lowered_peers.clone(),
     });
-    Some(Arc::new(Encrypting { assigned: assigned.clone(), peers: mesh.peers.clone(), keys }))
+    Some(Arc::new(Encrypting { assigned: assigned.clone(), peers: mesh.peers.clone(), lowered_peers, keys }))
 }
 
 /// Records that netd has got the result of [`add`].
@@ -70,7 +72,7 @@ pub(super) fn note_applied(shared: &Shared, encrypting: Option<Arc<Encrypting>>)
     shared.network.encryption.send_if_modified(|known| std::mem::replace(known, encrypting) != *known);
 }
 
-fn report(Encrypting { assigned, peers, keys }: &Encrypting, status: &EncryptionStatus) -> EncryptionReport {
+fn report(Encrypting { assigned, peers, keys, .. }: &Encrypting, status: &EncryptionStatus) -> EncryptionReport {
     let all_but = |good: &BTreeSet<IpAddr>| {
         peers.iter().filter(|peer| !good.contains(&peer.underlay)).map(|peer| peer.node.clone()).collect()
     };

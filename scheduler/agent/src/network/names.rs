@@ -230,7 +230,7 @@ fn own_names(
     tasks: &[LocalNames<'_>],
     starting: &mut BTreeSet<TaskId>,
 ) -> OwnNames {
-    let known = |name: &str| assigned.of_name(&network.name, name).next().map(|it| &it.addresses);
+    let known = |name: &str| assigned.range(NameAssignment::named(&network.name, name)).next().map(|it| &it.addresses);
     let mut own = OwnNames::default();
     for task in tasks {
         let addresses = addresses(task.task, &network.name);

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use orch_netd::UnderlayVerdict;
-use orch_spec::assignment::{Assignment, NodeId, UNPUBLISHED_SEPARATOR};
+use orch_spec::assignment::{MeshAssignment, NodeId, UNPUBLISHED_SEPARATOR};
 
 use crate::shared::Path;
 use crate::{Shared, chain};
@@ -17,8 +17,8 @@ use crate::{Shared, chain};
 const MIN_SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The paths from this node to the others.
-fn paths(assignment: &Assignment) -> BTreeMap<NodeId, Path> {
-    let Some(mesh) = &assignment.mesh else { return BTreeMap::new() };
+fn paths(mesh: Option<&MeshAssignment>) -> BTreeMap<NodeId, Path> {
+    let Some(mesh) = mesh else { return BTreeMap::new() };
     let Some(own) = &mesh.own else { return BTreeMap::new() };
     mesh.peers.iter().map(|peer| (peer.node.clone(), (own.underlay, peer.underlay))).collect()
 }
@@ -37,12 +37,15 @@ pub(crate) fn changed_report(shared: &Shared) -> Option<BTreeMap<NodeId, String>
 
 /// Background task: probes the paths to other nodes when they are due.
 pub(crate) async fn watch(shared: Arc<Shared>) {
-    let mut version = shared.version.subscribe();
+    let (mut version, mut known) = (shared.version.subscribe(), None);
     loop {
         // A probe has this node's announced address, which packets of a translated host do not have before they leave.
         let is_translated = shared.config.translated.load(Relaxed);
-        let paths = if is_translated { BTreeMap::new() } else { paths(&shared.lock().assignment.clone()) };
-        let next = shared.network.underlays.lock().next(&paths, Instant::now());
+        let mesh = shared.lock().assignment.mesh.clone().filter(|_| !is_translated);
+        if std::mem::replace(&mut known, mesh) != known {
+            shared.network.underlays.lock().set_paths(&paths(known.as_ref()), Instant::now());
+        }
+        let next = shared.network.underlays.lock().next(Instant::now());
         match next {
             Ok((node, path)) => probe(&shared, &node, path).await,
             Err(due) => {
@@ -69,7 +72,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 /// # Errors
 /// When there is no tunnel to that node yet.
 pub(crate) async fn fault(shared: &Arc<Shared>, node: &NodeId) -> Result<Option<String>, String> {
-    let path = paths(&shared.lock().assignment.clone()).remove(node);
+    let path = paths(shared.lock().assignment.mesh.as_ref()).remove(node);
     let (_, peer) = path.ok_or_else(|| format!("this node has no tunnel to node {node} yet"))?;
     if shared.config.translated.load(Relaxed) || !peer.is_ipv4() {
         return Ok(None);

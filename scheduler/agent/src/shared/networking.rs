@@ -1,11 +1,13 @@
 //! The network configuration as it was last applied to netd and the name server.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use orch_netd::cluster::EncryptedPeer;
 use orch_netd::key::Key;
-use orch_netd::{NetworkId, Overlay, Underlay};
+use orch_netd::{DesiredCluster, NetworkId, Underlay};
 use orch_spec::assignment::{
     Assignment, EncryptionAssignment, MeshPeer, NameAssignment, NetworkName, SharedSet, TaskId,
 };
@@ -41,7 +43,9 @@ impl Networking {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Encrypting {
     pub(crate) assigned: EncryptionAssignment,
-    pub(crate) peers: Vec<MeshPeer>,
+    pub(crate) peers: Arc<Vec<MeshPeer>>,
+    /// The same with their keys, for netd.
+    pub(crate) lowered_peers: Arc<BTreeMap<IpAddr, EncryptedPeer>>,
     /// Its present and next key, or why it has none.
     pub(crate) keys: Result<(Key, Option<Key>), String>,
 }
@@ -56,11 +60,11 @@ pub(crate) struct ServedNames {
     pub(crate) starting: BTreeSet<TaskId>,
 }
 
-/// An assignment with the translation of its overlays for netd. The next one is translated from its difference to this one.
+/// An assignment with its translation for netd. The next one is translated from its difference to this one.
 #[derive(Debug, Default)]
 pub(crate) struct Lowered {
     pub(crate) assignment: Arc<Assignment>,
-    pub(crate) overlays: Vec<Overlay>,
+    pub(crate) desired: DesiredCluster,
 }
 
 /// The cluster network configuration that was last applied.

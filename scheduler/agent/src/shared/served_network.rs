@@ -59,7 +59,9 @@ impl ServedNetwork {
             records.remove(name);
             // Both spellings have one record.
             for name in [name, &format!("{name}.")] {
-                assigned.of_name(&self.name, name).for_each(|it| add(records, name, &it.addresses));
+                assigned
+                    .range(NameAssignment::named(&self.name, name))
+                    .for_each(|it| add(records, name, &it.addresses));
                 self.own.forward.get(name).into_iter().for_each(|addresses| add(records, name, addresses));
             }
         }

@@ -50,12 +50,8 @@ impl Underlays {
         Self { software_checksums: address, card: address.map(card).unwrap_or_default(), ..Self::default() }
     }
 
-    /// Updates the set of paths. Returns the path to probe now, or when the next probe is due.
-    pub(crate) fn next(
-        &mut self,
-        paths: &BTreeMap<NodeId, Path>,
-        now: Instant,
-    ) -> Result<(NodeId, Path), Option<Instant>> {
+    /// Updates the set of paths.
+    pub(crate) fn set_paths(&mut self, paths: &BTreeMap<NodeId, Path>, now: Instant) {
         self.paths.retain(|node, known| paths.get(node) == Some(&known.path));
         for (node, path) in paths {
             let new = ProbedPath {
@@ -67,6 +63,10 @@ impl Underlays {
             };
             self.paths.entry(node.clone()).or_insert(new);
         }
+    }
+
+    /// The path to probe now, or when the next probe is due.
+    pub(crate) fn next(&self, now: Instant) -> Result<(NodeId, Path), Option<Instant>> {
         match self.paths.iter().min_by_key(|(_, known)| known.due) {
             Some((node, next)) if next.due <= now => Ok((node.clone(), next.path)),
             next => Err(next.map(|(_, next)| next.due)),
@@ -178,9 +178,10 @@ mod tests {
         now: &mut Instant,
         verdicts: &[(&str, UnderlayVerdict)],
     ) -> Vec<String> {
+        underlays.set_paths(paths, *now);
         for (expected, verdict) in verdicts {
             let (node, path) = loop {
-                match underlays.next(paths, *now) {
+                match underlays.next(*now) {
                     Ok(found) => break found,
                     Err(due) => *now = due.expect("there are paths"),
                 }
@@ -223,7 +224,7 @@ mod tests {
             reports(&mut underlays, &one, &mut now, &[("b", verdict)]);
         }
         underlays.reported = Some(BTreeMap::from([("b".into(), "it failed".to_owned())]));
-        assert!(underlays.next(&BTreeMap::new(), now).is_err());
+        underlays.set_paths(&BTreeMap::new(), now);
         assert_eq!(underlays.changed_report(&"a".into(), None), Some(BTreeMap::new()));
     }
 

@@ -783,8 +783,8 @@ fn reinstalled_host_is_reachable_despite_its_old_node_record() {
     let peers = |fleet: &Fleet, of: &str| {
         let assigned = fleet.assignments.of(&fleet.state, &of.into());
         let mesh: Vec<String> =
-            assigned.mesh.iter().flat_map(|mesh| &mesh.peers).map(|peer| peer.node.0.clone()).collect();
-        let overlay = assigned.networks[0].overlay.iter().flat_map(|overlay| &overlay.peers);
+            assigned.mesh.iter().flat_map(|mesh| &*mesh.peers).map(|peer| peer.node.0.clone()).collect();
+        let overlay = assigned.networks[0].overlay.iter().flat_map(|overlay| &*overlay.peers);
         let overlay: Vec<String> = overlay.map(|peer| peer.node.0.clone()).collect();
         assert_eq!(mesh, overlay);
         mesh

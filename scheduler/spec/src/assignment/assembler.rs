@@ -2,12 +2,13 @@
 //! their difference without reading all names and endpoints.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{
-    Assignment, Backend, MeshPeer, MeshPortAssignment, NameAssignment, NetworkName, NodeId, OverlayAssignment,
-    OverlayPeer, Parts, RemoteEndpoint, Row, ServiceAssignment, SetChange, SharedSet, Table, Topic, parts,
+    Assignment, Backend, MeshPeer, MeshPortAssignment, NameAssignment, NetworkName, NodeId, NodeKeys,
+    OverlayAssignment, OverlayPeer, Parts, RemoteEndpoint, Row, ServiceAssignment, SetChange, SharedSet, Table, Topic,
+    parts,
 };
 
 /// The last assignment of a node, in parts and whole.
@@ -15,6 +16,31 @@ use super::{
 pub struct Assembler {
     parts: Arc<Parts>,
     whole: Arc<Assignment>,
+    nodes: Nodes,
+}
+
+/// What the table of nodes has.
+#[derive(Debug, Default)]
+struct Nodes {
+    /// In the order of their ids.
+    peers: Arc<Vec<MeshPeer>>,
+    keys: Arc<BTreeMap<NodeId, NodeKeys>>,
+    has_user_space: bool,
+}
+
+impl Nodes {
+    fn of(parts: &Parts) -> Self {
+        let (mut peers, mut keys, mut has_user_space) = (Vec::new(), BTreeMap::new(), false);
+        for row in parts.table(&Topic::Nodes).iter() {
+            match row {
+                Row::Node(peer) if Some(peer.underlay) != parts.address => peers.push(peer.clone()),
+                Row::Keys(node, of_node) => _ = keys.insert(node.clone(), of_node.clone()),
+                Row::UserSpace => has_user_space = true,
+                _ => {}
+            }
+        }
+        Self { peers: peers.into(), keys: keys.into(), has_user_space }
+    }
 }
 
 impl Parts {
@@ -27,24 +53,18 @@ impl Parts {
 impl Assembler {
     /// The same as [`Parts::whole`].
     pub fn advance(&mut self, parts: Arc<Parts>) -> Arc<Assignment> {
-        *self = Self { whole: Arc::new(self.assemble(&parts)), parts };
+        (self.whole, self.parts) = (Arc::new(self.assemble(&parts)), parts);
         self.whole.clone()
     }
 
-    fn assemble(&self, parts: &Parts) -> Assignment {
+    fn assemble(&mut self, parts: &Parts) -> Assignment {
         let Parts { version, endpoints_version, .. } = *parts;
         let mut whole = Assignment { version, endpoints_version, names: self.whole.names.clone(), ..parts.own.clone() };
-        let mut peers = Vec::new();
-        for row in parts.table(&Topic::Nodes).iter() {
-            match (row, &mut whole.encryption) {
-                (Row::Node(peer), _) if Some(peer.underlay) != parts.address => peers.push(peer.clone()),
-                (Row::Keys(node, keys), Some(encryption)) => _ = encryption.keys.insert(node.clone(), keys.clone()),
-                (Row::UserSpace, Some(encryption)) => encryption.has_user_space = true,
-                _ => {}
-            }
-        }
         let is_same = |topic| self.parts.table(&topic) == parts.table(&topic);
         let has_same_peers = self.parts.address == parts.address && is_same(Topic::Nodes);
+        if !has_same_peers {
+            self.nodes = Nodes::of(parts);
+        }
         for gone in self.whole.networks.iter().filter(|it| parts.own.networks.iter().all(|new| new.name != it.name)) {
             self.whole.names.range(|it| it.network.cmp(&gone.name)).for_each(|it| _ = whole.names.remove(it));
         }
@@ -55,18 +75,21 @@ impl Assembler {
             let change = former.map_or(&empty, |_| self.parts.table(&topic)).change_to(table);
             if let Some(overlay) = &mut network.overlay {
                 let former = former.and_then(|it| it.overlay.as_ref()).filter(|_| has_same_peers);
-                fill_overlay(overlay, former, table, &change, &peers);
+                fill_overlay(overlay, former, table, &change, &self.nodes.peers);
             }
             self.change_names(&mut whole.names, &network.name, table, &change);
             whole.services.extend(self.services(table, &change));
         }
-        whole.mesh_ports = ports(parts.table(&Topic::Ports));
+        whole.mesh_ports = self.ports(parts.table(&Topic::Ports));
         whole.ingress = match is_same(Topic::Ingress) {
             true => self.whole.ingress.clone(),
             false => parts::ingress(parts.table(&Topic::Ingress).iter()).map(Arc::new),
         };
         if let Some(mesh) = &mut whole.mesh {
-            mesh.peers = peers;
+            mesh.peers = self.nodes.peers.clone();
+        }
+        if let Some(encryption) = &mut whole.encryption {
+            (encryption.keys, encryption.has_user_space) = (self.nodes.keys.clone(), self.nodes.has_user_space);
         }
         whole
     }
@@ -80,7 +103,7 @@ impl Assembler {
     ) {
         let changed = change.items().filter_map(|row| if let Row::Name(name, _) = row { Some(name) } else { None });
         for name in BTreeSet::from_iter(changed) {
-            self.whole.names.of_name(network, name).for_each(|former| _ = names.remove(former));
+            self.whole.names.range(NameAssignment::named(network, name)).for_each(|former| _ = names.remove(former));
             let first = Row::Name(name.clone(), None);
             let rows = table.range(|row| if let Row::Name(other, _) = row { other.cmp(name) } else { row.cmp(&first) });
             let mut rows = rows.peekable();
@@ -96,11 +119,7 @@ impl Assembler {
     }
 
     fn services(&self, table: &Table, change: &SetChange<'_, Row>) -> Vec<Arc<ServiceAssignment>> {
-        let changed = BTreeSet::from_iter(change.items().filter_map(|row| match row {
-            Row::Service(it) => Some((&it.stack, &it.service)),
-            Row::Backend(stack, service, ..) => Some((stack, service)),
-            _ => None,
-        }));
+        let changed = changed_services(change);
         let rows = table.range(|row| match row {
             Row::Service(_) => Ordering::Equal,
             Row::Backend(..) => Ordering::Greater,
@@ -118,6 +137,31 @@ impl Assembler {
         };
         rows.filter_map(service).collect()
     }
+
+    fn ports(&self, table: &Table) -> Vec<Arc<MeshPortAssignment>> {
+        let changed = changed_services(&self.parts.table(&Topic::Ports).change_to(table));
+        let is_changed = |port: &MeshPortAssignment| changed.contains(&(&port.stack, &port.service));
+        let mut kept = self.whole.mesh_ports.iter().filter(|it| !is_changed(it));
+        let port = |row: &Row| match row {
+            Row::Port(it) if is_changed(it) => Some(Arc::new(MeshPortAssignment {
+                backends: backends(table, &it.stack, &it.service),
+                ..(**it).clone()
+            })),
+            Row::Port(_) => kept.next().cloned(),
+            _ => None,
+        };
+        table.iter().map_while(port).collect()
+    }
+}
+
+/// Each with its stack.
+fn changed_services<'r>(change: &SetChange<'r, Row>) -> BTreeSet<(&'r String, &'r String)> {
+    BTreeSet::from_iter(change.items().filter_map(|row| match row {
+        Row::Service(it) => Some((&it.stack, &it.service)),
+        Row::Port(it) => Some((&it.stack, &it.service)),
+        Row::Backend(stack, service, ..) => Some((stack, service)),
+        _ => None,
+    }))
 }
 
 /// `peers` are in the order of their ids. `former` is the overlay before the change, if they were the same then.
@@ -139,7 +183,7 @@ fn fill_overlay(
         None => {
             for row in table.iter().take_while(is_about_nodes) {
                 match row {
-                    Row::Member(node) => overlay.peers.extend(overlay_peer(node, peers)),
+                    Row::Member(node) => Arc::make_mut(&mut overlay.peers).extend(overlay_peer(node, peers)),
                     Row::Mtu(mtu) => overlay.underlay_mtu = *mtu,
                     _ => {}
                 }
@@ -158,14 +202,6 @@ fn endpoint(row: &Row) -> Option<&RemoteEndpoint> {
 fn overlay_peer(node: &NodeId, peers: &[MeshPeer]) -> Option<OverlayPeer> {
     let place = peers.binary_search_by_key(&node, |peer| &peer.node).ok()?;
     Some(OverlayPeer { node: node.clone(), underlay: peers[place].underlay })
-}
-
-fn ports(table: &Table) -> Vec<MeshPortAssignment> {
-    let port = |row: &Row| {
-        let Row::Port(it) = row else { return None };
-        Some(MeshPortAssignment { backends: backends(table, &it.stack, &it.service), ..(**it).clone() })
-    };
-    table.iter().map_while(port).collect()
 }
 
 /// Backends are the last rows of their tables.

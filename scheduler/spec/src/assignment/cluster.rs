@@ -2,6 +2,7 @@
 //! connections are spread over a service's tasks. All of it is empty on a single host.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,7 @@ pub struct OverlayAssignment {
     /// Smallest MTU between the nodes of the network as they report it, in bytes, before the overhead of the tunnel; 0 = not known.
     pub underlay_mtu: u32,
     /// The other nodes with this network, in the order of their ids. Frames from other addresses are dropped.
-    pub peers: Vec<OverlayPeer>,
+    pub peers: Arc<Vec<OverlayPeer>>,
     /// Containers on other nodes, in the order of their addresses. Those of a node that is suspect or down are listed as well: only load
     /// balancing leaves them out, so that a node that comes back is reachable at once.
     pub endpoints: SharedSet<RemoteEndpoint>,
@@ -109,7 +110,7 @@ pub struct MeshAssignment {
     /// This node's place in it; `None` while it has reported no address.
     pub own: Option<MeshPeer>,
     /// All other nodes, in the order of their ids.
-    pub peers: Vec<MeshPeer>,
+    pub peers: Arc<Vec<MeshPeer>>,
 }
 
 /// A node's place in the mesh.

@@ -1,6 +1,7 @@
 //! Encryption between nodes: what a node is assigned, and what it reports. Keys are public ones, in base64.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +40,7 @@ pub struct EncryptionAssignment {
     /// Some node runs WireGuard in user space.
     pub has_user_space: bool,
     /// The keys of all nodes that have reported one, also of this node.
-    pub keys: BTreeMap<NodeId, NodeKeys>,
+    pub keys: Arc<BTreeMap<NodeId, NodeKeys>>,
     /// The node's report as the managers have it. After a restore that is an old one.
     pub recorded: Option<EncryptionReport>,
 }

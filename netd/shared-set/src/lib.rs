@@ -1,4 +1,5 @@
 //! A sorted set whose clones share memory, so that the difference of two versions is found without reading what they share.
+#![forbid(unsafe_code)]
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ const MAX_CHUNK_ITEMS: usize = if cfg!(test) { 4 } else { 256 };
 
 type Chunk<T> = Arc<Vec<Arc<T>>>;
 
-/// See the module. In JSON it is a list.
+/// See the crate. In JSON it is a list.
 pub struct SharedSet<T> {
     /// In order, and none is empty.
     chunks: Vec<Chunk<T>>,
