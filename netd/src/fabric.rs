@@ -132,10 +132,9 @@ impl Fabric {
         cluster.overlay(network).map(|overlay| overlay.underlay_mtu).zip(cluster.desired.underlay)
     }
 
-    /// MTU inside tunnels from this address. `limit`: the MTU of another node's interface; 0 = unknown.
-    pub(crate) fn tunnel_mtu(&self, underlay: IpAddr, limit: u32) -> Result<u32, NetdError> {
-        let own = self.host.mtu_at(underlay)?;
-        Ok(mtu_inside(&self.desired(), underlay, if limit > 0 { own.min(limit) } else { own }))
+    /// MTU inside tunnels from the interface with this address and MTU. `limit`: the MTU of another node's interface; 0 = unknown.
+    pub(crate) fn tunnel_mtu(&self, underlay: IpAddr, own: u32, limit: u32) -> u32 {
+        mtu_inside(&self.desired(), underlay, if limit > 0 { own.min(limit) } else { own })
     }
 
     /// Applies tunnels and ports, and returns the previous desired state. [`Fabric::apply_services`] does the rest.
@@ -445,7 +444,8 @@ impl Fabric {
             return Err(NetdError::invalid(format_args!("node {peer}"), why));
         };
         let encrypted = self.desired().encryption.as_ref().filter(|it| it.clear != Clear::Sent).map(|it| it.port);
-        let verdict = probe::run(&self.host, peer, underlay, number, self.tunnel_mtu(underlay.address, 0)?)?;
+        let mtu = self.tunnel_mtu(underlay.address, self.host.mtu_at(underlay.address)?, 0);
+        let verdict = probe::run(&self.host, peer, underlay, number, mtu)?;
         Ok(match (verdict, encrypted) {
             (UnderlayVerdict::Filtered { port: inner }, Some(port)) => {
                 UnderlayVerdict::FilteredEncrypted { port, inner }

@@ -45,6 +45,7 @@ pub mod key;
 mod lan;
 mod link;
 mod mesh;
+mod mtu;
 mod name;
 pub mod namespace;
 pub mod neighbours;

@@ -51,7 +51,12 @@ pub(crate) fn bridge_mac(config: &NetworkConfig) -> Mac {
 }
 
 /// The kernel gives an interface with a smaller one no IPv6 address.
-const IPV6_MIN_MTU: u32 = 1280;
+pub(crate) const IPV6_MIN_MTU: u32 = 1280;
+
+/// A configured MTU is reduced to what `fits` through a tunnel, as larger packets would be lost there.
+pub(crate) fn overlay_mtu(config: &NetworkConfig, fits: u32) -> u32 {
+    if config.mtu > 0 { fits.min(config.mtu) } else { fits }
+}
 
 impl Sandboxes {
     pub(crate) fn ensure_network(&self, config: &NetworkConfig) -> Result<(), NetdError> {
@@ -91,8 +96,7 @@ impl Sandboxes {
         outcome
     }
 
-    /// MTU of a network (on a LAN, 0 stands for its parent's), and the smaller MTU towards the outside, if it is smaller. A configured MTU
-    /// is reduced to what fits through a tunnel, as larger packets would be lost there.
+    /// MTU of a network (on a LAN, 0 stands for its parent's), and the smaller MTU towards the outside, if it is smaller.
     fn network_mtu(&self, config: &NetworkConfig) -> Result<(u32, Option<u32>), NetdError> {
         if config.lan.is_some() {
             return Ok((config.mtu, None));
@@ -104,8 +108,8 @@ impl Sandboxes {
             let outward = self.host.egress_mtu()?;
             return Ok((ETHERNET_MTU, Some(outward).filter(|mtu| *mtu < ETHERNET_MTU)));
         };
-        let fits = self.fabric.tunnel_mtu(underlay.local(), smallest)?;
-        Ok((if config.mtu > 0 { fits.min(config.mtu) } else { fits }, None))
+        let own = self.host.mtu_at(underlay.local())?;
+        Ok((overlay_mtu(config, self.fabric.tunnel_mtu(underlay.local(), own, smallest)), None))
     }
 
     /// Refuses a configured bridge name that another program's interface already has.

@@ -159,6 +159,10 @@ impl Sandboxes {
         if before.mesh.is_some() != desired.mesh.is_some() {
             self.refresh_foreign();
         }
+        let [former_mtus, mtus] = [&*before, desired].map(|it| it.overlays.iter().map(|overlay| overlay.underlay_mtu));
+        if before.encryption != desired.encryption || !former_mtus.eq(mtus) {
+            self.fit_networks(&mut report);
+        }
         self.fabric.apply_services(&before, desired, &mut report);
         if *desired == DesiredCluster::default() && report.is_applied() {
             ClusterRecord::remove(&self.host.run_dir)?;

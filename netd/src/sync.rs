@@ -344,6 +344,7 @@ impl Sandboxes {
         let desired = self.fabric.desired();
         report.failed.extend(self.fabric.wireguard().apply(&desired, true).err());
         self.fabric.update_tunnels(&self.networks(), true, &mut report);
+        self.fit_networks(&mut report);
         if report.is_applied() {
             report.failed.extend(self.fabric.wireguard().remove_if_unused().err());
         }

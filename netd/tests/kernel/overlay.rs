@@ -305,3 +305,47 @@ fn tunnel_is_removed_and_recreated_with_its_network() {
         host.apply(&DesiredCluster::default());
     });
 }
+
+#[test]
+fn running_containers_follow_the_smallest_mtu_of_the_nodes() {
+    in_cluster_of(2, 1500, |cluster| {
+        let containers = one_network(cluster);
+        for (version, underlay_mtu) in [(2, 1400), (3, 1500)] {
+            for (n, host) in cluster.hosts.iter().enumerate() {
+                let mut desired = cluster.desired(n, version, &[("a", 7, &[(nth(0), 0), (nth(1), 1)])]);
+                desired.overlays[0].underlay_mtu = underlay_mtu;
+                host.apply(&desired);
+            }
+            let from = &containers[0].namespace;
+            let link = from.run(|| ip("link show eth0")).unwrap();
+            assert!(link.contains(&format!("mtu {}", underlay_mtu - 50)), "{link}");
+            from.run(|| run("ping", &format!("-c 1 -W 5 -M dont -s 4000 {}", nth(1)))).unwrap();
+        }
+    });
+}
+
+#[test]
+fn last_changes_of_a_large_network_outlive_the_agent_and_a_lost_tunnel() {
+    in_cluster_of(2, 1500, |cluster| {
+        let containers = one_network(cluster);
+        let apply = |cluster: &Cluster, version, count| {
+            let others = (0..count).map(|it| Ipv4Addr::from_bits(inside(2, 0).to_bits() + it));
+            let all = Vec::from_iter(others.chain((version > 2).then(|| nth(1))).map(|address| (address, 1)));
+            let desired = cluster.desired(0, version, &[("a", 7, &all)]);
+            cluster.hosts[0].apply(&desired);
+            desired
+        };
+        let record = |cluster: &Cluster| std::fs::read(cluster.hosts[0].run_dir.join("cluster.json")).unwrap();
+        apply(cluster, 2, 400);
+        let whole = record(cluster);
+        apply(cluster, 3, 399);
+        cluster.hosts[0].ip(&format!("link delete {}", tunnel(&cluster.hosts[0])));
+        let last = apply(cluster, 4, 401);
+        assert_seen(&containers[0].namespace, at(nth(1), 80), nth(0));
+        assert!(record(cluster) == whole, "the record was written again");
+        cluster.hosts[0].kill_agent();
+        cluster.hosts[0].start_agent();
+        assert!(cluster.hosts[0].netd().is_wanted(&last));
+        assert_seen(&containers[0].namespace, at(nth(1), 80), nth(0));
+    });
+}

@@ -55,6 +55,16 @@ fn fetch(hosts: &Hosts) {
     assert_eq!(hosts.host(1).page(Place::Host, address(1), 8080, "/big").map(|page| page.len()), Ok(100_000));
 }
 
+/// No ICMP error tells their sender the right size.
+#[track_caller]
+fn carries_fragments(hosts: &Hosts, mtu: &str) {
+    let host = hosts.host(1);
+    assert_eq!(host.exec("caller", "cat /sys/class/net/eth0/mtu"), mtu);
+    let web = host.exec("caller", "nslookup -type=a 1.web. | sed -n 's/^Address: //p' | tail -n 1");
+    let caller = host.process(&host.container("caller")).pid;
+    host.sh(Place::Host, &format!("nsenter -t {caller} -n ping -c 1 -W 10 -M dont -s 4000 {web}"));
+}
+
 fn answers(hosts: &Hosts) -> bool {
     hosts.host(1).sh(Place::Host, "curl -s --noproxy '*' -m 1 http://127.0.0.1:8080/ || true").contains(MARKER)
 }
@@ -99,6 +109,7 @@ fn encryption_is_switched_and_rotated_without_a_failed_request() {
     switch("on");
     assert_eq!(column(&hosts, "state"), ["on"; 3]);
     assert_eq!(column(&hosts, "mtu"), [1390; 3]);
+    carries_fragments(&hosts, "1390");
     nothing_readable(&hosts, || fetch(&hosts));
 
     let keys = column(&hosts, "public_key");
@@ -109,6 +120,7 @@ fn encryption_is_switched_and_rotated_without_a_failed_request() {
 
     switch("off");
     assert_eq!(column(&hosts, "state"), ["off"; 3]);
+    carries_fragments(&hosts, "1450");
     assert!(is_readable());
     assert_eq!(containers(), before);
     let left = hosts.host(2).sh(Place::Host, "ip link; ip route; nft list tables");

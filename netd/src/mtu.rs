@@ -1,0 +1,85 @@
+//! Keeps the MTU of overlay networks at what fits through their tunnels. That changes with the encryption, and with the smallest MTU of the
+//! nodes. A bridge drops larger frames silently, unless they have the flag "don't fragment".
+
+use std::collections::BTreeMap;
+
+use crate::cluster::{Clear, ClusterReport, DesiredCluster};
+use crate::config::{Endpoint, SandboxId};
+use crate::error::NetdError;
+use crate::link::{LinkBatch, LinkSocket, ObservedLink};
+use crate::namespace::Namespace;
+use crate::network::{IPV6_MIN_MTU, overlay_mtu};
+use crate::record::{self, NetworkRecord};
+use crate::sandbox::index_of;
+use crate::sandboxes::Sandboxes;
+
+impl Sandboxes {
+    /// Changes networks and their sandboxes. The caller holds the lock of [`Sandboxes::lock_networks`]. After a failure, the next
+    /// [`crate::Netd::sync`] continues.
+    pub(crate) fn fit_networks(&self, report: &mut ClusterReport) {
+        if let Err(error) = self.try_fit_networks(&self.fabric.desired(), report) {
+            tracing::warn!(%error, "failed to change the MTU of a network, will retry");
+        }
+    }
+
+    fn try_fit_networks(&self, desired: &DesiredCluster, report: &mut ClusterReport) -> Result<(), NetdError> {
+        // During a switch, other nodes may still send frames of the clear size.
+        let is_switching = desired.encryption.as_ref().is_some_and(|it| it.clear != Clear::Dropped);
+        let Some(underlay) = desired.underlay.filter(|_| !is_switching && !desired.overlays.is_empty()) else {
+            return Ok(());
+        };
+        // Without its address, the host has no tunnels, and that is reported.
+        let Ok(own) = self.host.mtu_at(underlay.local()) else { return Ok(()) };
+        let links = BTreeMap::from_iter(self.host.list_links()?.into_iter().map(|link| (link.name.clone(), link)));
+        let (networks, done) = (self.networks(), report.done.len());
+        let mut outcome = Ok(());
+        for overlay in &desired.overlays {
+            let Some(former) = networks.get(&overlay.network).map(|it| &it.record) else { continue };
+            let mtu = overlay_mtu(&former.config, self.fabric.tunnel_mtu(underlay.local(), own, overlay.underlay_mtu));
+            if former.config.lan.is_some() || former.config.subnet6.is_some() && mtu < IPV6_MIN_MTU {
+                continue;
+            }
+            let record = NetworkRecord { mtu, ..former.clone() };
+            if record != *former {
+                record::write(&self.host.run_dir.network(&record.bridge), &record)?;
+                self.state().networks.entry(overlay.network.clone()).and_modify(|it| it.record.mtu = mtu);
+                report.done.push(format!("set the MTU of network {} to {mtu}", overlay.network));
+            }
+            outcome = outcome.and(self.fit_links(&record, &links));
+        }
+        if report.done.len() > done {
+            self.fabric.update_tunnels(&self.networks(), false, report);
+        }
+        outcome
+    }
+
+    /// The host's end of a pair comes last, so it shows whether the pair is done.
+    fn fit_links(&self, network: &NetworkRecord, links: &BTreeMap<String, ObservedLink>) -> Result<(), NetdError> {
+        let unfit = |name: &String| links.get(name).filter(|link| link.mtu != network.mtu).map(|link| link.index);
+        let mut pairs = Vec::new();
+        for (id, sandbox) in &self.state().sandboxes {
+            let endpoints = sandbox.record.endpoints.iter().filter(|it| it.network == network.config.id);
+            pairs.extend(endpoints.filter_map(|it| Some((unfit(&it.host_interface)?, id.clone(), it.clone()))));
+        }
+        let (mut batch, mut outcome) = (LinkBatch::new(), Ok(()));
+        for (index, sandbox, endpoint) in pairs {
+            let inside = self.set_inner_mtu(&sandbox, &endpoint, network.mtu);
+            outcome = outcome.and(inside.map(|()| batch.set_up(index, Some(network.mtu))));
+        }
+        unfit(&network.bridge).into_iter().for_each(|index| batch.set_up(index, Some(network.mtu)));
+        let action = format!("set the MTU of network {}", network.config.id);
+        outcome.and(self.host.links().send(batch).map_err(NetdError::first_link(action)))
+    }
+
+    fn set_inner_mtu(&self, sandbox: &SandboxId, endpoint: &Endpoint, mtu: u32) -> Result<(), NetdError> {
+        let set = || {
+            let mut batch = LinkBatch::new();
+            batch.set_up(index_of(&endpoint.interface)?, Some(mtu));
+            let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
+            inside.send(batch).map_err(NetdError::first_link(format!("set the MTU of sandbox {sandbox}")))
+        };
+        let entered =
+            Namespace::open(&self.host.run_dir.namespace(&sandbox.0)).and_then(|namespace| namespace.run(set));
+        entered.map_err(NetdError::system(format!("enter the network namespace of sandbox {sandbox}")))?
+    }
+}
