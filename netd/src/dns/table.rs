@@ -159,30 +159,15 @@ impl NetworkRecords {
         self.internal = internal;
     }
 
-    /// Declares a name without an address: a service that is not running.
-    ///
-    /// # Errors
-    /// When the name is invalid.
-    pub fn declare(&mut self, name: &str, kind: RecordKind) -> Result<(), NameError> {
-        self.record(name, kind)?;
-        Ok(())
-    }
-
     /// Adds an address to a name, and creates the name if necessary. Idempotent.
     ///
     /// # Errors
     /// When the name is invalid.
     pub fn add(&mut self, name: &str, kind: RecordKind, address: IpAddr) -> Result<(), NameError> {
-        let record = self.record(name, kind)?;
-        match address {
-            IpAddr::V4(v4) if !record.v4.contains(&v4) => record.v4.push(v4),
-            IpAddr::V6(v6) if !record.v6.contains(&v6) => record.v6.push(v6),
-            _ => {}
-        }
-        Ok(())
+        self.add_all(name, kind, [address].into_iter())
     }
 
-    /// Adds any number of addresses to a name, and creates the name if necessary. Idempotent.
+    /// Adds any number of addresses to a name, and creates the name if necessary. A name without any is not forwarded. Idempotent.
     ///
     /// # Errors
     /// When the name is invalid.
@@ -271,13 +256,24 @@ impl NetworkRecords {
 pub struct SandboxDns {
     /// Its networks, in search order.
     pub networks: Vec<NetworkId>,
-    /// Aliases for this sandbox only (`links: [db:database]` is `database` → `db`). Lower case.
+    /// Aliases for this sandbox only (`links: [db:database]` is `database` → `db`). Lower case. `#.db` → `db.copy` stands for
+    /// `1.db` → `1.db.copy`, and so on.
     pub links: HashMap<String, String>,
     /// Its own upstream servers (`dns:`), queried from inside the sandbox, as they may be behind a VPN in it. Empty: the host's servers,
     /// queried from the host.
     pub upstreams: Vec<IpAddr>,
     /// The option `ndots` of its `resolv.conf`, if the user set it. `None`: as on the host.
     pub ndots: Option<u32>,
+}
+
+impl SandboxDns {
+    /// The name that an alias stands for.
+    fn link(&self, name: &str) -> Option<String> {
+        self.links.get(name).cloned().or_else(|| {
+            let (slot, service) = name.split_once('.').filter(|(slot, _)| slot.parse::<u32>().is_ok())?;
+            Some(format!("{slot}.{}", self.links.get(&format!("#.{service}"))?))
+        })
+    }
 }
 
 /// The DNS data of all networks and sandboxes.
@@ -369,7 +365,8 @@ impl DnsTable {
     pub fn lookup<'a>(&'a self, sandbox: &'a SandboxDns, name: &str, wanted: Wanted) -> Lookup<'a> {
         let mut known = None;
         let mut owned = false;
-        let link = sandbox.links.get(name).map(String::as_str);
+        let link = sandbox.link(name);
+        let link = link.as_deref();
         for name in link.into_iter().chain([name]) {
             for network in self.networks_of(sandbox) {
                 if let Some(record) = network.get(name) {
@@ -393,7 +390,7 @@ impl DnsTable {
             for network in self.networks_of(sandbox) {
                 let Some(suffix) = network.suffixes.iter().find(|suffix| *suffix.name == *tail) else { continue };
                 owned |= suffix.owned;
-                let link = sandbox.links.get(head).and_then(|target| network.get(target));
+                let link = sandbox.link(head).and_then(|target| network.get(&target));
                 for record in link.into_iter().chain(network.get(head)) {
                     if wanted.has(record) {
                         return Lookup::Known(record);

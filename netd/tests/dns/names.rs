@@ -204,3 +204,20 @@ fn unknown_sandbox_gets_servfail() {
         assert!(upstream.seen().is_empty());
     });
 }
+
+#[test]
+fn replicas_of_a_copy_hide_all_those_of_its_original() {
+    use orch_netd::dns::{DnsTable, Lookup, NetworkRecords, RecordKind, Wanted};
+    let (mut table, mut records) = (DnsTable::default(), NetworkRecords::default());
+    for (last, name) in (1..).zip(["1.db", "2.db", "1.db.copy", "1.web"]) {
+        records.add(name, RecordKind::Service, [10, 0, 0, last].into()).unwrap();
+    }
+    table.set_network("shared".into(), records);
+    let links = [("#.db".to_owned(), "db.copy".to_owned())].into();
+    let copy = SandboxDns { networks: vec!["shared".into()], links, ..SandboxDns::default() };
+    let last = |name| match table.lookup(&copy, name, Wanted::V4) {
+        Lookup::Known(record) => Some(record.v4[0].octets()[3]),
+        _ => None,
+    };
+    assert_eq!(["1.db", "2.db", "1.web"].map(last), [Some(3), None, Some(4)]);
+}

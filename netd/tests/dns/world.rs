@@ -125,7 +125,7 @@ pub(crate) fn shop() -> NetworkRecords {
     ] {
         records.add(name, kind, ip(address)).unwrap();
     }
-    records.declare("cache", RecordKind::Service).unwrap();
+    records.add_all("cache", RecordKind::Service, std::iter::empty()).unwrap();
     records.set_reverse(ip("10.89.0.2"), "shop-db-1").unwrap();
     records.set_reverse(ip("fd00:89::3"), "shop-web-1").unwrap();
     records

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, EndpointAssignment, PreStart, TaskAssignment, TaskNetwork, Topic};
+use orch_spec::assignment::{DesiredTask, EndpointAssignment, NodeFacts, PreStart, TaskAssignment, TaskNetwork, Topic};
 use orch_spec::model::{EffectiveRestart, EndpointMode};
 
 use crate::state::{Revision, Service, Serving, State, Task};
@@ -213,6 +213,8 @@ fn is_unguarded(state: &State, task: &Task) -> bool {
 /// On a network that a copy shares with its original, the names of services mean the copy's own.
 fn copy_links(state: &State, copy: &str) -> BTreeMap<String, String> {
     let (original, mut own) = (state.original_of(copy), BTreeMap::new());
+    let mut nodes = state.stack_tasks(copy).filter_map(|task| state.nodes.get(task.node.as_ref()?));
+    let has_old_node = nodes.any(|node| !node.has_ability(NodeFacts::REPLICA_LINKS));
     // Also those of services that only the original runs.
     for (name, service) in
         [original, copy].iter().filter_map(|it| state.stacks.get(*it)).flat_map(|stack| &stack.services)
@@ -223,7 +225,9 @@ fn copy_links(state: &State, copy: &str) -> BTreeMap<String, String> {
         own.extend(aliases.map(|alias| (alias, format!("{name}.{copy}"))));
         own.insert(format!("{original}-{name}-1"), format!("{name}.{copy}"));
         own.insert(format!("tasks.{name}"), format!("tasks.{name}.{copy}"));
-        own.extend((1..=service.replicas).map(|slot| (format!("{slot}.{name}"), format!("{slot}.{name}.{copy}"))));
+        own.extend((!has_old_node).then(|| (format!("#.{name}"), format!("{name}.{copy}"))));
+        let slots = 1..=if has_old_node { service.replicas } else { 0 };
+        own.extend(slots.map(|slot| (format!("{slot}.{name}"), format!("{slot}.{name}.{copy}"))));
     }
     own
 }
