@@ -28,6 +28,8 @@ use crate::transport::{NoTransport, Transport};
 
 /// Proposals that wait for the raft thread; further callers wait.
 const MAX_PENDING_PROPOSALS: usize = 1024;
+/// The log would take a larger record for damage at the next start. The rest is for the headers of raft and of the encryption.
+const MAX_COMMAND_BYTES: usize = crate::log::MAX_RECORD_BYTES - (1 << 20);
 
 /// How long a change of the managers waits for the previous one, which takes a round of the log.
 const MANAGER_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -157,6 +159,9 @@ impl Control {
             command,
         };
         let data = serde_json::to_vec(&entry).map_err(|error| ProposeError::Unavailable(error.to_string()))?;
+        if data.len() > MAX_COMMAND_BYTES {
+            return Err(ProposeError::TooLarge { limit_mib: MAX_COMMAND_BYTES >> 20 });
+        }
         let permit = self.admission.clone().acquire_owned().await.map_err(|_| self.gone())?;
         self.ask(|reply| Message::Propose { data, durable, reply, _permit: permit }).await?
     }

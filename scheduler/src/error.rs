@@ -55,6 +55,12 @@ pub enum ProposeError {
     /// Another change of the managers is in progress, and they are made one at a time; nothing has changed.
     #[error("another change of the managers is in progress")]
     ChangePending,
+    /// The command does not fit into the log; nothing has changed.
+    #[error("the change is larger than {limit_mib} MiB")]
+    TooLarge {
+        /// The limit.
+        limit_mib: usize,
+    },
     /// The command could not be made durable; nothing has changed.
     #[error("the control plane cannot accept changes now: {0}")]
     Unavailable(String),

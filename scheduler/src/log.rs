@@ -27,7 +27,7 @@ const BODY_OFFSET: usize = 8;
 /// The file grows in steps of this size, bytes.
 const PREALLOCATION_BYTES: u64 = 1 << 20;
 /// Largest record: the API limits commands to 8 MiB, which JSON may double.
-const MAX_RECORD_BYTES: usize = 32 << 20;
+pub(crate) const MAX_RECORD_BYTES: usize = 32 << 20;
 /// First bytes of the file; the number is the format's version.
 const LOG_MAGIC: &[u8; 8] = b"orchlog3";
 /// The former format, with fewer kinds. It is readable, and converted by changing the one byte that differs: an older version must not
