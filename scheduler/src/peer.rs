@@ -30,6 +30,7 @@ pub mod relay;
 pub mod renewal;
 mod report_queue;
 pub mod restore;
+mod round_queue;
 pub mod session;
 mod slots;
 pub mod transport;
@@ -151,7 +152,7 @@ struct Inner {
     leases: watch::Sender<Option<LeaseRenewal>>,
     /// The managers in another manager's state, and its index.
     later_managers: Mutex<(u64, Vec<NodeId>)>,
-    image_queries: Arc<images::QueryQueue>,
+    image_queries: images::QueryQueue,
 }
 
 /// See the module. Cheap to clone.
@@ -176,7 +177,7 @@ impl Peers {
             doubted: Notify::new(),
             leases: watch::Sender::new(alone),
             later_managers: Mutex::default(),
-            image_queries: Arc::default(),
+            image_queries: images::QueryQueue::default(),
         };
         let peers = Self(Arc::new(inner));
         peers.reload()?;

@@ -1,7 +1,6 @@
 //! Writes the reports of nodes to the log. Those of many nodes share an entry: each entry costs the leader a connection, and every manager
 //! a look at the updates and requests in progress.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +8,10 @@ use futures_util::future::join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::{Command, Report, ReportOrder, State};
 use orch_spec::assignment::NodeId;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::forward::{Leader, Place};
+use super::round_queue::RoundQueue;
 
 /// Entries that one manager proposes at once. Reports share an entry only when more nodes than this report at the same time.
 const MAX_ENTRIES_UNDER_WAY: u32 = 4;
@@ -31,24 +30,9 @@ pub(super) enum Delivery {
     Stopped,
 }
 
-struct Waiting {
-    /// Of one node, in their order.
-    reports: Vec<Report>,
-    bytes: usize,
-    reply: oneshot::Sender<Delivery>,
-}
-
-/// The reports of a manager's sessions that wait for the log.
-pub(super) struct ReportQueue {
-    waiting: Mutex<VecDeque<Waiting>>,
-    under_way: Semaphore,
-}
-
-impl Default for ReportQueue {
-    fn default() -> Self {
-        Self { waiting: Mutex::default(), under_way: Semaphore::new(MAX_ENTRIES_UNDER_WAY as usize) }
-    }
-}
+/// The reports of a manager's sessions that wait for the log. Each request has some of one node, in their order.
+#[derive(Default)]
+pub(super) struct ReportQueue(RoundQueue<Vec<Report>, Delivery, MAX_ENTRIES_UNDER_WAY>);
 
 impl ReportQueue {
     /// Like [`propose_in_order`], in one entry with the other reports that wait.
@@ -56,10 +40,8 @@ impl ReportQueue {
         if !leader.control.read(State::has_batches) {
             return propose_in_order(leader, reports).await;
         }
-        let (reply, delivery) = oneshot::channel();
         let bytes = serde_json::to_vec(&reports).map_or(0, |text| text.len());
-        self.waiting.lock().push_back(Waiting { reports, bytes, reply });
-        // One task for each report, so none is left waiting. It goes on for the others when this session ends.
+        let delivery = self.0.push(reports, bytes);
         tokio::spawn(self.clone().propose_waiting(leader.clone()));
         delivery.await.unwrap_or(Delivery::Stopped)
     }
@@ -67,12 +49,11 @@ impl ReportQueue {
     async fn propose_waiting(self: Arc<Self>, leader: Leader) {
         let delay = leader.control.read(crate::pace::report_delay);
         // In a large cluster one entry is under way at a time, so entries grow with the load instead of queuing up.
-        let _permits = self.under_way.acquire_many(if delay.is_zero() { 1 } else { MAX_ENTRIES_UNDER_WAY }).await;
-        if !delay.is_zero() && !self.waiting.lock().is_empty() {
+        let _permits = self.0.under_way.acquire_many(if delay.is_zero() { 1 } else { MAX_ENTRIES_UNDER_WAY }).await;
+        if !delay.is_zero() && !self.0.is_empty() {
             tokio::time::sleep(delay).await;
         }
-        let (reports, mut replies): (Vec<_>, Vec<_>) =
-            self.take_entry().into_iter().map(|it| (it.reports, it.reply)).unzip();
+        let (reports, mut replies) = self.0.take_round(MAX_ENTRY_BYTES);
         let deliveries = tokio::select! {
             deliveries = propose_all(&leader, reports) => deliveries,
             // The nodes repeat their reports in their next sessions.
@@ -81,17 +62,6 @@ impl ReportQueue {
         for (reply, delivery) in replies.into_iter().zip(deliveries) {
             let _ = reply.send(delivery);
         }
-    }
-
-    fn take_entry(&self) -> Vec<Waiting> {
-        let (mut waiting, mut entry, mut bytes) = (self.waiting.lock(), Vec::new(), 0);
-        while let Some(next) = waiting.pop_front_if(|next| entry.is_empty() || bytes + next.bytes <= MAX_ENTRY_BYTES) {
-            if !next.reply.is_closed() {
-                bytes += next.bytes;
-                entry.push(next);
-            }
-        }
-        entry
     }
 }
 
@@ -162,26 +132,4 @@ async fn leader_is_replaced(leader: &Leader) {
 /// The number of the node's last report in this manager's state.
 pub fn last_report(state: &State, node: &NodeId) -> ReportOrder {
     state.nodes.get(node).map(|node| node.last_report).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use orch_spec::assignment::NodeReport;
-
-    use super::*;
-
-    #[test]
-    fn entry_is_limited_in_bytes_and_has_no_report_of_an_ended_session() {
-        let (queue, mut sessions) = (ReportQueue::default(), Vec::new());
-        let half = MAX_ENTRY_BYTES / 2;
-        for (node, bytes) in [("a", half), ("ended", 1), ("b", half), ("c", 1), ("huge", 4 * half), ("d", 1)] {
-            let report =
-                Report { node: node.into(), turn: ReportOrder::default(), report: NodeReport::Tasks(Vec::new()) };
-            let (reply, session) = oneshot::channel();
-            sessions.extend((node != "ended").then_some(session));
-            queue.waiting.lock().push_back(Waiting { reports: vec![report], bytes, reply });
-        }
-        let next = |_| Vec::from_iter(queue.take_entry().into_iter().map(|it| it.reports[0].node.0.clone())).join(" ");
-        assert_eq!(Vec::from_iter((0..5).map(next)), ["a b", "c", "huge", "d", ""]);
-    }
 }

@@ -1,6 +1,6 @@
 //! Asks nodes which images some references name. Requests that come at the same time share one round over all nodes.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_api::fan_out::fan_out;
@@ -9,62 +9,36 @@ use orch_api::query::ImagesQuery;
 use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_spec::assignment::NodeId;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
 
 use super::{IMAGE_QUERY_TIMEOUT, Source, ready_sources};
 use crate::peer::forward::Leader;
+use crate::peer::round_queue::RoundQueue;
 
 /// A round that waits for a silent node does not delay the next request.
-const MAX_ROUNDS_UNDER_WAY: usize = 2;
+const MAX_ROUNDS_UNDER_WAY: u32 = 2;
 /// The references of several requests are no longer than this, bytes: escaped, they must fit into a header.
 const MAX_ROUND_BYTES: usize = 8 << 10;
 
 /// The images by reference, of the nodes that have answered.
 pub(super) type Answers = BTreeMap<NodeId, BTreeMap<String, Option<NamedImage>>>;
-type Waiting = (Vec<String>, oneshot::Sender<Arc<Answers>>);
+/// The references that wait for a round. No request gets the answers of a round that has begun before it.
+pub(in crate::peer) type QueryQueue = RoundQueue<Vec<String>, Arc<Answers>, MAX_ROUNDS_UNDER_WAY>;
 
-/// The requests that wait for a round. None gets the answers of a round that has begun before it.
-#[derive(Debug)]
-pub(in crate::peer) struct QueryQueue {
-    waiting: Mutex<VecDeque<Waiting>>,
-    under_way: Semaphore,
-}
-
-impl Default for QueryQueue {
-    fn default() -> Self {
-        Self { waiting: Mutex::default(), under_way: Semaphore::new(MAX_ROUNDS_UNDER_WAY) }
-    }
-}
-
-impl QueryQueue {
-    async fn run_round(self: Arc<Self>, leader: Leader) {
-        let _permit = self.under_way.acquire().await;
-        let (references, replies): (Vec<_>, Vec<_>) = self.take_round().into_iter().unzip();
-        if !replies.is_empty() {
-            let references = Vec::from_iter(BTreeSet::from_iter(references.into_iter().flatten()));
-            let answers = Arc::new(ask(&leader, &ready_sources(&leader), &references).await);
-            replies.into_iter().for_each(|reply| _ = reply.send(answers.clone()));
-        }
-    }
-
-    fn take_round(&self) -> Vec<Waiting> {
-        let size = |(references, _): &Waiting| references.iter().map(String::len).sum::<usize>();
-        let (mut waiting, mut round, mut bytes) = (self.waiting.lock(), Vec::new(), 0);
-        while let Some(next) = waiting.pop_front_if(|next| round.is_empty() || bytes + size(next) <= MAX_ROUND_BYTES) {
-            bytes += size(&next);
-            round.push(next);
-        }
-        round
+async fn run_round(leader: Leader) {
+    let queue = &leader.peers.0.image_queries;
+    let _permit = queue.under_way.acquire().await;
+    let (references, replies) = queue.take_round(MAX_ROUND_BYTES);
+    if !replies.is_empty() {
+        let references = Vec::from_iter(BTreeSet::from_iter(references.into_iter().flatten()));
+        let answers = Arc::new(ask(&leader, &ready_sources(&leader), &references).await);
+        replies.into_iter().for_each(|reply| _ = reply.send(answers.clone()));
     }
 }
 
 /// Asks all other ready nodes. The answers may have further references.
 pub(super) async fn ask_others(leader: &Leader, references: &[String]) -> Arc<Answers> {
-    let (queue, (reply, answers)) = (&leader.peers.0.image_queries, oneshot::channel());
-    queue.waiting.lock().push_back((references.to_vec(), reply));
-    // One task for each request, so none is left waiting. It goes on for the others when this request ends.
-    tokio::spawn(queue.clone().run_round(leader.clone()));
+    let answers = leader.peers.0.image_queries.push(references.to_vec(), references.iter().map(String::len).sum());
+    tokio::spawn(run_round(leader.clone()));
     answers.await.unwrap_or_default()
 }
 
