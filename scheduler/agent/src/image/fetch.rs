@@ -225,19 +225,21 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
         });
     }
     for holder in holders.have {
-        let is_new = fetch.failures.iter().all(|(tried, _)| *tried != holder);
-        if is_new && fetch.slow_count() < MAX_SLOW_SOURCES && fetch.try_source(holder, None).await? {
+        if !fetch.has_failed(&holder) && fetch.slow_count() < MAX_SLOW_SOURCES && fetch.try_source(holder, None).await?
+        {
             return Ok(());
         }
     }
     let mut slow = fetch.slow.take().unwrap_or_default();
     slow.sort_by_key(|(rate, _)| std::cmp::Reverse(*rate));
     for (_, AssignedSource { holder, ticket }) in slow {
-        if fetch.try_source(holder, ticket).await? {
+        if fetch.try_source(holder.clone(), ticket).await?
+            || !fetch.has_failed(&holder) && fetch.try_source(holder, None).await?
+        {
             return Ok(());
         }
     }
-    let is_transient = fetch.failures.is_empty() || fetch.failures.iter().any(|(_, error)| error.is_transient);
+    let is_transient = fetch.failures.iter().any(|(_, error)| error.is_transient);
     let reasons =
         Vec::from_iter(fetch.failures.iter().map(|(holder, error)| format!("{}: {}", holder.hostname, error.text)));
     let text = format!("image {} could not be fetched: {}", fetch.name, reasons.join("; "));
@@ -266,6 +268,10 @@ struct Fetch<'s> {
 }
 
 impl Fetch<'_> {
+    fn has_failed(&self, holder: &Holder) -> bool {
+        self.failures.iter().any(|(tried, _)| tried == holder)
+    }
+
     fn slow_count(&self) -> usize {
         self.slow.as_ref().map_or(0, Vec::len)
     }
