@@ -13,6 +13,8 @@ use crate::state::{EncryptionCommand, KeyStep, Node, NodeState, State, Timer};
 
 /// How long nodes test a new way, milliseconds. WireGuard repeats a handshake three times meanwhile.
 const TEST_TIMEOUT_MS: u64 = 18_000;
+/// So many fit into a line of a table.
+const MAX_NAMED_PEERS: usize = 5;
 
 /// Whether the steps wait for a node.
 fn is_awaited(node: &Node) -> bool {
@@ -99,7 +101,9 @@ impl State {
         // Peers know a node by its key alone.
         let others = self.nodes.iter().filter(|(other, _)| *other != id).filter_map(|(_, it)| it.encryption.as_ref());
         let is_own = |key: &Option<String>| key.is_some() && (*key == report.key || *key == report.next_key);
-        if others.flat_map(|other| [&other.key, &other.next_key]).any(is_own) {
+        let former = self.nodes.get(id).and_then(|node| node.encryption.as_ref());
+        let has_new_key = former.is_none_or(|it| (&it.key, &it.next_key) != (&report.key, &report.next_key));
+        if has_new_key && others.flat_map(|other| [&other.key, &other.next_key]).any(is_own) {
             (report.key, report.next_key, report.error) = (None, None, Some("another node has its key".to_owned()));
         }
         let Some(node) = self.nodes.get_mut(id).filter(|_| self.encryption.step != EncryptionStep::Off) else { return };
@@ -136,7 +140,10 @@ impl State {
         let names = |peers: &std::collections::BTreeSet<NodeId>| {
             let peers = peers.iter().filter_map(|id| self.nodes.get(id)).filter(|peer| is_awaited(peer));
             let names: Vec<&str> = peers.map(|peer| peer.facts.hostname.as_str()).collect();
-            (!names.is_empty()).then(|| names.join(", "))
+            match names.split_at_checked(MAX_NAMED_PEERS).filter(|(_, more)| !more.is_empty() && self.has_batches()) {
+                Some((first, more)) => Some(format!("{} and {} more", first.join(", "), more.len())),
+                None => (!names.is_empty()).then(|| names.join(", ")),
+            }
         };
         let port = self.cluster_settings.as_ref()?.overlay_port;
         // A broken interface must not keep a cluster from switching off.

@@ -60,7 +60,8 @@ pub(super) async fn change(Inject(server): Injected, body: Body<EncryptionChange
 }
 
 fn view(state: &State) -> EncryptionView {
-    let mut nodes: Vec<_> = state.nodes.iter().map(|(id, node)| node_view(state, id, node)).collect();
+    let links = state.nodes.values().filter(|node| has_link(node)).count();
+    let mut nodes: Vec<_> = state.nodes.iter().map(|(id, node)| node_view(state, id, node, links)).collect();
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
     EncryptionView {
         index: state.index,
@@ -71,16 +72,21 @@ fn view(state: &State) -> EncryptionView {
     }
 }
 
-fn node_view(state: &State, id: &NodeId, node: &Node) -> NodeEncryption {
+fn has_link(node: &Node) -> bool {
+    node.state != NodeState::Down && node.encryption.is_some()
+}
+
+/// `links`: the number of nodes that have one.
+fn node_view(state: &State, id: &NodeId, node: &Node, links: usize) -> NodeEncryption {
     let (encryption, can_encrypt) = (&state.encryption, node.has_ability(NodeFacts::ENCRYPTION));
     let report = node.encryption.as_ref().filter(|_| can_encrypt);
     let link = report.filter(|report| report.error.is_none());
     let down = node.state == NodeState::Down;
-    let peers = || state.nodes.iter().filter(|(peer, _)| *peer != id);
-    let is_reached = |(id, peer): &(&NodeId, &Node)| {
-        let has_link = peer.state != NodeState::Down && peer.encryption.is_some();
-        !down && has_link && link.is_some_and(|link| !link.unreached.contains(*id))
-    };
+    let reached = link.filter(|link| !down && link.index > 0).map(|link| {
+        let unreached =
+            link.unreached.iter().filter(|peer| *peer != id && state.nodes.get(*peer).is_some_and(has_link));
+        links - 1 - unreached.count()
+    });
     let overhead =
         if node.facts.address.is_some_and(|address| address.is_ipv6()) { VXLAN_BYTES.1 } else { VXLAN_BYTES.0 };
     let has_old_key = encryption.is_on() && encryption.old_keys.contains(id);
@@ -96,8 +102,8 @@ fn node_view(state: &State, id: &NodeId, node: &Node) -> NodeEncryption {
         },
         implementation: link.map(|link| if link.is_user_space { Implementation::User } else { Implementation::Kernel }),
         public_key: report.and_then(|report| report.key.clone()),
-        peers: peers().count(),
-        peers_reached: peers().filter(is_reached).count(),
+        peers: state.nodes.len() - 1,
+        peers_reached: reached.unwrap_or(0),
         mtu: link.map(|link| link.mtu).or(node.facts.mtu.checked_sub(overhead)),
         down,
         problem: match down {

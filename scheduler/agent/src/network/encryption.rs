@@ -21,6 +21,10 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Before a report is sent again that the assignment does not show. Doubled each time, as reports wait while no manager answers.
 const FIRST_REPEAT_DELAY: Duration = Duration::from_secs(2);
+/// A report that names more peers is long. In a large cluster every node would send one after each of a thousand handshakes.
+const MAX_PEERS_OF_SHORT_REPORT: usize = 32;
+/// How long the peers of a long report wait: a third of the time that nodes have for a test.
+const LONG_REPORT_DELAY: Duration = Duration::from_secs(6);
 
 /// Adds the assigned encryption to netd's configuration, and makes or replaces this node's keys for it.
 pub(super) fn add(shared: &Shared, assignment: &Assignment, desired: &mut DesiredCluster) -> Option<Arc<Encrypting>> {
@@ -93,6 +97,24 @@ fn report(Encrypting { assigned, peers, keys, .. }: &Encrypting, status: &Encryp
     }
 }
 
+/// What a node sends for its present report. `last`: the report that it has sent, with its age.
+fn paced(report: EncryptionReport, is_testing: bool, last: Option<(&EncryptionReport, Duration)>) -> EncryptionReport {
+    if report.unreached.len() + report.unheard.len() <= MAX_PEERS_OF_SHORT_REPORT {
+        return report;
+    }
+    let without_peers =
+        |it: &EncryptionReport| EncryptionReport { unreached: [].into(), unheard: [].into(), ..it.clone() };
+    // Peers need its key for their handshakes. Without an index, it does not pass the test.
+    let unconfirmed = EncryptionReport { index: 0, ..without_peers(&report) };
+    let is_same =
+        |last: &EncryptionReport| is_testing && *last == unconfirmed || without_peers(last) == without_peers(&report);
+    match last.filter(|(last, _)| is_same(last)) {
+        Some((last, age)) if age < LONG_REPORT_DELAY => last.clone(),
+        None if is_testing => unconfirmed,
+        _ => report,
+    }
+}
+
 /// Background task: keeps the interface working, also before a manager answers, and reports its state.
 pub(crate) async fn watch(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
     let mut changes = shared.network.encryption.subscribe();
@@ -103,7 +125,8 @@ pub(crate) async fn watch(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>
         let netd = shared.netd.clone();
         let status = tokio::task::spawn_blocking(move || netd.check_encryption()).await.ok().flatten();
         if let Some((encrypting, status)) = encrypting.as_ref().zip(status.as_ref()) {
-            let report = report(encrypting, status);
+            let last = sent.as_ref().map(|(sent, at)| (sent, at.elapsed()));
+            let report = paced(report(encrypting, status), encrypting.assigned.is_testing, last);
             let repeated = sent.as_ref().filter(|(sent, _)| *sent == report).map(|(_, at)| at.elapsed());
             let is_recorded = encrypting.assigned.recorded.as_ref() == Some(&report);
             let is_due = repeated.is_none_or(|age| !is_recorded && age >= repeat_delay);
@@ -117,5 +140,30 @@ pub(crate) async fn watch(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>
             _ = changes.changed() => MIN_CHECK_INTERVAL,
             () = tokio::time::sleep(interval), if status.is_some() => MAX_CHECK_INTERVAL.min(interval * 2),
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_reports_wait_and_confirm_no_test_meanwhile() {
+        let mut last: Option<EncryptionReport> = None;
+        let mut send = |(index, is_testing, unreached, seconds): (u64, bool, u32, u64)| {
+            let unreached = (0..unreached).map(|it| it.to_string().into()).collect();
+            let report =
+                EncryptionReport { index, unreached, key: Some("key".to_owned()), ..EncryptionReport::default() };
+            let report = paced(report, is_testing, last.as_ref().map(|it| (it, Duration::from_secs(seconds))));
+            let sent = last.insert(report);
+            assert!(sent.key.is_some());
+            (sent.index, sent.unreached.len())
+        };
+        let test = [(7, true, 999, 0), (7, true, 500, 1), (7, true, 200, 6), (7, true, 100, 1), (7, true, 100, 6)];
+        assert_eq!(test.map(&mut send), [(0, 0), (0, 0), (7, 200), (7, 200), (7, 100)]);
+        assert_eq!(
+            [(8, false, 100, 0), (8, false, 90, 1), (8, false, 2, 1)].map(&mut send),
+            [(8, 100), (8, 100), (8, 2)]
+        );
     }
 }

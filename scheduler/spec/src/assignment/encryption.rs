@@ -61,7 +61,7 @@ pub struct NodeKeys {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EncryptionReport {
-    /// The [`EncryptionAssignment::index`] that it follows.
+    /// The [`EncryptionAssignment::index`] that it follows; 0 = a test has just begun, and the report names no peers yet.
     pub index: u64,
     /// The step of that assignment.
     pub step: EncryptionStep,
