@@ -100,9 +100,13 @@ impl Client {
         }
     }
 
-    /// Follows a request. `progress`: with the changes of its stack.
+    /// Follows a request. `progress`: with the changes of its stack, or of its only task.
     pub fn track(&self, expected: Expectation, progress: bool) -> Tracking {
-        Tracking { client: self.clone(), expected, query: ProgressQuery { progress }, source: Source::Unopened }
+        let task = match &expected.services {
+            Services::Tasks(ids) if ids.len() == 1 => ids.first().cloned(),
+            _ => None,
+        };
+        Tracking { client: self.clone(), expected, query: ProgressQuery { progress, task }, source: Source::Unopened }
     }
 
     /// Acts on one task, and waits for the result.

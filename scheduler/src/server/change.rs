@@ -87,7 +87,7 @@ pub(super) async fn result(
     Path((stack, id)): Path<(String, String)>,
     query: Asked<ProgressQuery>,
 ) -> Result<Response<Stream>, Refused> {
-    let Query(ProgressQuery { progress }) = query?;
+    let Query(ProgressQuery { progress, task }) = query?;
     let id: u64 =
         id.parse().map_err(|_| ErrorDetail::new(ErrorCode::Invalid, format!("`{id}` is not the ID of a request")))?;
     server.control.wait_until(ENTRY_TIMEOUT, |state| state.index >= id).await;
@@ -102,7 +102,11 @@ pub(super) async fn result(
         loop {
             applied.mark_unchanged();
             let (changes, request) = server.control.read(|state| {
-                let changes = tail.as_mut().map(|tail| tail.next(state, &stack).0).unwrap_or_default();
+                let changes = match (&mut tail, &task) {
+                    (None, _) => Vec::new(),
+                    (Some(tail), None) => tail.next(state, &stack).0,
+                    (Some(tail), Some(task)) => tail.next_of_task(state, &stack, &task.as_str().into()),
+                };
                 (changes, find(state, &stack, id).map(|it| it.result().map(|result| (it.goal.clone(), result.clone()))))
             });
             if lines::send(&sender, changes.into_iter().map(RequestLine::Progress)).await.is_err() {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use orch_api::control::{Event as EventView, StackChange};
-use orch_core::{Event, State};
+use orch_core::{Event, Stack, State};
 use orch_spec::assignment::{NetworkName, TaskId};
 
 use super::view;
@@ -30,12 +30,14 @@ pub struct StackTail {
     replicas_of_global: BTreeMap<String, u32>,
     /// Tasks whose node is down: their views say so, and their records do not change.
     unreachable: BTreeSet<TaskId>,
+    /// While the stack is updated: the tasks of the other stacks that are, too. Their clients share the manager.
+    other_updated_tasks: usize,
 }
 
 impl StackTail {
     /// How long to wait before the next lines, unless they are the last.
     pub(super) fn pause(&self) -> Option<Duration> {
-        let paced = self.tasks.len().checked_sub(MAX_UNPACED_TASKS)?;
+        let paced = (self.tasks.len() + self.other_updated_tasks).checked_sub(MAX_UNPACED_TASKS)?;
         Some(MAX_PAUSE.min(PAUSE_PER_TASK * u32::try_from(paced).unwrap_or(u32::MAX)))
     }
 
@@ -59,6 +61,8 @@ impl StackTail {
             volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
             replicas_of_global: view::replicas_of_global(state, name),
             unreachable: unreachable.map(|task| task.id.clone()).collect(),
+            other_updated_tasks: updated_tasks(stack)
+                .map_or(0, |own| state.stacks.values().filter_map(updated_tasks).sum::<usize>() - own),
         };
         let former = std::mem::replace(self, now);
         match former.index {
@@ -82,6 +86,28 @@ impl StackTail {
         gone(state, former, self, &mut lines);
         (lines, false)
     }
+
+    /// The same for a client that follows one task of the stack.
+    pub(super) fn next_of_task(&mut self, state: &State, stack: &str, id: &TaskId) -> Vec<StackChange> {
+        let (index, task) = (state.index, state.tasks.get(id).filter(|task| task.stack == stack));
+        let now = StackTail {
+            index: Some(index),
+            tasks: task.iter().map(|task| (id.clone(), task.container_name.clone())).collect(),
+            unreachable: task.and_then(|task| view::down_node(state, task)).map(|_| id.clone()).into_iter().collect(),
+            ..StackTail::default()
+        };
+        let former = std::mem::replace(self, now);
+        let changed = task.filter(|task| Some(task.changed) > former.index || former.unreachable != self.unreachable);
+        let mut lines =
+            Vec::from_iter(changed.map(|task| StackChange::Task { index, task: Box::new(view::task(state, task)) }));
+        gone(state, former, self, &mut lines);
+        lines
+    }
+}
+
+/// The number of a stack's tasks, if it has a rolling update.
+fn updated_tasks(stack: &Stack) -> Option<usize> {
+    stack.services.values().any(|it| it.is_rolling()).then(|| stack.tasks.values().map(|ids| ids.len()).sum())
 }
 
 /// Adds lines for what no longer belongs to the stack.
