@@ -27,8 +27,8 @@ use orch_scheduler::peer::link::{Outbox, placed};
 use orch_scheduler::peer::listener::{self, Routers};
 use orch_scheduler::peer::{Host, Lane, Peers, assignments, entry, heartbeat};
 use orch_spec::assignment::{
-    Assignment, DesiredTask, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus, Topic,
-    VolumeReports,
+    Assignment, DesiredTask, EncryptionReport, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState,
+    TaskStatus, Topic, VolumeReports,
 };
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -153,6 +153,12 @@ impl Node {
         if !assignment.removed_networks.is_empty() {
             reports.push(NodeReport::NetworksRemoved(assignment.removed_networks.clone()));
         }
+        if let Some(encryption) = assignment.encryption.as_ref().filter(|it| it.recorded.is_none()) {
+            // Base64 of 32 bytes. The node answers no handshake.
+            let key = Some(format!("{:A<43}=", self.peers.node().as_str()));
+            let (index, step) = (encryption.index, encryption.step);
+            reports.push(NodeReport::Encryption(EncryptionReport { index, step, key, ..EncryptionReport::default() }));
+        }
         if assignment.endpoints_version > self.applied {
             self.applied = assignment.endpoints_version;
             reports.push(NodeReport::Applied { version: self.applied });
@@ -195,7 +201,7 @@ async fn join(folder: &Path, request: JoinRequest, version: &str, address: Ipv4A
         peers: peers.clone(),
         data_dir,
         version: version.to_owned(),
-        wireguard: || Err("it is simulated".to_owned()),
+        wireguard: || Ok(orch_api::encryption::Implementation::Kernel),
         listeners: tokio::sync::mpsc::channel(1).0,
         restart: Arc::default(),
     };
@@ -215,6 +221,7 @@ async fn join(folder: &Path, request: JoinRequest, version: &str, address: Ipv4A
         platform: format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
         version: version.to_owned(),
         mtu: 1500,
+        labels: [(NodeFacts::ABILITIES.to_owned(), NodeFacts::ENCRYPTION.to_owned())].into(),
         ..NodeFacts::default()
     };
     let mut outbox = Outbox::default();

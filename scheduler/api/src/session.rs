@@ -236,10 +236,27 @@ impl AssignmentChange {
 /// # Errors
 /// The connection's.
 pub async fn write_bytes(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
-    let length = u32::try_from(bytes.len()).map_err(|_| std::io::ErrorKind::InvalidInput)?;
-    let (head, rest) = bytes.split_at(bytes.len().min(MAX_COPIED_FRAME));
-    writer.write_all(&[&length.to_be_bytes(), head].concat()).await?;
-    writer.write_all(rest).await?;
+    write_frames(writer, &[bytes]).await
+}
+
+/// Writes several frames, in as few packets as they need.
+///
+/// # Errors
+/// The connection's.
+pub async fn write_frames(writer: &mut (impl AsyncWrite + Unpin), frames: &[impl AsRef<[u8]>]) -> std::io::Result<()> {
+    let mut pending = Vec::new();
+    for frame in frames {
+        let bytes = frame.as_ref();
+        let length = u32::try_from(bytes.len()).map_err(|_| std::io::ErrorKind::InvalidInput)?;
+        let (head, rest) = bytes.split_at(bytes.len().min(MAX_COPIED_FRAME));
+        pending.extend(length.to_be_bytes());
+        pending.extend_from_slice(head);
+        if pending.len() > MAX_COPIED_FRAME {
+            writer.write_all(&std::mem::take(&mut pending)).await?;
+            writer.write_all(rest).await?;
+        }
+    }
+    writer.write_all(&pending).await?;
     writer.flush().await
 }
 

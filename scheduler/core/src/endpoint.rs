@@ -76,28 +76,50 @@ pub(crate) fn is_drained(state: &State, task: &Task) -> bool {
     task.draining.is_some_and(|draining| draining.deadline <= state.time)
 }
 
-/// Whether all nodes that could send connections to a task have removed it from load balancing.
-pub(crate) fn is_drain_confirmed(state: &State, task: &Task) -> bool {
-    let Some(draining) = task.draining else { return false };
-    let has_requests =
-        |node: &Node| !node.serves(draining.index) || node.ingress.iter().any(|it| it.busy.contains(&task.id));
-    // A proxy outlives its agent, and would send requests to the next task that has the address.
-    let is_silent = |node: &&Node| node.state == NodeState::Suspect && node.ingress.is_some() && state.has_releases();
-    let mut proxies = state.proxy_nodes().chain(state.nodes.values().filter(is_silent));
-    if task.serving != Serving::No && state.is_routed(task) && proxies.any(has_requests) {
-        return false;
+/// What the nodes have confirmed, read once for all tasks that drain. Settling changes no report and no state of a node.
+#[derive(Default)]
+pub(crate) struct Confirmations {
+    /// The oldest version of endpoints that a ready node has.
+    of_cluster: Option<u64>,
+    /// The same by network and the number of its nodes, which settling may raise.
+    of_networks: BTreeMap<(NetworkName, usize), u64>,
+}
+
+impl Confirmations {
+    /// Whether all nodes that could send connections to a task have removed it from load balancing.
+    pub(crate) fn has_drained(&mut self, state: &State, task: &Task) -> bool {
+        let Some(draining) = task.draining else { return false };
+        if state.is_cluster() && self.oldest_of_senders(state, task) < draining.index {
+            return false;
+        }
+        let has_requests =
+            |node: &Node| !node.serves(draining.index) || node.ingress.iter().any(|it| it.busy.contains(&task.id));
+        // A proxy outlives its agent, and would send requests to the next task that has the address.
+        let is_silent =
+            |node: &&Node| node.state == NodeState::Suspect && node.ingress.is_some() && state.has_releases();
+        let mut proxies = state.proxy_nodes().chain(state.nodes.values().filter(is_silent));
+        task.serving == Serving::No || !state.is_routed(task) || !proxies.any(has_requests)
     }
-    if !state.is_cluster() {
-        return true;
+
+    fn oldest_of_senders(&mut self, state: &State, task: &Task) -> u64 {
+        let of_cluster = *self.of_cluster.get_or_insert_with(|| oldest_applied(state.nodes.values()));
+        // That node may still publish a port that the service had until now.
+        if of_cluster < state.mesh_changed || uses_mesh(state, task) {
+            return of_cluster;
+        }
+        let of_network = |network: &Network| {
+            let nodes = network.nodes.iter().filter_map(|id| state.nodes.get(id));
+            *self
+                .of_networks
+                .entry((network.name.clone(), network.nodes.len()))
+                .or_insert_with(|| oldest_applied(nodes))
+        };
+        task.networks().filter_map(|name| state.networks.get(name)).map(of_network).min().unwrap_or(u64::MAX)
     }
-    let meshed = uses_mesh(state, task);
-    let networks: Vec<&Network> = task.networks().filter_map(|name| state.networks.get(name)).collect();
-    state.nodes.iter().all(|(id, node)| {
-        // Also nodes that may still publish a port that the service had until now.
-        let sends =
-            || meshed || node.applied < state.mesh_changed || networks.iter().any(|network| network.nodes.contains(id));
-        node.state != NodeState::Ready || node.applied >= draining.index || !sends()
-    })
+}
+
+fn oldest_applied<'s>(nodes: impl Iterator<Item = &'s Node>) -> u64 {
+    nodes.filter(|node| node.state == NodeState::Ready).map(|node| node.applied).min().unwrap_or(u64::MAX)
 }
 
 /// Whether a task is a backend of ports that every node publishes, or of routes.
@@ -305,17 +327,17 @@ fn mac_of(address: IpAddr) -> String {
 
 /// A node's place in the mesh; `None` = its address is unknown, or it is down and another node has its address by now. That happens when a
 /// host was reinstalled: it is a new node, and the old one is listed until it is removed.
-fn mesh_peer(state: &State, id: &NodeId) -> Option<MeshPeer> {
-    let node = state.nodes.get(id)?;
-    let underlay = node.facts.address?;
-    let has_it = |other: &Node| other.state != NodeState::Down && other.facts.address == Some(underlay);
-    if node.state == NodeState::Down && state.nodes.values().any(has_it) {
-        return None;
-    }
+fn mesh_peer(id: &NodeId, node: &Node, is_in_use: impl Fn(IpAddr) -> bool) -> Option<MeshPeer> {
+    let underlay = node.facts.address.filter(|address| node.state != NodeState::Down || !is_in_use(*address))?;
     let [high, low] = node.number.to_be_bytes();
     // 198.18.0.0/15 is reserved for benchmarks (RFC 2544): no host routes it, and containers never use it.
     let address = std::net::Ipv4Addr::new(198, 19, high, low);
     Some(MeshPeer { node: id.clone(), underlay, number: node.number, address })
+}
+
+/// The addresses of the nodes that are not down.
+fn used_addresses(state: &State) -> impl Iterator<Item = IpAddr> {
+    state.nodes.values().filter(|node| node.state != NodeState::Down).filter_map(|node| node.facts.address)
 }
 
 /// Adds the nodes, those of each overlay network, and the standalone containers on it.
@@ -323,7 +345,9 @@ pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
     if !state.is_cluster() {
         return;
     }
-    rows.of(Topic::Nodes).extend(state.nodes.keys().filter_map(|id| mesh_peer(state, id)).map(Row::Node));
+    let used = BTreeSet::from_iter(used_addresses(state));
+    let peers = state.nodes.iter().filter_map(|(id, node)| mesh_peer(id, node, |address| used.contains(&address)));
+    rows.of(Topic::Nodes).extend(peers.map(Row::Node));
     for network in state.networks.values().filter(|network| network.vni.is_some()) {
         let rows = rows.of_network(&network.name);
         rows.extend(network.nodes.iter().cloned().map(Row::Member));
@@ -343,7 +367,11 @@ pub(crate) fn overlay(state: &State, network: &Network, own: &NodeId) -> Option<
 /// How published ports reach tasks on other nodes, without the rows of those.
 pub(crate) fn mesh(state: &State, own: &NodeId) -> Option<MeshAssignment> {
     let udp_port = state.cluster_settings.as_ref()?.overlay_port;
-    Some(MeshAssignment { vni: state.vni_base(), udp_port, own: mesh_peer(state, own), ..MeshAssignment::default() })
+    let own = state
+        .nodes
+        .get(own)
+        .and_then(|node| mesh_peer(own, node, |address| used_addresses(state).any(|it| it == address)));
+    Some(MeshAssignment { vni: state.vni_base(), udp_port, own, ..MeshAssignment::default() })
 }
 
 /// The version of a node's endpoints.

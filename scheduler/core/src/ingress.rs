@@ -228,10 +228,8 @@ impl State {
 
     /// The routes of a service's outdated tasks, the newest version first.
     fn outdated_routes<'s>(&'s self, stack: &'s str, service: &'s str) -> impl Iterator<Item = ServedRoute<'s>> {
-        // Most services have no update, and then none of their tasks is read; nor in a cluster without routes.
-        let has_routes = |_: &u64| self.revisions.values().any(|it| !it.routes.is_empty());
-        let tasks =
-            self.unfinished_generation(stack, service).filter(has_routes).map(|_| self.service_tasks(stack, service));
+        // Most services have no update, and then none of their tasks is read.
+        let tasks = self.unfinished_generation(stack, service).map(|_| self.service_tasks(stack, service));
         let outdated = tasks.into_iter().flatten().filter(|task| self.is_outdated(task));
         let revisions = BTreeSet::from_iter(outdated.map(|task| task.revision)).into_iter().rev();
         revisions.map(|id| &**self.revision(id)).flat_map(move |revision| {

@@ -510,6 +510,9 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
             None => rest.push(task),
         }
     }
+    if rest.is_empty() {
+        return chosen;
+    }
     let spread = &check.revision.spec.deploy.placement.spread;
     let fitting = state.nodes.iter().filter(|(id, node)| check.obstacle(id, node, None).is_none());
     let candidates = fitting.map(|(id, node)| Candidate {

@@ -84,7 +84,7 @@ impl State {
             settling.mark_placement();
         }
         if marks.confirms_drains {
-            settling.mark_draining();
+            settling.confirm_drains();
         }
         marks.touched.iter().for_each(|id| settling.mark_task(id));
         marks.failing.iter().for_each(|stack| settling.mark_relocation(stack));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
 
-use crate::endpoint::{DRAIN_GRACE_MS, drain_limit, is_drain_confirmed};
+use crate::endpoint::{Confirmations, DRAIN_GRACE_MS, drain_limit};
 use crate::gate::{self, Cache, Gate};
 use crate::operation::{Changes, Moment};
 use crate::state::{Draining, Network, NetworkPhase, NodeState, Service, State, Timer, holder_of, leave_network};
@@ -27,6 +27,7 @@ pub(crate) struct Settling<'s> {
     jobs: BTreeSet<(String, String)>,
     placing: bool,
     cache: Cache,
+    confirmations: Confirmations,
 }
 
 impl<'s> Settling<'s> {
@@ -48,6 +49,7 @@ impl<'s> Settling<'s> {
             jobs,
             placing,
             cache,
+            confirmations: Confirmations::default(),
         }
     }
 
@@ -83,6 +85,15 @@ impl<'s> Settling<'s> {
     pub(crate) fn mark_draining(&mut self) {
         let waiting = self.state.draining_tasks.iter().filter_map(|id| self.state.tasks.get(id));
         self.services.extend(waiting.map(|task| (task.stack.clone(), task.service.clone())));
+    }
+
+    /// The same after confirmations of nodes. In a cluster they only bring timers forward, so no task is evaluated.
+    pub(crate) fn confirm_drains(&mut self) {
+        if self.state.is_cluster() && self.state.has_batches() {
+            self.state.draining_tasks.clone().iter().for_each(|id| self.shorten_drain(id));
+        } else {
+            self.mark_draining();
+        }
     }
 
     /// Marks a change of the free resources of nodes.
@@ -275,54 +286,46 @@ impl<'s> Settling<'s> {
 
     fn apply_gate(&mut self, id: &TaskId, gate: Gate) {
         let index = self.state.index;
-        let Some(task) = self.state.tasks.get_mut(id) else { return };
-        let present = Gate {
-            assigned: task.assigned,
-            assigned_generation: task.assigned_generation,
-            released: task.released,
-            unconfirmed_stop: task.unconfirmed_stop,
-            waiting: std::mem::take(&mut task.waiting),
-            blocked: std::mem::take(&mut task.blocked),
-            gone: false,
-            drain: gate.drain,
-            check_at: gate.check_at,
-        };
-        let gate_assigned = gate.assigned;
-        let is_new = present.assigned.is_none() && gate.assigned.is_some();
-        let drains = gate.drain && task.draining.is_none();
-        let affects_others = drains
-            || present.blocked != gate.blocked
-            || present.assigned != gate.assigned
-            || present.assigned_generation != gate.assigned_generation
-            || present.released != gate.released;
-        if present != gate {
-            task.changed = index;
+        let Some(task) = self.state.tasks.get(id) else { return };
+        let Gate {
+            assigned,
+            assigned_generation,
+            released,
+            unconfirmed_stop,
+            waiting,
+            blocked,
+            gone: _,
+            drain,
+            check_at,
+        } = gate;
+        let (former, was_draining) = (task.assigned, task.draining.is_some());
+        let has_advanced = (former, task.assigned_generation, task.released, &task.blocked)
+            != (assigned, assigned_generation, released, &blocked);
+        // An unchanged task is not written: that would copy it.
+        if (has_advanced || task.unconfirmed_stop != unconfirmed_stop || task.waiting != waiting)
+            && let Some(task) = self.state.tasks.get_mut(id)
+        {
+            (task.assigned, task.assigned_generation, task.released) = (assigned, assigned_generation, released);
+            (task.unconfirmed_stop, task.waiting, task.blocked, task.changed) =
+                (unconfirmed_stop, waiting, blocked, index);
         }
-        task.assigned = gate.assigned;
-        task.assigned_generation = gate.assigned_generation;
-        task.released = gate.released;
-        task.unconfirmed_stop = gate.unconfirmed_stop;
-        task.waiting = gate.waiting;
-        task.blocked = gate.blocked;
-        let is_settled = gate::is_settled(task);
+        let task = &self.state.tasks[id];
         if let Some(stack) = self.state.stacks.get_mut(&task.stack) {
-            stack.note_settled(task, is_settled);
+            stack.note_settled(task, gate::is_settled(task));
         }
-        if gate.drain || task.draining.is_some() {
-            self.drain(id, gate.drain);
+        if drain || was_draining {
+            self.drain(id, drain);
         }
-        if let Some(at) = gate.check_at {
+        if let Some(at) = check_at {
             self.state.set_timer(at, Timer::Task(id.clone()));
         }
-        if is_new {
+        if former.is_none() && assigned.is_some() {
             self.assign(id);
         }
-        if present.assigned != gate_assigned
-            && matches!(gate_assigned, Some(DesiredTask::Stopped | DesiredTask::Removed))
-        {
+        if former != assigned && matches!(assigned, Some(DesiredTask::Stopped | DesiredTask::Removed)) {
             self.state.note_removed_task(id);
         }
-        if affects_others {
+        if has_advanced || drain && !was_draining {
             self.mark_others(id);
         }
     }
@@ -330,24 +333,26 @@ impl<'s> Settling<'s> {
     /// Starts to drain a task, or returns it to load balancing if it is to run after all.
     fn drain(&mut self, id: &TaskId, wanted: bool) {
         let (index, time) = (self.state.index, self.state.time);
-        let limit = self.state.tasks.get(id).map_or(0, |task| drain_limit(self.state, task));
-        let Some(task) = self.state.tasks.get_mut(id) else { return };
+        let Some(task) = self.state.tasks.get(id) else { return };
         if wanted {
-            let service = (task.stack.clone(), task.service.clone());
             if task.draining.is_none() {
-                let deadline = time.saturating_add(limit);
-                task.draining = Some(Draining { index, deadline });
+                let deadline = time.saturating_add(drain_limit(self.state, task));
+                self.services.insert((task.stack.clone(), task.service.clone()));
+                self.state
+                    .tasks
+                    .get_mut(id)
+                    .into_iter()
+                    .for_each(|task| task.draining = Some(Draining { index, deadline }));
                 self.state.set_timer(deadline, Timer::Task(id.clone()));
-                self.services.insert(service);
             }
             self.shorten_drain(id);
             // Also a task that was already drained before it had to wait for something else.
             self.state.draining_tasks.insert(id.clone());
-        } else if !wanted && task.draining.is_some() {
+        } else if task.draining.is_some() {
             // A task that is being restarted returns only after its restart.
             let restarts = task.assigned_generation > task.status.restart_generation;
             if matches!(task.desired, DesiredTask::Running | DesiredTask::Paused | DesiredTask::Created) && !restarts {
-                task.draining = None;
+                self.state.tasks.get_mut(id).into_iter().for_each(|task| task.draining = None);
             }
             self.state.draining_tasks.remove(id);
         }
@@ -358,7 +363,9 @@ impl<'s> Settling<'s> {
         // On a single host only the proxy drains, and it knows when its last request has ended.
         let deadline = self.state.time.saturating_add(if self.state.is_cluster() { DRAIN_GRACE_MS } else { 0 });
         let Some(task) = self.state.tasks.get(id) else { return };
-        if task.draining.is_none_or(|draining| draining.deadline <= deadline) || !is_drain_confirmed(self.state, task) {
+        if task.draining.is_none_or(|draining| draining.deadline <= deadline)
+            || !self.confirmations.has_drained(self.state, task)
+        {
             return;
         }
         if let Some(draining) = self.state.tasks.get_mut(id).and_then(|task| task.draining.as_mut()) {

@@ -192,9 +192,7 @@ async fn send_updates(
                         return Ok("the node has opened another session");
                     }
                     let parts = assignments.borrow_and_update().clone();
-                    for frame in sender.frames(&parts, rows)? {
-                        session::write_bytes(&mut writer, &frame).await?;
-                    }
+                    session::write_frames(&mut writer, &sender.frames(&parts, rows)?).await?;
                 }
             }
         }

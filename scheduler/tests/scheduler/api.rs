@@ -332,3 +332,11 @@ fn events_are_streamed_from_an_index_on() {
         assert!(body.is_empty());
     });
 }
+
+#[tokio::test]
+async fn report_that_the_log_could_not_read_again_is_refused() {
+    let report = NodeReport::Facts(NodeFacts { hostname: "x".repeat(32 << 20), ..NodeFacts::default() });
+    let command = orch_core::Command::Report { node: "node".into(), turn: orch_core::ReportOrder::default(), report };
+    let refusal = Plane::start().await.control.propose(command).await.expect_err("it is too large");
+    assert_eq!(refusal.to_string(), "the change is larger than 31 MiB");
+}
