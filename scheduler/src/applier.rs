@@ -156,7 +156,9 @@ impl Applier {
         let state = self.shared.state.read().clone();
         let term = self.term;
         let building = spawn("raft-snapshot", move || {
-            let bytes = encode_snapshot(state.index, term, &state).into();
+            let bytes = Bytes::from(encode_snapshot(state.index, term, &state));
+            // Not on raft's thread: a log file may wait for a busy disk.
+            tracing::info!(index = state.index, bytes = bytes.len(), "snapshot taken");
             let _ = events.send(Message::Built { index: state.index, term, members: state.members.clone(), bytes });
         });
         if let Err(error) = building {

@@ -70,13 +70,14 @@ async fn lead(control: &Control) {
             }
         }
         let next = times.iter().filter(|(at, _)| *at > now).map(|(at, _)| Duration::from_millis(at - now)).min();
+        let pause = READ_INTERVAL.max(control.read(crate::pace::round_interval));
         tokio::select! {
             Some(ended) = orders.join_next_with_id() => {
                 let (id, pause) = ended.unwrap_or_else(|error| (error.id(), Some(RENEWAL_CHECK_INTERVAL)));
                 checks.extend(running.remove(&id).zip(pause.map(|it| now_ms() + it.as_millis() as u64)));
             }
             () = tokio::time::sleep(next.unwrap_or_default().min(CLOCK_CHECK_INTERVAL)), if next.is_some() => {}
-            changed = async { tokio::time::sleep(READ_INTERVAL).await; applied.changed().await } => if changed.is_err() { return },
+            changed = async { tokio::time::sleep(pause).await; applied.changed().await } => if changed.is_err() { return },
         }
     }
 }

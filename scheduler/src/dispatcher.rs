@@ -51,25 +51,26 @@ impl Dispatcher {
     /// Sends a node its assignments from now on. While changes wait, it gets the first one with their round.
     pub(crate) fn connect(&mut self, state: &State, node: NodeId, session: Session) {
         if self.pending.is_empty() {
-            self.send(state, &node, &session);
+            Self::send(state, &node, &session, |node| self.assignments.parts_of(state, node));
         }
         self.sessions.insert(node, session);
     }
 
     fn send_all(&mut self, state: &State) {
         self.sessions.retain(|_, session| !session.is_closed());
-        let sent = self.sessions.iter().filter(|(node, session)| self.send(state, node, session)).count();
+        let parts_of = self.assignments.parts_of_many(state);
+        let sent = self.sessions.iter().filter(|(node, session)| Self::send(state, node, session, &parts_of)).count();
         let share = sent as f64 / self.sessions.len().max(1) as f64;
         self.next_round = pace::next_round(state, share, self.next_round, Instant::now());
     }
 
     /// Returns whether the assignment is new to the node.
-    fn send(&self, state: &State, node: &NodeId, session: &Session) -> bool {
+    fn send(state: &State, node: &NodeId, session: &Session, parts_of: impl Fn(&NodeId) -> Parts) -> bool {
         // A node that has not reported its facts yet has no assignment.
         if !state.nodes.contains_key(node) {
             return false;
         }
-        let parts = self.assignments.parts_of(state, node);
+        let parts = parts_of(node);
         // Most of a node's reports do not change its assignment, and then it is not notified.
         session.send_if_modified(|sent| {
             let is_new = sent.version == 0 || !parts.repeats(sent);

@@ -281,10 +281,7 @@ impl Driver {
                 self.replica.full(number, why);
             }
             Message::Applied(applied) => self.replica.applied(applied),
-            Message::Built { index, term, members, bytes } => {
-                tracing::info!(index, bytes = bytes.len(), "snapshot taken");
-                self.replica.built(index, term, &members, bytes);
-            }
+            Message::Built { index, term, members, bytes } => self.replica.built(index, term, &members, bytes),
             Message::Checked { index, members } => self.replica.checked(index, members.as_ref()),
             Message::Failed(error) => return Err(error),
             Message::Shutdown(done) => {

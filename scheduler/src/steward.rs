@@ -108,7 +108,11 @@ pub async fn run(control: Control, seen: impl Fn(&NodeId, Instant) -> Observatio
         let mut rest = next;
         for command in commands {
             match control.propose(command).await {
-                Ok(_) | Err(ProposeError::Refused(_)) => rest = Some(Duration::ZERO),
+                Ok(_) | Err(ProposeError::Refused(_)) => {
+                    rest = Some(
+                        NODE_POLL_INTERVAL.min(control.read(|state| crate::pace::entry_pause(state, began.elapsed()))),
+                    )
+                }
                 Err(ProposeError::Gone(_)) => return,
                 Err(_) => rest = Some(COMMAND_RETRY_DELAY),
             }

@@ -87,6 +87,10 @@ impl ObservedStack {
         self.known = true;
         match change {
             StackChange::Stack { stack } => self.replace(*stack),
+            StackChange::Update { service, update, .. } => {
+                self.services.entry(service).and_modify(|it| it.update = Some(*update));
+                Vec::new()
+            }
             StackChange::Task { task, .. } => {
                 let step = traced_step(&task);
                 self.tasks.insert(task.id.clone(), *task);

@@ -580,6 +580,15 @@ pub enum StackChange {
         /// The stack.
         stack: Box<StackView>,
     },
+    /// A rolling update has advanced. Only the lines of a request have it; `watch` sends `stack`.
+    Update {
+        /// Index of the state.
+        index: u64,
+        /// The name of its service.
+        service: String,
+        /// The update.
+        update: Box<UpdateView>,
+    },
     /// A task is new or has changed.
     Task {
         /// Index of the state.

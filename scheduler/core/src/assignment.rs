@@ -3,8 +3,9 @@
 mod names;
 mod task;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use orch_spec::assignment::{
     Assignment, NetworkAssignment, NodeId, Parts, Row, TaskAssignment, Topic, VolumeAssignment, VolumeReports,
@@ -12,13 +13,13 @@ use orch_spec::assignment::{
 use orch_spec::network_option;
 
 use self::names::StackNames;
-use self::task::TaskInputs;
+use self::task::{ServiceInputs, StackInputs, TaskInputs};
 use crate::address::Pool;
 use crate::operation::Changes;
 use crate::settle::is_leaving;
-use crate::state::{Network, State, Volume};
+use crate::state::{Network, State, TaskIndex, Volume};
 use crate::tables::{Rows, Tables};
-use crate::{endpoint, ingress};
+use crate::{endpoint, ingress, restart};
 
 /// The assignments of all nodes. A change in one stack costs nothing in the others, and only tasks whose inputs differ are derived again.
 #[derive(Debug, Clone, Default)]
@@ -34,11 +35,26 @@ pub struct Assignments {
 /// What a stack has added to the assignments.
 #[derive(Debug, Clone, Default)]
 struct DerivedStack {
-    /// By creation number.
-    tasks: BTreeMap<u64, TaskInputs>,
+    inputs: Option<Arc<StackInputs>>,
+    /// Those with tasks.
+    services: BTreeMap<String, DerivedService>,
     names: StackNames,
     service_rows: Rows,
     routes: ingress::Part,
+}
+
+#[derive(Debug, Clone, Default)]
+struct DerivedService {
+    inputs: Option<ServiceInputs>,
+    /// As in [`TaskIndex::with_ranks`].
+    tasks: Vec<((u32, u64), TaskInputs)>,
+}
+
+/// At least the networks and volumes that name a node, in the order of their names.
+#[derive(Default)]
+struct Objects<'s> {
+    networks: Vec<&'s Network>,
+    volumes: Vec<&'s Volume>,
 }
 
 impl Assignments {
@@ -65,26 +81,65 @@ impl Assignments {
     }
 
     fn refresh_stack(&mut self, state: &State, name: &str) {
-        let DerivedStack { mut tasks, mut names, service_rows: former_rows, .. } =
+        let DerivedStack { inputs, services: mut former, mut names, service_rows: former_rows, .. } =
             self.stacks.remove(name).unwrap_or_default();
-        let (mut present, mut service_rows) = (Vec::new(), Rows::default());
-        TaskInputs::visit(state, name, tasks.values().next().map(|it| it.stack.clone()), |inputs| {
-            let sequence = inputs.task.sequence;
-            present.push(sequence);
-            self.replace_task(&mut names, tasks.get(&sequence), Some(&inputs));
-            tasks.insert(sequence, inputs);
-        });
-        present.sort_unstable();
-        for (_, gone) in tasks.extract_if(.., |sequence, _| present.binary_search(sequence).is_err()) {
-            self.replace_task(&mut names, Some(&gone), None);
+        let (mut services, mut service_rows) = (BTreeMap::new(), Rows::default());
+        let record = state.stacks.get(name);
+        let inputs = record.map(|record| StackInputs::new(state, record, inputs));
+        let mut gone = Vec::new();
+        if let Some((record, of_stack)) = record.zip(inputs.as_ref()) {
+            let awaited = restart::awaited(state, name);
+            for (service, ids) in &record.tasks {
+                let inputs =
+                    ServiceInputs::new(state, (record, of_stack.clone()), service, awaited.contains(service.as_str()));
+                let derived = services.entry(service.clone()).or_insert(former.remove(service).unwrap_or_default());
+                gone.extend(self.refresh_service(state, (inputs, ids), derived, &mut names));
+            }
         }
-        names.write_rows(&mut self.tables);
+        for (_, task) in former.into_values().flat_map(|it| it.tasks).chain(gone) {
+            self.replace_task(&mut names, Some(&task), None);
+        }
         endpoint::add_services(state, name, &mut service_rows);
         self.tables.replace(&former_rows, &service_rows);
-        if state.stacks.contains_key(name) {
-            let routes = ingress::of_stack(state, name, tasks.values().map(|it| &*it.revision));
-            self.stacks.insert(name.to_owned(), DerivedStack { tasks, names, service_rows, routes });
+        if record.is_some() {
+            let routes =
+                ingress::of_stack(state, name, services.values().flat_map(|it| &it.tasks).map(|(_, it)| &*it.revision));
+            self.stacks.insert(name.to_owned(), DerivedStack { inputs, services, names, service_rows, routes });
         }
+    }
+
+    /// Returns the tasks that are gone.
+    fn refresh_service(
+        &mut self,
+        state: &State,
+        (inputs, ids): (ServiceInputs, &TaskIndex),
+        derived: &mut DerivedService,
+        names: &mut StackNames,
+    ) -> Vec<((u32, u64), TaskInputs)> {
+        let (is_unchanged, mut gone) = (derived.inputs.as_ref() == Some(&inputs), Vec::new());
+        let mut former = std::mem::replace(&mut derived.tasks, Vec::with_capacity(ids.len())).into_iter().peekable();
+        for (rank, task) in ids.with_ranks().filter_map(|(rank, id)| Some((rank, state.tasks.get_shared(id)?))) {
+            gone.extend(std::iter::from_fn(|| former.next_if(|(other, _)| *other < rank)));
+            let present = match former.next_if(|(other, _)| *other == rank).map(|(_, it)| it) {
+                Some(former) if is_unchanged && former.are_current(task) => {
+                    debug_assert_eq!(
+                        former,
+                        TaskInputs::new(state, &inputs, task),
+                        "an input is missing in `is_self_contained`"
+                    );
+                    former
+                }
+                former => {
+                    let present = TaskInputs::new(state, &inputs, task);
+                    self.replace_task(names, former.as_ref(), Some(&present));
+                    present
+                }
+            };
+            derived.tasks.push((rank, present));
+        }
+        derived.inputs = Some(inputs);
+        gone.extend(former);
+        gone
     }
 
     fn replace_task(&mut self, names: &mut StackNames, former: Option<&TaskInputs>, present: Option<&TaskInputs>) {
@@ -93,7 +148,7 @@ impl Assignments {
         }
         let [former_rows, rows] = [former, present].map(|it| it.map(TaskInputs::rows).unwrap_or_default());
         self.tables.replace(&former_rows, &rows);
-        names.replace(former, present);
+        names.replace(former, present, &mut self.tables);
         if let Some(TaskInputs { task, .. }) = former
             && let Some(node) = &task.node
             && let Some(tasks) = self.tasks.get_mut(node)
@@ -117,11 +172,33 @@ impl Assignments {
 
     /// The same in parts. That copies nothing of the node's tables.
     pub fn parts_of(&self, state: &State, node: &NodeId) -> Parts {
-        let here = state.networks.values().filter(|network| network.nodes.contains(node));
+        self.parts_with(
+            state,
+            node,
+            &Objects { networks: state.networks.values().collect(), volumes: state.volumes.values().collect() },
+        )
+    }
+
+    /// The same for many nodes. It reads each network and volume once, and not for each node.
+    pub fn parts_of_many<'s>(&'s self, state: &'s State) -> impl Fn(&NodeId) -> Parts {
+        let mut all = BTreeMap::from_iter(state.nodes.keys().map(|node| (node, Objects::default())));
+        for network in state.networks.values() {
+            network.nodes.iter().for_each(|node| all.entry(node).or_default().networks.push(network));
+        }
+        for volume in state.volumes.values() {
+            let nodes = BTreeSet::from_iter(volume.nodes.iter().chain(&volume.pinned).chain(volume.retired.keys()));
+            nodes.into_iter().for_each(|node| all.entry(node).or_default().volumes.push(volume));
+        }
+        move |node| self.parts_with(state, node, all.get(node).unwrap_or(&Objects::default()))
+    }
+
+    fn parts_with(&self, state: &State, node: &NodeId, objects: &Objects<'_>) -> Parts {
+        let (here, volumes) = (objects.networks.iter().copied(), || objects.volumes.iter().copied());
+        let here = here.filter(|network| network.nodes.contains(node));
         let (leaving, staying): (Vec<&Network>, Vec<&Network>) = here.partition(|network| is_leaving(network));
-        let volumes = state.volumes.values().filter(|volume| volume.nodes.contains(node));
+        let assigned = volumes().filter(|volume| volume.nodes.contains(node));
         let (removed, kept): (Vec<&Volume>, Vec<&Volume>) =
-            volumes.partition(|volume| volume.removing && volume.users.is_empty());
+            assigned.partition(|volume| volume.removing && volume.users.is_empty());
         let copies = state.nodes.get(node).and_then(|node| node.volumes.as_ref());
         let is_kept = |volume: &&Volume| {
             !volume.nodes.contains(node) && (!volume.users.is_empty() || state.stacks.contains_key(&volume.stack))
@@ -146,9 +223,9 @@ impl Assignments {
                 .into_iter()
                 .flat_map(|it| it.anonymous_volumes.keys().cloned())
                 .collect(),
-            volumes_with_data: state.volumes.values().filter(has_data).map(|volume| volume.name.clone()).collect(),
+            volumes_with_data: volumes().filter(has_data).map(|volume| volume.name.clone()).collect(),
             encryption: state.encryption_of(node),
-            retired_volumes: state.volumes.values().filter_map(retired).collect(),
+            retired_volumes: volumes().filter_map(retired).collect(),
             volume_reports: match copies {
                 _ if !state.follows_stamps() => VolumeReports::None,
                 None => VolumeReports::All,

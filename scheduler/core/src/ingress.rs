@@ -229,8 +229,9 @@ impl State {
     /// The routes of a service's outdated tasks, the newest version first.
     fn outdated_routes<'s>(&'s self, stack: &'s str, service: &'s str) -> impl Iterator<Item = ServedRoute<'s>> {
         // Most services have no update, and then none of their tasks is read.
-        let tasks = self.unfinished_generation(stack, service).map(|_| self.service_tasks(stack, service));
-        let outdated = tasks.into_iter().flatten().filter(|task| self.is_outdated(task));
+        let older =
+            |generation| self.service_tasks(stack, service).filter(move |it| !it.one_off && it.generation < generation);
+        let outdated = self.unfinished_generation(stack, service).into_iter().flat_map(older);
         let revisions = BTreeSet::from_iter(outdated.map(|task| task.revision)).into_iter().rev();
         revisions.map(|id| &**self.revision(id)).flat_map(move |revision| {
             revision.routes.iter().map(move |route| ServedRoute { stack, service, revision, route })

@@ -29,11 +29,11 @@ pub(crate) fn awaited<'s>(state: &'s State, stack: &str) -> BTreeSet<&'s str> {
     dependency::awaited(services.map(|service| &*state.revision(service.revision).spec))
 }
 
-/// The policy of a task's service if its file has none; `awaited`: see [`awaited`].
-pub(crate) fn default_policy(state: &State, task: &Task, awaited: &BTreeSet<&str>) -> Option<EffectiveRestart> {
+/// The policy of a task's service if its file has none; `is_awaited`: see [`awaited`].
+pub(crate) fn default_policy(state: &State, task: &Task, is_awaited: bool) -> Option<EffectiveRestart> {
     let is_old_end = task.ended_before_default == Some(task.assigned_generation);
     let spec = &state.revision(task.revision).spec;
-    let applies = !task.one_off && !is_old_end && applies(state, spec, awaited.contains(task.service.as_str()));
+    let applies = !task.one_off && !is_old_end && applies(state, spec, is_awaited);
     applies.then_some(DEFAULT_POLICY)
 }
 

@@ -2,7 +2,7 @@
 //! a look at the updates and requests in progress.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -54,6 +54,10 @@ impl ReportQueue {
             tokio::time::sleep(delay).await;
         }
         let (reports, mut replies) = self.0.take_round(MAX_ENTRY_BYTES);
+        if reports.is_empty() {
+            return;
+        }
+        let began = Instant::now();
         let deliveries = tokio::select! {
             deliveries = propose_all(&leader, reports) => deliveries,
             // The nodes repeat their reports in their next sessions.
@@ -61,6 +65,9 @@ impl ReportQueue {
         };
         for (reply, delivery) in replies.into_iter().zip(deliveries) {
             let _ = reply.send(delivery);
+        }
+        if !delay.is_zero() {
+            tokio::time::sleep(leader.control.read(|state| crate::pace::entry_pause(state, began.elapsed()))).await;
         }
     }
 }

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use orch_api::control::{Event as EventView, StackChange};
-use orch_core::{Event, Stack, State};
+use orch_core::{Event, Service, Stack, State};
 use orch_spec::assignment::{NetworkName, TaskId};
 
 use super::view;
 
 /// The client of a stack with up to so many tasks sees every step.
 const MAX_UNPACED_TASKS: usize = 500;
-/// Each step of an update sends the whole stack. This is ten times what a task then costs manager and client.
+/// A step of an update may send the whole stack. This is ten times what a task then costs manager and client.
 const PAUSE_PER_TASK: Duration = Duration::from_micros(500);
 /// A user would take a longer pause for a hang.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -32,9 +32,24 @@ pub struct StackTail {
     unreachable: BTreeSet<TaskId>,
     /// While the stack is updated: the tasks of the other stacks that are, too. Their clients share the manager.
     other_updated_tasks: usize,
+    /// For a client that knows [`StackChange::Update`].
+    outline: Option<Outline>,
+}
+
+/// What a client needs the whole stack for: its services without the progress of their updates, its files, and whether it is being removed.
+type Outline = (Vec<(String, Service)>, Vec<String>, bool);
+
+fn outline(stack: &Stack) -> Outline {
+    let services = stack.services.iter().map(|(name, it)| (name.clone(), it.without_progress()));
+    (services.collect(), stack.files.clone(), stack.removing.is_some())
 }
 
 impl StackTail {
+    /// For the progress of a request: a step of an update does not send the whole stack.
+    pub(super) fn of_request() -> Self {
+        Self { outline: Some(Outline::default()), ..Self::default() }
+    }
+
     /// How long to wait before the next lines, unless they are the last.
     pub(super) fn pause(&self) -> Option<Duration> {
         let paced = (self.tasks.len() + self.other_updated_tasks).checked_sub(MAX_UNPACED_TASKS)?;
@@ -61,12 +76,20 @@ impl StackTail {
             volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
             replicas_of_global: view::replicas_of_global(state, name),
             unreachable: unreachable.map(|task| task.id.clone()).collect(),
+            outline: self.outline.as_ref().map(|_| outline(stack)),
             other_updated_tasks: updated_tasks(stack)
                 .map_or(0, |own| state.stacks.values().filter_map(updated_tasks).sum::<usize>() - own),
         };
         let former = std::mem::replace(self, now);
+        let is_step = self.outline.is_some() && self.outline == former.outline && updated_tasks(stack).is_some();
         match former.index {
-            Some(since) if stack.changed <= since && former.replicas_of_global == self.replicas_of_global => {
+            Some(since)
+                if (stack.changed <= since || is_step) && former.replicas_of_global == self.replicas_of_global =>
+            {
+                for (service, record) in stack.services.iter().filter(|_| stack.changed > since) {
+                    let update = record.rollout.as_ref().map(|it| Box::new(view::update(it)));
+                    lines.extend(update.map(|update| StackChange::Update { index, service: service.clone(), update }));
+                }
                 let node_changed = |id| former.unreachable.contains(id) != self.unreachable.contains(id);
                 let tasks = state.stack_tasks(name).filter(|task| task.changed > since || node_changed(&task.id));
                 lines.extend(tasks.map(|task| StackChange::Task { index, task: Box::new(view::task(state, task)) }));

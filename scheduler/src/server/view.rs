@@ -189,7 +189,7 @@ fn ports(service: &Service, task: Option<&Task>) -> Vec<PortAssignment> {
 }
 
 /// A rolling update.
-fn update(rollout: &Rollout) -> UpdateView {
+pub(super) fn update(rollout: &Rollout) -> UpdateView {
     UpdateView {
         state: rollout.state.as_str().into(),
         message: rollout.message.clone(),

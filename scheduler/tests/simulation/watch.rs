@@ -183,6 +183,7 @@ fn take(copy: &mut Option<StackView>, change: StackChange) {
             stack.volumes.retain(|other| other.name != volume.name);
             stack.volumes.push(*volume);
         }
+        StackChange::Update { .. } => panic!("released clients of `watch` do not know this line"),
         StackChange::VolumeRemoved { name, .. } => stack.volumes.retain(|volume| volume.name != name),
         StackChange::Removed { .. } => *copy = None,
     }

@@ -26,53 +26,53 @@ type Candidate = (Rank, Option<IpAddr>);
 /// The names of one stack.
 #[derive(Debug, Clone, Default)]
 pub(super) struct StackNames {
-    /// Sorted, and repeated for each task that offers the same.
-    candidates: BTreeMap<Name, Vec<Candidate>>,
-    /// What the tables have of the names that have changed since [`StackNames::write_rows`].
-    written: BTreeMap<Name, BTreeSet<Option<IpAddr>>>,
+    /// Sorted, each with the number of tasks that offer it.
+    candidates: BTreeMap<Name, Vec<(Candidate, usize)>>,
 }
 
 impl StackNames {
-    /// Replaces the candidates of one task.
-    pub(super) fn replace(&mut self, former: Option<&TaskInputs>, present: Option<&TaskInputs>) {
+    /// Replaces the candidates of one task, and the rows that follow from them.
+    pub(super) fn replace(&mut self, former: Option<&TaskInputs>, present: Option<&TaskInputs>, tables: &mut Tables) {
         let [former, present] = [former, present].map(|it| it.map(candidates).unwrap_or_default());
-        for (name, candidate) in former.difference(&present) {
-            let all = self.edit(name);
-            if let Ok(place) = all.binary_search(candidate) {
-                all.remove(place);
-            }
-        }
         for (name, candidate) in present.difference(&former) {
-            let all = self.edit(name);
-            all.insert(all.partition_point(|other| other <= candidate), *candidate);
-        }
-    }
-
-    fn edit(&mut self, name: &Name) -> &mut Vec<Candidate> {
-        let all = self.candidates.entry(name.clone()).or_default();
-        self.written.entry(name.clone()).or_insert_with(|| chosen(all));
-        all
-    }
-
-    /// Brings the rows of the changed names up to date.
-    pub(super) fn write_rows(&mut self, tables: &mut Tables) {
-        for (name, former) in std::mem::take(&mut self.written) {
-            let present = chosen(&self.candidates[&name]);
-            if present.is_empty() {
-                self.candidates.remove(&name);
+            let all = self.candidates.entry(name.clone()).or_default();
+            match all.binary_search_by_key(candidate, |(it, _)| *it) {
+                Ok(place) => all[place].1 += 1,
+                Err(place) => {
+                    let [shown, hidden] = effect(*candidate, all);
+                    write_rows(name, shown, hidden, tables);
+                    all.insert(place, (*candidate, 1));
+                }
             }
-            let (topic, name) = (Topic::Network(name.0), name.1);
-            present.difference(&former).for_each(|address| tables.add(&topic, Row::Name(name.clone(), *address)));
-            former.difference(&present).for_each(|address| tables.remove(&topic, Row::Name(name.clone(), *address)));
+        }
+        for (name, candidate) in former.difference(&present) {
+            let Some(all) = self.candidates.get_mut(name) else { continue };
+            let Ok(place) = all.binary_search_by_key(candidate, |(it, _)| *it) else { continue };
+            all[place].1 -= 1;
+            if all[place].1 == 0 {
+                all.remove(place);
+                let [shown, hidden] = effect(*candidate, all);
+                write_rows(name, hidden, shown, tables);
+            }
+            if all.is_empty() {
+                self.candidates.remove(name);
+            }
         }
     }
 }
 
-/// The addresses of a name, and `None` if it exists at all.
-fn chosen(candidates: &[Candidate]) -> BTreeSet<Option<IpAddr>> {
-    let Some((best, _)) = candidates.first() else { return BTreeSet::new() };
-    let addresses = candidates.iter().take_while(|(rank, _)| rank == best).map(|(_, address)| *address);
-    [None].into_iter().chain(addresses).collect()
+/// The addresses that a candidate shows beside the others of its name, and those that it hides. `None` makes the name exist.
+fn effect((rank, address): Candidate, others: &[(Candidate, usize)]) -> [Vec<Option<IpAddr>>; 2] {
+    let own = address.map(Some).into_iter();
+    let Some(((best, _), _)) = others.first() else { return [own.chain([None]).collect(), Vec::new()] };
+    let hidden = others.iter().take_while(|((other, _), _)| rank < *best && other == best);
+    [own.filter(|_| rank <= *best).collect(), hidden.filter_map(|((_, address), _)| address.map(Some)).collect()]
+}
+
+fn write_rows((network, name): &Name, added: Vec<Option<IpAddr>>, removed: Vec<Option<IpAddr>>, tables: &mut Tables) {
+    let topic = || Topic::Network(network.clone());
+    added.into_iter().for_each(|address| tables.add(&topic(), Row::Name(name.clone(), address)));
+    removed.into_iter().for_each(|address| tables.remove(&topic(), Row::Name(name.clone(), address)));
 }
 
 /// The rank of a task's own addresses; `None` = it is not reachable by its names.

@@ -7,12 +7,14 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, EndpointAssignment, NodeFacts, PreStart, TaskAssignment, TaskNetwork, Topic};
+use orch_spec::assignment::{
+    DesiredTask, EndpointAssignment, NetworkName, NodeFacts, PreStart, TaskAssignment, TaskNetwork, Topic,
+};
 use orch_spec::model::{EffectiveRestart, EndpointMode};
 
-use crate::state::{Revision, Service, Serving, State, Task};
+use crate::state::{Network, Revision, Service, Serving, Stack, State, Task};
 use crate::tables::Rows;
-use crate::{endpoint, pre_start, restart};
+use crate::{endpoint, pre_start, restart, rules};
 
 /// A shared value, which a comparison reads only if the addresses differ.
 #[derive(Debug, Clone)]
@@ -40,6 +42,8 @@ pub(super) struct TaskInputs {
     pub(super) stack: Arc<StackInputs>,
     /// One for each of the task's endpoints.
     pub(super) endpoints: Vec<EndpointInputs>,
+    /// All of this follows from the task and its [`ServiceInputs`]: nothing from volumes, nodes, other networks or other tasks.
+    is_self_contained: bool,
     /// Every node publishes ports of its service.
     has_mesh_ports: bool,
     /// No task of its service is ready. A busy node may also become suspect, so healthy tasks on such nodes are better than none.
@@ -75,38 +79,95 @@ pub(super) struct EndpointInputs {
     remote_addresses: [Option<IpAddr>; 2],
 }
 
-impl TaskInputs {
-    /// Visits those of all tasks of a stack. They share `former` if that is unchanged, so no comparison reads it.
-    pub(super) fn visit(state: &State, name: &str, former: Option<Arc<StackInputs>>, mut visit: impl FnMut(Self)) {
-        let Some(record) = state.stacks.get(name) else { return };
+/// The inputs that all tasks of a service share.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct ServiceInputs {
+    stack: Arc<StackInputs>,
+    rules: u32,
+    key: String,
+    record: Option<Service>,
+    is_awaited: bool,
+    /// See [`TaskInputs::is_last`].
+    is_last: bool,
+    /// The networks of its present version, each with its stack and the service's virtual addresses.
+    networks: BTreeMap<NetworkName, (String, [Option<IpAddr>; 2])>,
+}
+
+impl StackInputs {
+    /// It is `former` if that is unchanged, so no comparison reads it.
+    pub(super) fn new(state: &State, record: &Stack, former: Option<Arc<Self>>) -> Arc<Self> {
         let (is_cluster, is_copy) = (state.is_cluster(), record.data.copy.is_some());
-        let copy_links = if is_copy { copy_links(state, name) } else { BTreeMap::new() };
-        let stack = Arc::new(StackInputs { is_cluster, is_copy, files: Arc::new(record.files.clone()), copy_links });
-        let stack = former.filter(|former| *former == stack).unwrap_or(stack);
-        let awaited = restart::awaited(state, name);
-        for (service, ids) in &record.tasks {
-            let (key, service) = (endpoint::service_key(name, service), record.services.get(service));
-            let tasks = Vec::from_iter(ids.iter().filter_map(|id| state.tasks.get_shared(id)));
-            let is_last = tasks.iter().all(|task| task.one_off || task.serving != Serving::Ready);
-            for task in tasks {
-                let endpoint = |it| EndpointInputs::new(state, &stack, (&key, service), task, it);
-                let updates = service.and_then(|it| it.auto_updates.as_ref());
-                visit(Self {
-                    task: Shared(task.clone()),
-                    revision: Shared(state.revision(task.revision).clone()),
-                    stack: stack.clone(),
-                    endpoints: task.endpoints().iter().map(endpoint).collect(),
-                    has_mesh_ports: is_cluster && service.is_some_and(|it| !it.mesh_ports.is_empty()),
-                    is_last: is_last && task.serving == Serving::Unready,
-                    must_stop: state.has_data_elsewhere(task) || is_unguarded(state, task),
-                    bequeaths_volumes: task.assigned == Some(DesiredTask::Removed) && state.bequeaths_volumes(task),
-                    image_digest: updates.and_then(|it| Some(it.image(&task.image_id)?.digest.clone())),
-                    route_ports: state.route_ports(task),
-                    pre_start: pre_start::steps(state, task),
-                    default_restart: restart::default_policy(state, task, &awaited),
-                });
-            }
+        let copy_links = if is_copy { copy_links(state, &record.name) } else { BTreeMap::new() };
+        let stack = Arc::new(Self { is_cluster, is_copy, files: Arc::new(record.files.clone()), copy_links });
+        former.filter(|former| *former == stack).unwrap_or(stack)
+    }
+}
+
+impl ServiceInputs {
+    /// `is_awaited`: see [`restart::awaited`].
+    pub(super) fn new(
+        state: &State,
+        (of_stack, stack): (&Stack, Arc<StackInputs>),
+        name: &str,
+        is_awaited: bool,
+    ) -> Self {
+        let (key, record) = (endpoint::service_key(&of_stack.name, name), of_stack.services.get(name));
+        let networks = record.into_iter().flat_map(|it| state.revision(it.revision).networks.values());
+        let networks = networks.filter_map(|it| state.networks.get(it));
+        Self {
+            stack,
+            rules: state.members.rules,
+            record: record.map(Service::without_progress),
+            is_awaited,
+            is_last: state
+                .service_tasks(&of_stack.name, name)
+                .all(|task| task.one_off || task.serving != Serving::Ready),
+            networks: networks.map(|it| (it.name.clone(), (it.stack.clone(), vips(it, &key)))).collect(),
+            key,
         }
+    }
+}
+
+fn vips(network: &Network, service_key: &str) -> [Option<IpAddr>; 2] {
+    network.vips.get(service_key).map_or([None; 2], |vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)])
+}
+
+impl TaskInputs {
+    pub(super) fn new(state: &State, of_service: &ServiceInputs, task: &Arc<Task>) -> Self {
+        let (service, stack, revision) = (of_service.record.as_ref(), &of_service.stack, state.revision(task.revision));
+        let updates = service.and_then(|it| it.auto_updates.as_ref());
+        let endpoints =
+            Vec::from_iter(task.endpoints().iter().map(|it| EndpointInputs::new(state, of_service, task, it)));
+        let is_plain = |(it, inputs): (&EndpointAssignment, &EndpointInputs)| {
+            let holds_addresses = inputs.remote_addresses == [it.ipv4.map(IpAddr::V4), it.ipv6.map(IpAddr::V6)];
+            of_service.networks.contains_key(&it.network) && (holds_addresses || !stack.is_cluster)
+        };
+        Self {
+            task: Shared(task.clone()),
+            revision: Shared(revision.clone()),
+            stack: stack.clone(),
+            // Former rules rewrite revisions.
+            is_self_contained: state.follows(rules::ADMISSION)
+                && !task.is_retiring()
+                && revision.volumes.is_empty()
+                && revision.spec.pre_start.is_empty()
+                && !revision.limits_egress
+                && task.endpoints().iter().zip(&endpoints).all(is_plain),
+            endpoints,
+            has_mesh_ports: stack.is_cluster && service.is_some_and(|it| !it.mesh_ports.is_empty()),
+            is_last: of_service.is_last && task.serving == Serving::Unready,
+            must_stop: state.has_data_elsewhere(task) || is_unguarded(state, task),
+            bequeaths_volumes: task.assigned == Some(DesiredTask::Removed) && state.bequeaths_volumes(task),
+            image_digest: updates.and_then(|it| Some(it.image(&task.image_id)?.digest.clone())),
+            route_ports: state.route_ports(task),
+            pre_start: pre_start::steps(state, task),
+            default_restart: restart::default_policy(state, task, of_service.is_awaited),
+        }
+    }
+
+    /// Whether these are still the inputs of a task whose [`ServiceInputs`] are unchanged. It reads neither the task nor the state.
+    pub(super) fn are_current(&self, task: &Arc<Task>) -> bool {
+        self.is_self_contained && Arc::ptr_eq(&self.task.0, task)
     }
 
     /// Its rows as an endpoint and as a backend.
@@ -183,20 +244,14 @@ impl TaskInputs {
 }
 
 impl EndpointInputs {
-    fn new(
-        state: &State,
-        stack: &StackInputs,
-        (service_key, service): (&String, Option<&Service>),
-        task: &Task,
-        endpoint: &EndpointAssignment,
-    ) -> Self {
+    fn new(state: &State, of_service: &ServiceInputs, task: &Task, endpoint: &EndpointAssignment) -> Self {
+        let (service, stack) = (of_service.record.as_ref(), &of_service.stack);
         let (network, revision) =
             (state.networks.get(&endpoint.network), service.map(|it| state.revision(it.revision)));
         let has_vip = revision.is_none_or(|it| it.spec.deploy.endpoint_mode != Some(EndpointMode::Dnsrr));
-        let vip = network.and_then(|it| it.vips.get(service_key)).filter(|_| has_vip);
         Self {
             is_shared_with_original: stack.is_copy && network.is_some_and(|it| it.stack != task.stack),
-            vips: vip.map_or([None; 2], |vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)]),
+            vips: network.filter(|_| has_vip).map_or([None; 2], |it| vips(it, &of_service.key)),
             is_balanced: stack.is_cluster
                 && revision.is_some_and(|it| it.networks.values().any(|it| *it == endpoint.network)),
             remote_addresses: endpoint::remote_addresses(state, task, endpoint),

@@ -142,6 +142,13 @@ impl Stack {
 }
 
 impl Service {
+    /// What stays the same from one step of a rolling update to the next.
+    #[must_use]
+    pub fn without_progress(&self) -> Self {
+        let outline = |it: &Rollout| Rollout { state: it.state, begun: it.begun, ..Rollout::default() };
+        Self { rollout: self.rollout.as_ref().map(outline), ..self.clone() }
+    }
+
     /// The job that this service is a run of; `None` for the services of the stack file.
     pub fn job(&self, name: &str) -> Option<&str> {
         self.run.as_ref().map(|run| run.job.as_str()).filter(|job| *job != name)

@@ -49,6 +49,11 @@ impl TaskIndex {
         self.0.range(first..beyond).map(|(_, _, id)| id)
     }
 
+    /// The same as [`TaskIndex::iter`], each with what it is sorted by: its slot and creation number.
+    pub(crate) fn with_ranks(&self) -> impl Iterator<Item = ((u32, u64), &TaskId)> {
+        self.0.iter().map(|(slot, sequence, id)| ((*slot, *sequence), id))
+    }
+
     /// Replicas by slot and age, then one-offs by age.
     pub fn in_order(&self) -> impl Iterator<Item = &TaskId> {
         let first = (1, 0, TaskId::default());

@@ -156,7 +156,7 @@ impl Fleet {
                     .assemblers
                     .entry(node.clone())
                     .or_default()
-                    .advance(self.assignments.parts_of(&self.state, node).into()),
+                    .advance(self.assignments.parts_of_many(&self.state)(node).into()),
                 "what is kept for {node} is not what would be derived"
             );
         }
