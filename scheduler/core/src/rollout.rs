@@ -20,9 +20,11 @@ use crate::state::{
     Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer,
 };
 
-/// An update of so many slots at a time starts further ones when half of them are free: each start plans and places with a look at all
+/// An update of so many slots at a time starts further ones in groups: each start plans and places with a look at all
 /// tasks of the service, and at all nodes.
 const MIN_GROUPED_PARALLELISM: usize = 50;
+/// A group is at least this part of the parallelism.
+const MAX_GROUPS: usize = 10;
 
 /// Advances the update of one service. Returns whether anything was done.
 pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, changes: &mut Changes) -> bool {
@@ -343,7 +345,10 @@ fn select_slots(state: &State, stack: &str, name: &str, rollout: &mut Rollout, c
     let width = rollout.rules.parallelism as usize;
     let free = width.saturating_sub(rollout.replacements.len() + rollout.pauses.len());
     let is_wide = width >= MIN_GROUPED_PARALLELISM && state.has_batches();
-    if width > 0 && free == 0 || is_wide && free < width / 2 {
+    // Free slots wait for a larger number that are about to follow them.
+    let new_tasks = rollout.replacements.values().filter_map(|it| state.tasks.get(&it.task));
+    let starting = new_tasks.filter(|task| task.released && !task.was_started());
+    if width > 0 && free == 0 || is_wide && (free < width / MAX_GROUPS || free < starting.count()) {
         return Vec::new();
     }
     let mut slots = outdated_slots(state, stack, name);

@@ -47,11 +47,14 @@ fn wide_update_starts_its_slots_in_groups() {
         while fleet.step() {
             assert!(fleet.running("app").len() >= 60, "more than 50 are unavailable");
         }
+        let update = fleet.state.stacks["web"].services["app"].rollout.as_ref().expect("it has begun");
+        let under_way = update.replacements.len();
+        assert!(under_way > 45 || under_way + update.done as usize == 110, "only {under_way} are being replaced");
         fleet.pass(500);
     }
     assert_eq!(rollout(&fleet, "app"), (RolloutState::Completed, String::new()));
     let starts = BTreeSet::from_iter(fleet.tasks("app").iter().map(|task| task.created_at));
-    assert!((3..=4).contains(&starts.len()), "{starts:?}");
+    assert!((3..=110 / 5).contains(&starts.len()), "{starts:?}");
 }
 
 #[test]
