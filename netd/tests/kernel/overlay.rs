@@ -231,7 +231,7 @@ fn overlay_connection_continues_while_agents_restart() {
         continues("with new ones");
         let all = [(nth(0), 0), (nth(1), 1), (nth(2), 2)];
         let again = cluster.desired(0, 1, &[("a", 7, &all)]);
-        assert_eq!(cluster.hosts[0].netd().cluster(), again, "the new agent knows the desired state");
+        assert_eq!(*cluster.hosts[0].netd().cluster(), again, "the new agent knows the desired state");
         assert_eq!(cluster.hosts[0].apply(&again), Vec::<String>::new(), "nothing changes");
     });
 }

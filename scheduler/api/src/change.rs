@@ -59,9 +59,8 @@ pub struct ImageRemovalPlan {
 pub struct ProgressQuery {
     /// The changes of its stack, too.
     pub progress: bool,
-    /// Of those, only the changes of the task with this ID.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub task: Option<String>,
+    /// Of those, only the changes of the task with this ID; empty = all.
+    pub task: String,
 }
 
 /// One line of `GET /v1/stacks/{name}/requests/{id}`.

@@ -103,8 +103,8 @@ impl Client {
     /// Follows a request. `progress`: with the changes of its stack, or of its only task.
     pub fn track(&self, expected: Expectation, progress: bool) -> Tracking {
         let task = match &expected.services {
-            Services::Tasks(ids) if ids.len() == 1 => ids.first().cloned(),
-            _ => None,
+            Services::Tasks(ids) if ids.len() == 1 => ids.first().cloned().unwrap_or_default(),
+            _ => String::new(),
         };
         Tracking { client: self.clone(), expected, query: ProgressQuery { progress, task }, source: Source::Unopened }
     }

@@ -102,10 +102,10 @@ pub(super) async fn result(
         loop {
             applied.mark_unchanged();
             let (changes, request) = server.control.read(|state| {
-                let changes = match (&mut tail, &task) {
-                    (None, _) => Vec::new(),
-                    (Some(tail), None) => tail.next(state, &stack).0,
-                    (Some(tail), Some(task)) => tail.next_of_task(state, &stack, &task.as_str().into()),
+                let changes = match &mut tail {
+                    None => Vec::new(),
+                    Some(tail) if task.is_empty() => tail.next(state, &stack).0,
+                    Some(tail) => tail.next_of_task(state, &stack, &task.as_str().into()),
                 };
                 (changes, find(state, &stack, id).map(|it| it.result().map(|result| (it.goal.clone(), result.clone()))))
             });
