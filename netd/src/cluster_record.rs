@@ -65,6 +65,10 @@ pub(crate) struct ChangeFile {
 }
 
 impl ChangeFile {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.len() == 0)
+    }
+
     /// `None` = the record must be written whole.
     pub(crate) fn append(mut self, change: &ContainerChange) -> Option<Self> {
         let line = serde_json::to_string(&(self.record_hash, change)).ok()? + "\n";

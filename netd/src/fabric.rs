@@ -59,7 +59,7 @@ struct ClusterState {
     remotes: Remotes,
     /// Leads from the record to `desired`.
     change_file: Option<ChangeFile>,
-    /// All tunnels and ports of `desired` were applied without a failure.
+    /// All tunnels and ports of `desired` were applied without a failure. A port that is not reserved is none.
     is_applied: bool,
 }
 
@@ -150,8 +150,7 @@ impl Fabric {
             Some(change) => self.apply_change(&before, desired, &change, networks, report)?,
             None => self.apply_all(&before, desired, networks, report)?,
         }
-        let has_ports = self.ports.lock().has_all(desired);
-        self.cluster().is_applied = has_ports && report.is_applied();
+        self.cluster().is_applied = report.is_applied();
         Ok(before)
     }
 
@@ -165,13 +164,14 @@ impl Fabric {
         report: &mut ClusterReport,
     ) -> Result<(), NetdError> {
         self.save(desired, Some(change))?;
+        let reserved = self.ports.lock().keys();
         let [before, after] = &change.mesh_parts(before, desired).unwrap_or_default();
         let ([old_routes, all_routes, new_routes], [old, new]) = {
             let (numbers, link) = (&self.cluster().numbers, self.host.names.mesh());
             let steps = [(before, None), (after, before.mesh.as_ref()), (after, None)];
             (
                 steps.map(|(it, previous)| mesh::container_routes(it, previous, numbers, &link)),
-                [before, after].map(|it| mesh::port_elements(it, numbers, |_| true)),
+                [before, after].map(|it| mesh::port_elements(it, numbers, |port| reserved.contains(port))),
             )
         };
         self.update_containers([&old_routes, &all_routes], networks, report);
@@ -179,6 +179,12 @@ impl Fabric {
             self.replace_elements(&old, &new, report);
             self.update_containers([&all_routes, &new_routes], networks, report);
             self.host.flows.delete_forwarded(mesh::removed_forwards(before, after));
+        }
+        if !self.ports.lock().has_all(desired) {
+            self.reserve_ports(desired, networks, report);
+            let new = &self.ports.lock().keys() - &reserved;
+            let elements = mesh::port_elements(desired, &self.cluster().numbers, |port| new.contains(port));
+            self.replace_elements(&BTreeSet::new(), &elements, report);
         }
         Ok(())
     }
@@ -228,8 +234,7 @@ impl Fabric {
         // Unused ports are released first, as a port may have moved from one address to another. The table forwards it until it is changed.
         self.ports.lock().release_unused(desired);
         if before.mesh != desired.mesh || desired.mesh.is_some() && !self.ports.lock().has_all(desired) {
-            let bridges = networks.values().map(|network| network.record.bridge.clone()).collect();
-            self.ports.lock().reserve_missing(&self.host, &bridges, desired, report);
+            self.reserve_ports(desired, networks, report);
         }
         self.replace_elements(&old, &self.elements().into_iter().collect(), report);
         if self.cluster().previous_mesh.take().is_some() {
@@ -239,6 +244,21 @@ impl Fabric {
             report.failed.extend(self.wireguard().remove_if_unused().err());
         }
         self.host.flows.delete_forwarded(mesh::removed_forwards(before, desired));
+        Ok(())
+    }
+
+    fn reserve_ports(&self, desired: &DesiredCluster, networks: &Networks, report: &mut ClusterReport) {
+        let bridges = networks.values().map(|network| network.record.bridge.clone()).collect();
+        self.ports.lock().reserve_missing(&self.host, &bridges, desired, report);
+    }
+
+    /// Writes the changes of the record into it, for an agent of 0.2.0.
+    pub(crate) fn complete_record(&self) -> Result<(), NetdError> {
+        let mut cluster = self.cluster();
+        if cluster.change_file.take_if(|file| !file.is_empty()).is_some() {
+            let record = ClusterRecord { desired: (*cluster.desired).clone(), numbers: cluster.numbers.clone() };
+            cluster.change_file = record.write(&self.host.run_dir)?;
+        }
         Ok(())
     }
 

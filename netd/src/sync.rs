@@ -348,6 +348,7 @@ impl Sandboxes {
         if report.is_applied() {
             report.failed.extend(self.fabric.wireguard().remove_if_unused().err());
         }
+        report.failed.extend(self.fabric.complete_record().err());
         for operation in &report.done {
             tracing::info!(%operation, "repaired a tunnel to other nodes");
         }
