@@ -209,8 +209,14 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
         return Ok(());
     }
     let holders = shared.control.image_holders(image.to_owned()).await;
-    let holders =
-        holders.map_err(|error| FetchError::transient(format!("cannot find nodes that have image {name}: {error}")))?;
+    let is_complete = holders.is_ok();
+    let holders = match holders {
+        Err(error) if fetch.slow_count() == 0 => {
+            return Err(FetchError::transient(format!("cannot find nodes that have image {name}: {error}")));
+        }
+        // The slow source works without a manager.
+        holders => holders.unwrap_or_default(),
+    };
     if holders.have.is_empty() && fetch.slow_count() == 0 {
         show_progress(shared, image, format!("pulling {name}: no node has it"));
         let pulled = pull_by_id(shared, &name, image).await;
@@ -239,7 +245,7 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
             return Ok(());
         }
     }
-    let is_transient = fetch.failures.iter().any(|(_, error)| error.is_transient);
+    let is_transient = !is_complete || fetch.failures.iter().any(|(_, error)| error.is_transient);
     let reasons =
         Vec::from_iter(fetch.failures.iter().map(|(holder, error)| format!("{}: {}", holder.hostname, error.text)));
     let text = format!("image {} could not be fetched: {}", fetch.name, reasons.join("; "));
