@@ -23,8 +23,8 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_REPEAT_DELAY: Duration = Duration::from_secs(2);
 /// A report that names more peers is long. In a large cluster every node would send one after each of a thousand handshakes.
 const MAX_PEERS_OF_SHORT_REPORT: usize = 32;
-/// How long the peers of a long report wait: a third of the time that nodes have for a test.
-const LONG_REPORT_DELAY: Duration = Duration::from_secs(6);
+/// How long the peers of a long report wait. The report after WireGuard's third repeated handshake is still within the time of a test.
+const LONG_REPORT_DELAY: Duration = Duration::from_secs(4);
 
 /// Adds the assigned encryption to netd's configuration, and makes or replaces this node's keys for it.
 pub(super) fn add(shared: &Shared, assignment: &Assignment, desired: &mut DesiredCluster) -> Option<Arc<Encrypting>> {
