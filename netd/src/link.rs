@@ -187,6 +187,13 @@ impl LinkBatch {
         self.push(&RouteNetlinkMessage::SetLink(message.build()), 0);
     }
 
+    pub(crate) fn set_mtu(&mut self, index: u32, mtu: u32) {
+        self.push(
+            &RouteNetlinkMessage::SetLink(LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(mtu).build()),
+            0,
+        );
+    }
+
     /// Sets an interface up.
     pub(crate) fn set_up_by_name(&mut self, name: &str) {
         self.push(&RouteNetlinkMessage::SetLink(LinkMessageBuilder::<LinkUnspec>::new().name(name).up().build()), 0);

@@ -10,7 +10,6 @@ use crate::link::{LinkBatch, LinkSocket, ObservedLink};
 use crate::namespace::Namespace;
 use crate::network::{IPV6_MIN_MTU, overlay_mtu};
 use crate::record::{self, NetworkRecord};
-use crate::sandbox::index_of;
 use crate::sandboxes::Sandboxes;
 
 impl Sandboxes {
@@ -55,27 +54,30 @@ impl Sandboxes {
 
     /// The host's end of a pair comes last, so it shows whether the pair is done.
     fn fit_links(&self, network: &NetworkRecord, links: &BTreeMap<String, ObservedLink>) -> Result<(), NetdError> {
-        let unfit = |name: &String| links.get(name).filter(|link| link.mtu != network.mtu).map(|link| link.index);
+        let unfit = |name: &String| links.get(name).filter(|link| link.mtu != network.mtu);
         let mut pairs = Vec::new();
         for (id, sandbox) in &self.state().sandboxes {
             let endpoints = sandbox.record.endpoints.iter().filter(|it| it.network == network.config.id);
             pairs.extend(endpoints.filter_map(|it| Some((unfit(&it.host_interface)?, id.clone(), it.clone()))));
         }
         let (mut batch, mut outcome) = (LinkBatch::new(), Ok(()));
-        for (index, sandbox, endpoint) in pairs {
-            let inside = self.set_inner_mtu(&sandbox, &endpoint, network.mtu);
-            outcome = outcome.and(inside.map(|()| batch.set_up(index, Some(network.mtu))));
+        for (link, sandbox, endpoint) in pairs {
+            let inside = self.set_inner_mtu(&sandbox, &endpoint, link.mtu, network.mtu);
+            outcome = outcome.and(inside.map(|()| batch.set_mtu(link.index, network.mtu)));
         }
-        unfit(&network.bridge).into_iter().for_each(|index| batch.set_up(index, Some(network.mtu)));
+        unfit(&network.bridge).into_iter().for_each(|link| batch.set_mtu(link.index, network.mtu));
         let action = format!("set the MTU of network {}", network.config.id);
         outcome.and(self.host.links().send(batch).map_err(NetdError::first_link(action)))
     }
 
-    fn set_inner_mtu(&self, sandbox: &SandboxId, endpoint: &Endpoint, mtu: u32) -> Result<(), NetdError> {
+    /// An MTU that the container has set itself stays, if it fits.
+    fn set_inner_mtu(&self, sandbox: &SandboxId, endpoint: &Endpoint, former: u32, mtu: u32) -> Result<(), NetdError> {
         let set = || {
-            let mut batch = LinkBatch::new();
-            batch.set_up(index_of(&endpoint.interface)?, Some(mtu));
             let mut inside = LinkSocket::open().map_err(NetdError::system("open an rtnetlink socket"))?;
+            let link = inside.link(&endpoint.interface).map_err(NetdError::link("find the link of a sandbox"))?;
+            let Some(link) = link.filter(|link| link.mtu == former || link.mtu > mtu) else { return Ok(()) };
+            let mut batch = LinkBatch::new();
+            batch.set_mtu(link.index, mtu);
             inside.send(batch).map_err(NetdError::first_link(format!("set the MTU of sandbox {sandbox}")))
         };
         let entered =

@@ -551,7 +551,7 @@ fn enable_ipv6(interface: &str) -> Result<(), SysctlError> {
 
 /// The index of an interface in the calling thread's namespace. The kernel chooses it: a requested index for a veth pair's far end
 /// counts only if the near end has one too.
-pub(crate) fn index_of(interface: &str) -> Result<u32, NetdError> {
+fn index_of(interface: &str) -> Result<u32, NetdError> {
     nix::net::if_::if_nametoindex(interface).map_err(|errno| match errno {
         Errno::ENODEV => NetdError::invalid(
             format_args!("interface {interface}"),

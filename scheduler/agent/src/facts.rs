@@ -57,10 +57,6 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
         let line = text.lines().find(|l| l.starts_with("MemTotal:"))?;
         line.split_whitespace().nth(1)?.parse::<u64>().ok()
     });
-    let own = config.address.and_then(|address| match config.translated.load(Relaxed) {
-        true => cluster::source_towards(address),
-        false => Some(address),
-    });
     NodeFacts {
         id: config.node.clone(),
         hostname: hostname(),
@@ -71,9 +67,15 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         address: config.address,
         labels,
-        mtu: own.and_then(|address| netd.underlay_mtu(address).ok()).unwrap_or(0),
+        mtu: mtu(shared).unwrap_or(0),
         ..NodeFacts::default()
     }
+}
+
+/// The MTU of the interface towards the other nodes.
+pub(crate) fn mtu(Shared { config, netd, .. }: &Shared) -> Option<u32> {
+    let own = if config.translated.load(Relaxed) { cluster::source_towards(config.address?) } else { config.address };
+    netd.underlay_mtu(own?).ok()
 }
 
 /// Whether the disk of the data directory is nearly out of bytes or of files.

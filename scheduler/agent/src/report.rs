@@ -69,15 +69,18 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
     }
 }
 
-/// Reports the node's facts again when its devices change, or its disk fills up.
+/// Reports the node's facts again when its devices or its MTU change, or its disk fills up.
 pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
-    let observe = || (shared.engine.cdi_devices().names(), crate::facts::is_disk_low(&shared));
+    let observe =
+        || (shared.engine.cdi_devices().names(), crate::facts::is_disk_low(&shared), crate::facts::mtu(&shared));
     let mut known = observe();
     while !reports.is_closed() {
         tokio::time::sleep(FACTS_POLL_INTERVAL).await;
-        let now = observe();
+        let mut now = observe();
+        // A link that is away for a moment keeps its MTU.
+        now.2 = now.2.or(known.2);
         if now != known {
-            tracing::info!(devices = now.0.join(", "), is_disk_low = now.1, "facts of this node changed");
+            tracing::info!(devices = now.0.join(", "), is_disk_low = now.1, mtu = now.2, "facts of this node changed");
             if reports.send(NodeReport::Facts(crate::facts(&shared))).await.is_err() {
                 return;
             }

@@ -13,6 +13,10 @@ use crate::state::{EncryptionCommand, KeyStep, Node, NodeState, State, Timer};
 
 /// How long nodes test a new way, milliseconds. WireGuard repeats a handshake three times meanwhile.
 const TEST_TIMEOUT_MS: u64 = 18_000;
+/// What VXLAN and WireGuard add to a packet, over IPv4 and over IPv6.
+const OVERHEAD_BYTES: [u32; 2] = [50 + 60, 70 + 80];
+/// RFC 8200 §5.
+const IPV6_MIN_MTU: u32 = 1280;
 /// So many fit into a line of a table.
 const MAX_NAMED_PEERS: usize = 5;
 
@@ -65,6 +69,7 @@ impl State {
                     return Err(ProtectionFault::OldNode { node: old.facts.hostname.clone() });
                 }
                 self.check_can_encrypt()?;
+                self.check_encrypted_mtu()?;
                 // A node without peers has no traffic to keep, and one that joins must never send in clear.
                 if self.nodes.len() <= 1 {
                     self.encryption.step = EncryptionStep::On;
@@ -79,6 +84,21 @@ impl State {
         }
         self.encryption.error = None;
         Ok(())
+    }
+
+    /// Checks that each node could still run the overlay networks with IPv6.
+    fn check_encrypted_mtu(&self) -> Result<(), ProtectionFault> {
+        let with_ipv6 = self.networks.values().find(|it| it.vni.is_some() && it.pool6.is_some());
+        let Some(network) = with_ipv6.filter(|_| self.follows(rules::ENCRYPTED_MTU)) else { return Ok(()) };
+        self.nodes.values().map(|node| &node.facts).try_for_each(|facts| {
+            let overhead = OVERHEAD_BYTES[usize::from(facts.address.is_some_and(|it| it.is_ipv6()))];
+            match facts.mtu.checked_sub(overhead).filter(|mtu| *mtu < IPV6_MIN_MTU) {
+                Some(mtu) => {
+                    Err(ProtectionFault::SmallMtu { network: network.name.clone(), node: facts.hostname.clone(), mtu })
+                }
+                None => Ok(()),
+            }
+        })
     }
 
     fn reverse_encryption(&mut self, changes: &mut Changes) {

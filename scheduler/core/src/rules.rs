@@ -130,6 +130,8 @@ pub(crate) const RELEASES: u32 = 27;
 pub(crate) const BACKUP_RECORDS: u32 = 27;
 /// Routes have `forward_auth`, `sticky`, `compress`, `headers` and `protocol: https`, and lead to the network of a host.
 pub(crate) const ROUTE_KEYS: u32 = 27;
+/// Encryption is not switched on if that leaves too small an MTU for a network with IPv6.
+pub(crate) const ENCRYPTED_MTU: u32 = 27;
 /// Orders of certificates record their tokens, follow the times of their CA, and pause for up to a day. An account can be bound to an external one.
 pub(crate) const ACME_DETAILS: u32 = 27;
 /// A subnet may lie within a wider route of a host, and hosts can choose the pools of addresses.

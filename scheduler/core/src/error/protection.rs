@@ -23,6 +23,10 @@ pub enum ProtectionFault {
     Needed { network: NetworkName },
     #[error("network {network} overlaps with {range}, which the encryption between hosts needs")]
     InnerRange { network: NetworkName, range: ipnet::IpNet },
+    #[error(
+        "network {network} has IPv6, which needs an MTU of 1280; with encryption, node {node} would give it only {mtu}"
+    )]
+    SmallMtu { network: NetworkName, node: String, mtu: u32 },
     #[error("service {service}: {why}")]
     Egress { service: String, why: String },
     #[error("service {service}: {runtime}")]
@@ -41,6 +45,7 @@ impl Hint for ProtectionFault {
             Self::NoKeys | Self::Unencrypted { .. } => "run `orch cluster encryption on` first",
             Self::Needed { .. } => "remove the option or the network first",
             Self::InnerRange { .. } => "give the network another subnet",
+            Self::SmallMtu { .. } => "raise the MTU of that node, or remove `enable_ipv6`",
             Self::Runtime { .. } => UnknownRuntime::HINT,
             Self::Egress { .. } => return None,
         };

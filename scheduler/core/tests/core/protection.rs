@@ -131,3 +131,17 @@ fn ignored_log_driver_takes_effect_with_the_next_up_on_nodes_that_have_it() {
     up(&mut fleet, stack);
     assert_eq!(sending(&mut fleet), 2);
 }
+
+#[test]
+fn encryption_that_leaves_too_small_an_mtu_for_ipv6_is_refused() {
+    let mut fleet = Fleet::new(1);
+    set_abilities(&mut fleet, "n1", NodeFacts::ENCRYPTION);
+    up(&mut fleet, "services: {app: {image: 'app:1'}}\nnetworks: {default: {enable_ipv6: true}}");
+    let mut switch_at = |mtu| {
+        let facts = NodeFacts { mtu, ..fleet.state.nodes[&NodeId::from("n1")].facts.clone() };
+        fleet.report(&"n1".into(), NodeReport::Facts(facts));
+        fleet.apply(Command::Encryption(EncryptionCommand::On)).result
+    };
+    assert!(switch_at(1389).unwrap_err().to_string().ends_with("would give it only 1279"));
+    assert!(switch_at(1390).is_ok());
+}
