@@ -13,6 +13,8 @@ use crate::nft::expression::{Meta, Reject};
 use crate::nft::{Element, Family, Field, Hook, Rule, SetLayout, Transaction, hook};
 
 const SERVICE_TABLE: &str = "orch-services";
+/// Rules for numbers of slots that no service has any more. Each costs a new connection one lookup.
+const MAX_UNUSED_RULES: usize = 16;
 /// Addresses, counts and slots, of IPv6 and of IPv4.
 const SETS: [[SetLayout; 3]; 2] = [
     [
@@ -62,9 +64,13 @@ impl ServiceTable {
     /// Changes the elements of some services. After a failure the table must be replaced.
     pub(super) fn change(&mut self, difference: &Difference, slots: &ServiceSlots) -> Result<(), NetlinkError> {
         let mut transaction = Transaction::new();
-        if !slots.counts.is_subset(&self.counts) {
+        if self.counts.difference(&slots.counts).count() > MAX_UNUSED_RULES {
             transaction.flush_chain(Family::Inet, SERVICE_TABLE, "balance");
             self.write_balance(&mut transaction, &slots.counts);
+        }
+        // The other rules stay: for each new one, the kernel checks all slots.
+        for &count in slots.counts.iter().filter(|count| self.counts.insert(**count)) {
+            transaction.rule_first(Family::Inet, SERVICE_TABLE, "balance", &balance_rule(count));
         }
         for ((layout, removed), (_, added)) in difference.removed.by_set().zip(difference.added.by_set()) {
             transaction.delete_elements(Family::Inet, SERVICE_TABLE, layout, removed);
@@ -75,19 +81,23 @@ impl ServiceTable {
 
     /// Fills the empty chain `balance`.
     fn write_balance(&mut self, transaction: &mut Transaction, counts: &Counts) {
-        for (ipv4, count) in counts.iter().copied().chain([(true, 1), (false, 1)]) {
-            let [_, counts, slots] = &SETS[usize::from(ipv4)];
-            // An IPv6 address takes four registers.
-            let after = if ipv4 { 1 } else { 4 };
-            let mut rule = Rule::new().family(family(ipv4));
-            if count > 1 {
-                rule = destination(rule, ipv4).random_from(count, 1, after).lookup(counts.name, 0, false);
-            }
-            let rule = destination(rule, ipv4).random(count, after).map(slots.name, 0, 0).dnat_address(family(ipv4), 0);
-            transaction.rule(Family::Inet, SERVICE_TABLE, "balance", &rule);
+        for count in counts.iter().copied().chain([(true, 1), (false, 1)]) {
+            transaction.rule(Family::Inet, SERVICE_TABLE, "balance", &balance_rule(count));
         }
         self.counts.clone_from(counts);
     }
+}
+
+/// For the services with this number of slots. That for one slot takes any service.
+fn balance_rule((ipv4, count): (bool, u32)) -> Rule {
+    let [_, counts, slots] = &SETS[usize::from(ipv4)];
+    // An IPv6 address takes four registers.
+    let after = if ipv4 { 1 } else { 4 };
+    let mut rule = Rule::new().family(family(ipv4));
+    if count > 1 {
+        rule = destination(rule, ipv4).random_from(count, 1, after).lookup(counts.name, 0, false);
+    }
+    destination(rule, ipv4).random(count, after).map(slots.name, 0, 0).dnat_address(family(ipv4), 0)
 }
 
 /// The elements that change when some services are replaced by others.

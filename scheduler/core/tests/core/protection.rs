@@ -92,7 +92,7 @@ fn node_cannot_take_the_key_of_another() {
     rounds(&mut fleet, &["n1"], 1);
     follow(&mut fleet, "n2", |report| report.key = Some("n1".to_owned()));
     let keys = fleet.assignments.of(&fleet.state, &"n1".into()).encryption.unwrap().keys;
-    assert_eq!(keys.into_keys().collect::<Vec<_>>(), ["n1".into()]);
+    assert_eq!(keys.keys().cloned().collect::<Vec<_>>(), ["n1".into()]);
 }
 
 #[test]
