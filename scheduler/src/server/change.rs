@@ -98,7 +98,7 @@ pub(super) async fn result(
     let (sender, receiver) = mpsc::channel(stream::STREAM_QUEUE);
     tokio::spawn(async move {
         let mut applied = server.control.watch();
-        let mut tail = Some(StackTail::of_request()).filter(|_| progress);
+        let mut tail = progress.then(|| server.control.read(|state| StackTail::of_request(state, id)));
         loop {
             applied.mark_unchanged();
             let (changes, request) = server.control.read(|state| {

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use orch_api::control::{Event as EventView, StackChange};
-use orch_core::{Event, Service, Stack, State};
+use orch_core::{Event, Progress, Service, Stack, State, Task};
 use orch_spec::assignment::{NetworkName, TaskId};
+use orch_spec::request::Goal;
 
 use super::view;
 
@@ -34,6 +35,8 @@ pub struct StackTail {
     other_updated_tasks: usize,
     /// For a client that knows [`StackChange::Update`].
     outline: Option<Outline>,
+    /// The ID and the services of a request. Of a large stack, it needs no other tasks that have been ready since before it.
+    scope: Option<(u64, BTreeSet<String>)>,
 }
 
 /// What a client needs the whole stack for: its services without the progress of their updates, its files, and whether it is being removed.
@@ -46,8 +49,14 @@ fn outline(stack: &Stack) -> Outline {
 
 impl StackTail {
     /// For the progress of a request: a step of an update does not send the whole stack.
-    pub(super) fn of_request() -> Self {
-        Self { outline: Some(Outline::default()), ..Self::default() }
+    pub(super) fn of_request(state: &State, id: u64) -> Self {
+        // An attached command follows the logs of all tasks.
+        let scope = match state.tracked.get(&id).filter(|it| !matches!(it.goal, Goal::Exited(_))).map(|it| &it.progress)
+        {
+            Some(Progress::Open(open)) => Some((id, open.targets.services.clone())),
+            _ => None,
+        };
+        Self { outline: Some(Outline::default()), scope, ..Self::default() }
     }
 
     /// How long to wait before the next lines, unless they are the last.
@@ -76,6 +85,7 @@ impl StackTail {
             volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
             replicas_of_global: view::replicas_of_global(state, name),
             unreachable: unreachable.map(|task| task.id.clone()).collect(),
+            scope: self.scope.clone(),
             outline: self.outline.as_ref().map(|_| outline(stack)),
             other_updated_tasks: updated_tasks(stack)
                 .map_or(0, |own| state.stacks.values().filter_map(updated_tasks).sum::<usize>() - own),
@@ -104,10 +114,18 @@ impl StackTail {
                 );
             }
             // The stack's services or files have changed: send all of it, which also shows what was removed.
-            _ => lines.extend(view::stack(state, name).map(|stack| StackChange::Stack { stack: Box::new(stack) })),
+            _ => lines.extend(
+                view::stack_with(state, name, |task| self.shows(task))
+                    .map(|stack| StackChange::Stack { stack: Box::new(stack) }),
+            ),
         }
         gone(state, former, self, &mut lines);
         (lines, false)
+    }
+
+    fn shows(&self, task: &Task) -> bool {
+        let scope = self.scope.as_ref().filter(|_| self.tasks.len() > MAX_UNPACED_TASKS);
+        scope.is_none_or(|(id, services)| services.contains(&task.service) || task.changed >= *id || !task.is_ready())
     }
 
     /// The same for a client that follows one task of the stack.

@@ -75,8 +75,13 @@ pub(crate) fn awaited<'s>(state: &'s State, stack: &str) -> impl Iterator<Item =
 
 /// A stack with everything that belongs to it.
 pub(crate) fn stack(state: &State, name: &str) -> Option<StackView> {
+    stack_with(state, name, |_| true)
+}
+
+/// The same with only some of its tasks.
+pub(super) fn stack_with(state: &State, name: &str, is_shown: impl Fn(&Task) -> bool) -> Option<StackView> {
     let stack = state.stacks.get(name)?;
-    let mut tasks: Vec<&Task> = state.stack_tasks(name).collect();
+    let mut tasks: Vec<&Task> = state.stack_tasks(name).filter(|task| is_shown(task)).collect();
     tasks.sort_by(|a, b| a.order().cmp(&b.order()));
     let (networks, volumes) = objects(state, name);
     let awaited: BTreeSet<&String> = awaited(state, name).collect();
