@@ -63,3 +63,27 @@ fn ports_are_free_on_every_node_when_down_returns() {
             .expect("the port is free");
     }
 }
+
+#[test]
+fn all_names_of_a_service_mean_its_own_in_a_copy_on_a_shared_network() {
+    let hosts = Hosts::new(1);
+    let host = hosts.host(1);
+    host.orch(&["cluster", "init", "--advertise-addr", "192.0.2.1"]).ok();
+    host.load("busybox");
+    host.stack(
+        "name: shop
+services:
+  db:
+    image: busybox
+    init: true
+    command: [sh, -c, 'echo $COMPOSE_PROJECT_NAME >/tmp/index.html; exec httpd -f -h /tmp']
+    x-ready: {tcp: 80}
+networks: {default: {external: true, name: shared}}",
+    );
+    host.orch(&["network", "create", "-d", "overlay", "shared"]).ok();
+    host.up();
+    host.orch(&["--copy", "a", "up", "-d", "--wait"]).ok();
+    let script =
+        "for name in db db.shop shop_db shop-a_db 1.db tasks.db tasks.db.shop tasks.shop_db; do wget -qO- $name; done";
+    assert_eq!(host.orch(&["--copy", "a", "exec", "-T", "db", "sh", "-c", script]).ok().lines(), ["shop-a"; 8]);
+}
