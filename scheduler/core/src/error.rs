@@ -705,8 +705,9 @@ impl Missing {
                 )
             }
             Self::External { kind, name, .. } => {
+                let driver = if *kind == "network" { " (in a cluster with `-d overlay`)" } else { "" };
                 format!(
-                    "create it with `orch {kind} create {name}`, or remove `external: true` to let the stack create it"
+                    "create it with `orch {kind} create {name}`{driver}, or remove `external: true` to let the stack create it"
                 )
             }
             Self::RemovedVolume { .. } => "`orch up` creates the volumes of its file again, empty".to_owned(),

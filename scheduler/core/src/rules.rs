@@ -130,6 +130,10 @@ pub(crate) const RELEASES: u32 = 27;
 pub(crate) const BACKUP_RECORDS: u32 = 27;
 /// Routes have `forward_auth`, `sticky`, `compress`, `headers` and `protocol: https`, and lead to the network of a host.
 pub(crate) const ROUTE_KEYS: u32 = 27;
+/// In a cluster, a one-off publishes its ports on its own node.
+pub(crate) const ONE_OFF_PORTS: u32 = 27;
+/// A plan warns of an external network that does not connect the nodes.
+pub(crate) const LOCAL_NETWORKS: u32 = 27;
 /// Encryption is not switched on if that leaves too small an MTU for a network with IPv6.
 pub(crate) const ENCRYPTED_MTU: u32 = 27;
 /// Orders of certificates record their tokens, follow the times of their CA, and pause for up to a day. An account can be bound to an external one.

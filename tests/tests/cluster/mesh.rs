@@ -7,6 +7,7 @@ use orch_tests::host::Host;
 use orch_tests::http;
 use orch_tests::machine::Place;
 use orch_tests::segment::address;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 const PAGE: &str = "
 name: page
@@ -86,4 +87,29 @@ networks: {default: {external: true, name: shared}}",
     let script =
         "for name in db db.shop shop_db shop-a_db 1.db tasks.db tasks.db.shop tasks.shop_db; do wget -qO- $name; done";
     assert_eq!(host.orch(&["--copy", "a", "exec", "-T", "db", "sh", "-c", script]).ok().lines(), ["shop-a"; 8]);
+}
+
+#[test]
+fn ports_of_a_one_off_and_local_networks_are_not_ignored_silently() {
+    let hosts = Hosts::new(2);
+    let host = hosts.host(1);
+    host.orch(&["cluster", "init", "--advertise-addr", "192.0.2.1"]).ok();
+    hosts.join(2, &hosts.token(&["worker"])).ok();
+    hosts.wait_for_node_count(1, 2);
+    host.load("busybox");
+    host.stack(
+        "services:
+  web:
+    image: busybox
+    init: true
+    command: httpd -f -h /etc
+    ports: ['8080:80']
+    deploy: {placement: {constraints: [node.hostname == host1]}}
+networks: {default: {external: true, name: local}}",
+    );
+    host.orch(&["network", "create", "local"]).ok();
+    host.orch(&["up", "-d"]).ok().says(&["network local connects only containers on the same node"]);
+    host.orch(&["run", "--rm", "--service-ports", "web", "true"]).ok().says(&["port 8080 leads to service web"]);
+    host.orch(&["run", "-d", "-p", "9090:80", "web"]).ok();
+    until(WAIT_TIMEOUT, "the one-off answers", || host.page(Place::Host, address(1), 9090, "/hosts").is_ok());
 }

@@ -44,7 +44,10 @@ pub(crate) fn ensure_networks(
         let spec = network_spec(stack, key).filter(|spec| spec.name == name.0);
         let count = endpoints.get(name).copied().unwrap_or(1);
         match spec {
-            Some(spec) if spec.external => require_network(draft, key, name)?,
+            Some(spec) if spec.external => {
+                require_network(draft, key, name)?;
+                warn_of_local_network(draft, name);
+            }
             Some(spec) => ensure_network(draft, key, name, NetworkDefinition::from(&spec), count)?,
             None if name.as_str() == BRIDGE_NETWORK => {
                 if draft.network(name).is_none() {
@@ -58,6 +61,13 @@ pub(crate) fn ensure_networks(
         }
     }
     Ok(())
+}
+
+fn warn_of_local_network(draft: &mut Draft<'_>, name: &NetworkName) {
+    let is_local = draft.network(name).is_some_and(|it| !it.spans_nodes() && it.lan.is_none());
+    if is_local && draft.state.nodes.len() > 1 && draft.state.follows(rules::LOCAL_NETWORKS) {
+        draft.warn(format!("network {name} connects only containers on the same node; `orch network create -d overlay` makes one for all nodes"));
+    }
 }
 
 pub(super) fn require_network(draft: &Draft<'_>, key: &str, name: &NetworkName) -> Result<(), Refusal> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_spec::assignment::DesiredTask;
-use orch_spec::model::StackSpec;
+use orch_spec::model::{PublishMode, ServiceSpec, StackSpec};
 
 use super::draft::Draft;
 use super::order::order_task;
@@ -41,12 +41,31 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
         up::bring_up(&mut draft, &spec, &request.images, &options, &selection)?;
         up::orphans(&mut draft, &spec, request.remove_orphans);
     }
+    let request = &RunOneOff { one_off: with_own_ports(&mut draft, request), ..request.clone() };
     let id = add(&mut draft, &spec, request)?;
     task::check_ports(&mut draft)?;
     let tasks = draft.task(&id).map(|task| (id.clone(), task.container_name.clone())).into_iter().collect();
     let mut planned = draft.finish_with(Targets { tasks, ..Targets::of_services(&request.stack, []) });
     planned.answer.task = Some(id);
     Ok(planned)
+}
+
+/// Only a service has ports on every node. A one-off publishes its ports on its own node, unless its service has them there.
+fn with_own_ports(draft: &mut Draft<'_>, request: &RunOneOff) -> Arc<ServiceSpec> {
+    let mut spec = request.one_off.clone();
+    if spec.ports.is_empty() || !draft.state.is_cluster() || !draft.state.follows(rules::ONE_OFF_PORTS) {
+        return spec;
+    }
+    let taken = draft.stack.services.get(&request.service).map(|it| it.mesh_ports.clone()).unwrap_or_default();
+    for port in Arc::make_mut(&mut spec).ports.iter_mut().filter(|it| it.mode == PublishMode::Ingress) {
+        let (number, protocol) = (port.published.map(|range| range.start), port.protocol.to_string());
+        match taken.iter().find(|it| Some(it.published) == number && it.protocol == protocol) {
+            Some(it) => draft
+                .warn(format!("port {} leads to service {}, and not to this container", it.published, request.service)),
+            None => port.mode = PublishMode::Host,
+        }
+    }
+    spec
 }
 
 /// The applied stack, as far as it is stored.
