@@ -259,8 +259,10 @@ impl Fleet {
     fn pass_drain_grace(&mut self) -> bool {
         let soon = self.clock + 200;
         let deadlines = self.state.tasks.values().filter_map(|task| Some(task.draining?.deadline));
-        let Some(at) = deadlines.filter(|at| (self.clock + 1..=soon).contains(at)).min() else { return false };
-        self.clock = at;
+        // Each entry advances the clock, so a timer may be overdue.
+        let first = self.state.next_timer().unwrap_or(u64::MAX).min(self.clock + 1);
+        let Some(at) = deadlines.filter(|at| (first..=soon).contains(at)).min() else { return false };
+        self.clock = self.clock.max(at);
         let _ = self.apply(Command::Tick);
         true
     }
