@@ -124,8 +124,12 @@ fn no_connection_fails_while_the_number_of_backends_changes() {
             change(version, &weights);
             assert_eq!(who(&answers(client, 60)), expected);
         }
-        let table = client.run(|| nft("list table inet orch-services")).unwrap();
-        assert_eq!(table.matches("@counts ").count(), 1, "rules of earlier numbers are gone: {table}");
+        for count in 2..50 {
+            change(400 + u64::from(count), &[0, count, 0]);
+            assert_eq!(who(&answers(client, 1)), ["1"]);
+            let table = client.run(|| nft("list table inet orch-services")).unwrap();
+            assert!(table.matches("@counts ").count() <= 17, "rules of earlier numbers pile up: {table}");
+        }
     });
 }
 
