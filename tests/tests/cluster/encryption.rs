@@ -60,7 +60,7 @@ fn fetch(hosts: &Hosts) {
 fn carries_fragments(hosts: &Hosts, mtu: &str) {
     let host = hosts.host(1);
     assert_eq!(host.exec("caller", "cat /sys/class/net/eth0/mtu"), mtu);
-    let web = host.exec("caller", "nslookup -type=a 1.web. | sed -n 's/^Address: //p' | tail -n 1");
+    let web = host.exec("caller", "nslookup -type=a tasks.web. | sed -n 's/^Address: //p' | tail -n 1");
     let caller = host.process(&host.container("caller")).pid;
     host.sh(Place::Host, &format!("nsenter -t {caller} -n ping -c 1 -W 10 -M dont -s 4000 {web}"));
 }
