@@ -343,6 +343,7 @@ impl Replica {
         if only
             && raft.state == StateRole::Follower
             && self.is_written()
+            && !self.is_installing()
             && let Err(error) = self.raw.campaign()
         {
             tracing::debug!(%error, "no election yet");
@@ -413,8 +414,10 @@ impl Replica {
             return;
         }
         self.ticks += 1;
+        let raft = &self.raw.raft;
+        let would_campaign = raft.promotable() && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
         // A single voter wins its election at once, and the library requires all entries to be on disk by then.
-        if self.has_others() || self.is_leader() || self.is_written() {
+        if (self.has_others() || self.is_leader() || self.is_written()) && !(would_campaign && self.is_installing()) {
             self.raw.tick();
             self.drop_silent_leader();
         }

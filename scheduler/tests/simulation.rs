@@ -92,6 +92,8 @@ const REGRESSIONS: &[(&str, u64)] = &[
     // A bug of the oracle: it expected the limit of a job before its rule was in force (O8).
     // And tasks were not evaluated again when that rule came into force.
     ("Safety+Nodes+Jobs", 9136),
+    // A manager began an election while it installed a raft snapshot, and the library panicked.
+    ("Safety", 67_549),
 ];
 
 fn run(kind: Kind, seed: u64) -> Summary {

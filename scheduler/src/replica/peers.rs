@@ -87,6 +87,9 @@ impl Replica {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             return self.snapshot_offered(message);
         }
+        if message.get_msg_type() == MessageType::MsgTimeoutNow && self.is_installing() {
+            return;
+        }
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "raft refused a message");
         }
@@ -137,6 +140,12 @@ impl Replica {
                 Frame::Part { id, number, count, bytes: bytes.slice(from..(from + MAX_FRAME_BYTES).min(bytes.len())) };
             self.out.messages.push((node.clone(), wire::encode(envelope, &part).into()));
         }
+    }
+
+    /// Whether a received raft snapshot has replaced the entries, but not the state yet. The library would panic in an election: it reads
+    /// the entries that are not applied.
+    pub(super) fn is_installing(&self) -> bool {
+        self.raw.raft.raft_log.applied + 1 < self.raw.store().first()
     }
 
     /// The leader offers this replica a raft snapshot.
