@@ -253,20 +253,9 @@ impl Peers {
         self.0.membership.subscribe()
     }
 
-    /// Saves a membership if it has changed.
-    ///
-    /// # Errors
-    /// See [`IdentityError`].
-    pub fn set_membership(&self, membership: Membership) -> Result<(), IdentityError> {
-        if self.0.membership.borrow().as_ref() == Some(&membership) {
-            return Ok(());
-        }
-        self.0.identity.keep_membership(&membership)?;
-        if self.0.membership.send_replace(Some(membership)).is_none() {
-            // The leases of a single host never run out. From now on, the leader renews them.
-            self.0.leases.send_replace(Some(LeaseRenewal { renewed_at: boot_time_ms(), removed_at: 0 }));
-        }
-        Ok(())
+    /// Saves the membership of a cluster that this host enters.
+    fn begin_membership(&self, membership: Membership) -> Result<(), IdentityError> {
+        self.save_membership(|present| *present = Some(membership))
     }
 
     /// Changes the membership and saves it. Does nothing on a standalone host.
@@ -274,10 +263,23 @@ impl Peers {
     /// # Errors
     /// See [`IdentityError`].
     pub fn change_membership(&self, change: impl FnOnce(&mut Membership)) -> Result<(), IdentityError> {
+        self.save_membership(|present| _ = present.as_mut().map(change))
+    }
+
+    /// The only writer of the membership. Changes take turns, so that none undoes another.
+    fn save_membership(&self, change: impl FnOnce(&mut Option<Membership>)) -> Result<(), IdentityError> {
         let _changing = self.0.changing.lock();
-        let Some(mut membership) = self.0.membership.borrow().clone() else { return Ok(()) };
-        change(&mut membership);
-        self.set_membership(membership)
+        let mut changed = self.0.membership.borrow().clone();
+        change(&mut changed);
+        let Some(membership) = changed.filter(|it| self.0.membership.borrow().as_ref() != Some(it)) else {
+            return Ok(());
+        };
+        self.0.identity.keep_membership(&membership)?;
+        if self.0.membership.send_replace(Some(membership)).is_none() {
+            // The leases of a single host never run out. From now on, the leader renews them.
+            self.0.leases.send_replace(Some(LeaseRenewal { renewed_at: boot_time_ms(), removed_at: 0 }));
+        }
+        Ok(())
     }
 
     /// Replaces the recorded addresses of managers by those that this node knows to be newer: its own, and those of moved managers.

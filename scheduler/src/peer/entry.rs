@@ -333,7 +333,7 @@ fn keep(host: &Host, admission: &Admission, advertise: SocketAddr, listen: Socke
 fn enter(host: &Host, membership: Membership) -> Result<(), ErrorDetail> {
     crate::before_upgrade::forget(&host.data_dir)
         .map_err(|e| failed("remove the state from before the upgrade", &e))?;
-    host.peers.set_membership(membership).map_err(|e| failed("remember the cluster", &e))
+    host.peers.begin_membership(membership).map_err(|e| failed("remember the cluster", &e))
 }
 
 /// Saves a new manager's raft id, with which its control plane starts.

@@ -200,15 +200,15 @@ pub fn complete(host: &Host) -> std::io::Result<()> {
 
 fn carry_out(host: &Host, text: &[u8]) -> Result<(), ErrorDetail> {
     let Requested { advertise } = serde_json::from_slice(text).map_err(|e| failed("read the request", &e))?;
-    let Some(membership) = host.peers.membership().borrow().clone() else {
+    if host.peers.membership().borrow().is_none() {
         return Err(ErrorDetail::new(ErrorCode::Conflict, "this host is not in a cluster"));
-    };
+    }
     let node = host.peers.node();
     let disk = Directory::make(host.data_dir.join("control")).map_err(|e| failed("open the control log", &e))?;
     crate::recovery::recover(Box::new(disk), node, &advertise, now_ms())
         .map_err(|e| failed("rewrite the control log", &e))?;
-    let membership = moved(membership, node, &advertise);
-    host.peers.set_membership(membership).map_err(|e| failed("save the membership", &e))
+    let saved = host.peers.change_membership(|known| *known = moved(known.clone(), node, &advertise));
+    saved.map_err(|e| failed("save the membership", &e))
 }
 
 /// The membership with this node's new address. It listens on the new port when it did so on the former one.

@@ -136,9 +136,7 @@ impl Place {
             let (node, address) = (place.host.peers.node().clone(), place.address.clone());
             ManagerAddress { node, address }
         };
-        let membership = self.host.peers.membership().borrow().clone().expect("it is a member");
-        let membership = Membership { managers: others.iter().map(known).collect(), ..membership };
-        self.host.peers.set_membership(membership).expect("it is kept");
+        self.host.peers.change_membership(|it| it.managers = others.iter().map(known).collect()).expect("it is kept");
     }
 }
 

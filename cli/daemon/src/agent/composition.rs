@@ -345,11 +345,10 @@ fn keep_certificate(
     let number = entry::number(&host.data_dir);
     tokio::spawn(async move {
         let become_other = renewal::keep(host.peers.clone(), leader, number, role_changed, authority).await;
-        let Some(mut membership) = host.peers.membership().borrow().clone() else { return };
+        let Some(membership) = host.peers.membership().borrow().clone() else { return };
         let Ok(role) = become_other.role.parse() else { return };
         let kept = entry::keep_invitation(&host, become_other.manager_number, &membership.cluster);
-        membership.role = role;
-        match kept.map_err(anyhow::Error::from).and_then(|()| Ok(host.peers.set_membership(membership)?)) {
+        match kept.map_err(anyhow::Error::from).and_then(|()| Ok(host.peers.change_membership(|it| it.role = role)?)) {
             Ok(()) => {
                 tracing::info!(%role, "the role of this node has changed: restarting");
                 host.restart.notify_one();
