@@ -94,8 +94,10 @@ impl World {
         let voters = self.oracle.latest.voters().len();
         let is_whole = self.broken.is_empty() && self.nodes.iter().all(|node| !node.damaged);
         // Nor while a voter is being removed: without it the quorum may be lost.
-        let leader = self.leader().and_then(|leader| self.nodes[leader].up.as_ref()).map(|up| up.replica.raft());
-        let is_still = leader.is_some_and(|raft| raft.pending_conf_index <= raft.raft_log.applied);
+        let leader =
+            self.leader().and_then(|leader| self.nodes[leader].up.as_ref()).filter(|up| up.removing.is_empty());
+        let is_still =
+            leader.map(|up| up.replica.raft()).is_some_and(|raft| raft.pending_conf_index <= raft.raft_log.applied);
         if voters < 3 || !is_whole || !is_still || self.nodes[place].up.is_none() {
             return;
         }
