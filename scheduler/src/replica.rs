@@ -60,6 +60,8 @@ const HEARTBEAT_TICKS: usize = 2;
 pub const ELECTION_TICKS: usize = 10;
 /// A leader whose disk has not answered for this long hands the leadership over.
 const STALLED_DISK_TICKS: u64 = 15;
+/// The same while all proposals wait for space in its log. No other voter can then show that it writes faster, so it waits longer.
+const STALLED_RESERVATION_TICKS: u64 = 3 * STALLED_DISK_TICKS;
 /// Pause between two attempts to hand the leadership over.
 const HANDOVER_RETRY_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 /// How long pending proposals of a former leader may still be committed by the next one.

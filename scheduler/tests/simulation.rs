@@ -72,6 +72,8 @@ const REGRESSIONS: &[(&str, u64)] = &[
     ("Liveness+Nodes", 196),
     // Two tasks of one slot remained when a service was rolled back while both were to take over (O3).
     ("Safety+Nodes", 224),
+    // A leader whose disk hung in a reservation accepted no proposal, and kept the leadership (R14).
+    ("Liveness", 67_075),
     // A manager that moved between its invitation and its first start never received the state.
     ("Safety+Moves", 82),
     ("Safety+Moves", 106),

@@ -9,7 +9,7 @@ use raft::{ProgressState, StateRole};
 
 use super::{
     ELECTION_TICKS, Failure, Frame, HANDOVER_RETRY_TICKS, Member, MemberChange, Members, NodeId, Proposal, Replica,
-    STALLED_DISK_TICKS, record,
+    STALLED_DISK_TICKS, STALLED_RESERVATION_TICKS, record,
 };
 
 /// Interval at which a manager reports its address, ticks.
@@ -223,8 +223,10 @@ impl Replica {
     /// A leader that cannot write cannot answer requests, though its heartbeats keep it the leader. It stays when no other voter writes
     /// faster, as on hosts that are all overloaded: a new leader would only add to the load.
     pub(super) fn hand_over_when_stalled(&mut self) {
-        let waits = self.unwritten.front().is_some_and(|write| write.since + STALLED_DISK_TICKS <= self.ticks);
-        let stalled = self.full.is_some() || waits && self.is_overtaken();
+        let waited = self.unwritten.front().map_or(0, |write| self.ticks - write.since);
+        let stalled = self.full.is_some()
+            || waited >= STALLED_DISK_TICKS && self.is_overtaken()
+            || waited >= STALLED_RESERVATION_TICKS && self.reserving;
         if stalled && !self.has_just_handed_over() && self.hand_over().is_some() {
             tracing::warn!("the disk of the control log does not keep up: handing the leadership over");
         }
