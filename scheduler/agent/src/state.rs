@@ -77,12 +77,15 @@ fn is_same(one: &NetworkAssignment, other: &NetworkAssignment) -> bool {
 impl State {
     /// All tasks of this node: those of the assignment, then those of standalone containers.
     pub fn desired(&self) -> Vec<&TaskAssignment> {
-        self.assignment.tasks.iter().chain(self.locals.values().map(|l| &l.task)).collect()
+        self.assignment.tasks.iter().map(Arc::as_ref).chain(self.locals.values().map(|l| &l.task)).collect()
     }
 
     /// A task by id.
     pub fn task(&self, id: &TaskId) -> Option<&TaskAssignment> {
-        self.locals.get(id).map(|l| &l.task).or_else(|| self.assignment.tasks.iter().find(|t| t.id == *id))
+        self.locals
+            .get(id)
+            .map(|l| &l.task)
+            .or_else(|| self.assignment.tasks.iter().map(Arc::as_ref).find(|t| t.id == *id))
     }
 
     /// Plans, and marks the planned operations as in progress, so that they are not planned twice.
@@ -120,8 +123,8 @@ impl State {
             return;
         }
         let assignment = self.assignment.clone();
-        let known: BTreeMap<&TaskId, &TaskAssignment> = former.tasks.iter().map(|task| (&task.id, task)).collect();
-        let tasks: Vec<&TaskAssignment> =
+        let known: BTreeMap<&TaskId, &Arc<TaskAssignment>> = former.tasks.iter().map(|task| (&task.id, task)).collect();
+        let tasks: Vec<&Arc<TaskAssignment>> =
             assignment.tasks.iter().filter(|task| known.get(&task.id) != Some(task)).collect();
         let mut changed: BTreeSet<Resource> = tasks.iter().flat_map(|task| resources(task)).collect();
         let is_new = |network: &&NetworkAssignment| !former.networks.iter().any(|other| is_same(other, network));

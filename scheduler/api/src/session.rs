@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use orch_spec::assignment::{Assignment, NodeReport, TaskAssignment, TaskId, Topic};
@@ -181,7 +182,7 @@ pub struct Gap(pub TaskId);
 impl AssignmentChange {
     /// What turns one assignment into another.
     pub fn between(old: &Assignment, new: &Assignment) -> Self {
-        let known: BTreeMap<&TaskId, &TaskAssignment> = old.tasks.iter().map(|task| (&task.id, task)).collect();
+        let known: BTreeMap<&TaskId, &Arc<TaskAssignment>> = old.tasks.iter().map(|task| (&task.id, task)).collect();
         let order = new.tasks.iter().map(|task| task.id.clone()).collect();
         let tasks = new.tasks.iter().filter(|task| known.get(&task.id) != Some(task)).cloned().collect();
         let mut assignment = Assignment { tasks, ..new.clone() };
@@ -211,9 +212,9 @@ impl AssignmentChange {
     /// [`Gap`] when `old` is not what the change was made from.
     pub fn apply(self, old: &Assignment) -> Result<Assignment, Gap> {
         let mut assignment = self.assignment;
-        let mut changed: BTreeMap<TaskId, TaskAssignment> =
+        let mut changed: BTreeMap<TaskId, Arc<TaskAssignment>> =
             std::mem::take(&mut assignment.tasks).into_iter().map(|task| (task.id.clone(), task)).collect();
-        let known: BTreeMap<&TaskId, &TaskAssignment> = old.tasks.iter().map(|task| (&task.id, task)).collect();
+        let known: BTreeMap<&TaskId, &Arc<TaskAssignment>> = old.tasks.iter().map(|task| (&task.id, task)).collect();
         for id in self.order {
             let task = changed.remove(&id).or_else(|| known.get(&id).map(|task| (*task).clone()));
             assignment.tasks.push(task.ok_or(Gap(id))?);
@@ -306,7 +307,7 @@ mod tests {
     use super::*;
     use orch_spec::assignment::{NameAssignment, NetworkName};
 
-    fn task(id: &str, generation: u64) -> TaskAssignment {
+    fn task(id: &str, generation: u64) -> Arc<TaskAssignment> {
         let text = serde_json::json!({
             "id": id, "stack": "s", "service": "a", "slot": 1, "container_name": id,
             "spec": orch_spec::model::ServiceSpec::default(), "spec_hash": "", "image_id": "", "desired": "running",

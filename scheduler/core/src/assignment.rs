@@ -26,7 +26,7 @@ use crate::{endpoint, ingress, restart};
 pub struct Assignments {
     stacks: BTreeMap<String, DerivedStack>,
     /// By node and creation number.
-    tasks: BTreeMap<NodeId, BTreeMap<u64, TaskAssignment>>,
+    tasks: BTreeMap<NodeId, BTreeMap<u64, Arc<TaskAssignment>>>,
     /// The rows of nodes, standalone containers and the ingress.
     cluster_rows: Rows,
     tables: Tables,
@@ -149,11 +149,12 @@ impl Assignments {
         let [former_rows, rows] = [former, present].map(|it| it.map(TaskInputs::rows).unwrap_or_default());
         self.tables.replace(&former_rows, &rows);
         names.replace(former, present, &mut self.tables);
+        let mut replaced = None;
         if let Some(TaskInputs { task, .. }) = former
             && let Some(node) = &task.node
             && let Some(tasks) = self.tasks.get_mut(node)
         {
-            tasks.remove(&task.sequence);
+            replaced = tasks.remove(&task.sequence);
             if tasks.is_empty() {
                 self.tasks.remove(node);
             }
@@ -161,6 +162,7 @@ impl Assignments {
         if let Some(present) = present
             && let Some((node, assignment)) = present.task.node.clone().zip(present.assignment())
         {
+            let assignment = replaced.filter(|it| **it == assignment).unwrap_or_else(|| Arc::new(assignment));
             self.tasks.entry(node).or_default().insert(present.task.sequence, assignment);
         }
     }

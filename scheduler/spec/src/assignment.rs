@@ -124,8 +124,8 @@ pub struct Assignment {
     /// Encryption between nodes; `None` = it is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionAssignment>,
-    /// Tasks, in the order in which they were made.
-    pub tasks: Vec<TaskAssignment>,
+    /// Tasks, in the order in which they were made. An unchanged one is shared with the assignment before, so neither is it copied nor compared.
+    pub tasks: Vec<Arc<TaskAssignment>>,
     /// Name → addresses for the embedded DNS, per network.
     pub names: SharedSet<NameAssignment>,
     /// Services on this node's networks, for load balancing. Empty on a host that is alone.
@@ -256,7 +256,7 @@ pub enum DesiredTask {
 }
 
 /// One task on a node: everything the agent needs, all names resolved.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskAssignment {
     /// Identity.
     pub id: TaskId,
@@ -379,7 +379,7 @@ impl PreStart {
 }
 
 /// Where a task's network comes from.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskNetwork {
     /// Only `lo`.
@@ -399,7 +399,7 @@ pub enum TaskNetwork {
 }
 
 /// One attachment of a task to a network.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointAssignment {
     /// The network.
     pub network: NetworkName,
@@ -436,7 +436,7 @@ pub struct PortAssignment {
 }
 
 /// A secret or config as a file in a container.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileAssignment {
     /// Absolute path inside.
     pub target: String,

@@ -160,6 +160,8 @@ pub(crate) fn data(node: &Node) -> Data {
         Value::Bool(value) => Data::Bool(*value),
         Value::Int(value) => Data::Int(*value),
         Value::Large(digits) => Data::Text(digits.to_string()),
+        // JSON has no such numbers.
+        Value::Float(value) if !value.is_finite() => Data::Text(crate::node::float_text(*value)),
         Value::Float(value) => Data::Float(*value),
         Value::Text(text) => Data::Text(text.to_string()),
         Value::List(items) => Data::List(items.iter().map(data).collect()),

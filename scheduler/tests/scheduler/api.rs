@@ -123,7 +123,7 @@ async fn run_assignments(link: &mut NodeLink) {
             restart_generation: task.restart_generation,
             ..TaskStatus::default()
         };
-        let statuses = assignment.tasks.iter().map(done).collect();
+        let statuses = assignment.tasks.iter().map(|it| done(it)).collect();
         let removed = assignment.removed_volumes.iter().map(|name| (name.clone(), None)).collect();
         for report in [
             NodeReport::Tasks(statuses),

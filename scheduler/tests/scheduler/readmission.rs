@@ -9,7 +9,7 @@ use orch_api::tls::{digest, node_name};
 use orch_core::security::Token;
 use orch_core::{Command, SecurityCommand};
 use orch_identity::token::JoinToken;
-use orch_identity::{Identity, ManagerAddress, Membership};
+use orch_identity::{Identity, ManagerAddress};
 use orch_scheduler::peer::Peers;
 use orch_scheduler::peer::entry::{self, Host};
 use orch_scheduler::peer::forward::Leader;

@@ -144,7 +144,7 @@ async fn run_assignments(link: &mut NodeLink) {
             restart_generation: task.restart_generation,
             ..TaskStatus::default()
         };
-        let statuses = assignment.tasks.iter().map(done).collect();
+        let statuses = assignment.tasks.iter().map(|it| done(it)).collect();
         let applied = NodeReport::Applied { version: assignment.endpoints_version };
         for report in [NodeReport::Tasks(statuses), applied] {
             if link.reports.send(report).await.is_err() {

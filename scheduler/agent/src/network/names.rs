@@ -105,7 +105,7 @@ fn short_id(seen: Option<&ObservedTask>) -> String {
 fn update(shared: &Shared, served: &mut ServedNames, assignment: &Assignment) {
     let (locals, ids, sandboxes) = {
         let state = shared.lock();
-        let locals: Vec<TaskAssignment> = state.locals.values().map(|local| local.task.clone()).collect();
+        let locals: Vec<Arc<TaskAssignment>> = state.locals.values().map(|local| local.task.clone().into()).collect();
         let ids: HashMap<TaskId, String> =
             state.observed.tasks.iter().map(|(id, seen)| (id.clone(), short_id(Some(seen)))).collect();
         let sandboxes: BTreeSet<TaskId> =

@@ -36,6 +36,7 @@ fn task(id: &str, desired: DesiredTask) -> TaskAssignment {
 }
 
 fn assignment(tasks: Vec<TaskAssignment>) -> Assignment {
+    let tasks = tasks.into_iter().map(Arc::new).collect();
     let network = NetworkAssignment {
         name: NetworkName::from("s_default"),
         stack: "s".into(),
@@ -68,7 +69,7 @@ impl Host {
     }
 
     fn plan(&self) -> Vec<Operation> {
-        let desired: Vec<&TaskAssignment> = self.assignment.tasks.iter().collect();
+        let desired: Vec<&TaskAssignment> = self.assignment.tasks.iter().map(Arc::as_ref).collect();
         plan(&self.assignment, &desired, &self.observed, self.now).operations
     }
 
@@ -120,7 +121,7 @@ impl Host {
             }
             Operation::StartContainer { task, .. } => {
                 container(task, ContainerState::Running);
-                let desired = self.assignment.tasks.iter().find(|t| t.id == *task);
+                let desired = self.assignment.tasks.iter().map(Arc::as_ref).find(|t| t.id == *task);
                 let own = desired.is_some_and(|t| matches!(t.network, TaskNetwork::Endpoints { .. }));
                 let generation = desired.map_or(0, |t| t.restart_generation);
                 let seen = self.observed.tasks.entry(task.clone()).or_default();
@@ -168,7 +169,11 @@ impl Host {
     }
 
     fn desire(&mut self, id: &str, desired: DesiredTask) {
-        self.assignment.tasks.iter_mut().filter(|t| t.id.to_string() == id).for_each(|t| t.desired = desired);
+        self.assignment
+            .tasks
+            .iter_mut()
+            .filter(|t| t.id.to_string() == id)
+            .for_each(|t| Arc::make_mut(t).desired = desired);
     }
 
     fn exit(&mut self, id: &str, code: i32) {
@@ -230,14 +235,14 @@ fn container_is_created_after_the_old_one_releases_its_name() {
     let mut host = Host::new(vec![task("db", DesiredTask::Running)]);
     host.settle();
     let again = TaskAssignment { container_name: "s-db-1".into(), ..task("db2", DesiredTask::Running) };
-    host.assignment.tasks = vec![again];
+    host.assignment.tasks = vec![again.into()];
     assert_eq!(
         host.settle(),
         "stop container of db: requested\nremove container of db\ncreate container of db2\nstart container of db2: desired\n"
     );
     // A container that stays keeps its name: creating the other one is attempted and fails with that reason.
     let other = TaskAssignment { container_name: "s-db-1".into(), ..task("db3", DesiredTask::Running) };
-    host.assignment.tasks.push(other);
+    host.assignment.tasks.push(other.into());
     assert!(host.plan().contains(&Operation::CreateContainer("db3".into())));
 }
 
@@ -307,7 +312,7 @@ fn manually_stopped_container_stays_down_and_releases_its_ports() {
 fn requested_restart_is_executed_once() {
     let mut host = Host::new(vec![task("db", DesiredTask::Running)]);
     host.settle();
-    host.assignment.tasks[0].restart_generation = 3;
+    Arc::make_mut(&mut host.assignment.tasks[0]).restart_generation = 3;
     assert_eq!(host.settle(), "stop container of db: restart\nstart container of db: restart requested\n");
 }
 
@@ -378,7 +383,7 @@ fn container_counts_as_started_only_once_it_runs() {
     assert_eq!(state(ContainerState::Running, None), TaskState::Running);
     assert_eq!(state(ContainerState::Exited, Some(Activity::Starting)), TaskState::Starting);
     // Hooks are part of the start.
-    let mut hooked = host.assignment.tasks[0].clone();
+    let mut hooked = (*host.assignment.tasks[0]).clone();
     Arc::make_mut(&mut hooked.spec).post_start = vec![HookSpec::default()];
     let mut state = |activity: Option<Activity>| {
         let seen = host.observed.tasks.get_mut(&id).expect("the task exists");
@@ -425,11 +430,11 @@ fn failed_create_or_start_is_retried_by_the_restart_policy() {
     let mut host = failing(ServiceSpec { restart: Some(RestartPolicy::Always), ..ServiceSpec::default() });
     host.now += BACKOFF_FIRST_MS;
     for other in [
-        TaskAssignment { one_off: true, ..host.assignment.tasks[0].clone() },
-        TaskAssignment { stack: String::new(), ..host.assignment.tasks[0].clone() },
-        TaskAssignment { desired: DesiredTask::Stopped, ..host.assignment.tasks[0].clone() },
+        TaskAssignment { one_off: true, ..(*host.assignment.tasks[0]).clone() },
+        TaskAssignment { stack: String::new(), ..(*host.assignment.tasks[0]).clone() },
+        TaskAssignment { desired: DesiredTask::Stopped, ..(*host.assignment.tasks[0]).clone() },
     ] {
-        host.assignment.tasks[0] = other;
+        host.assignment.tasks[0] = other.into();
         assert_eq!(host.settle(), "");
         assert!(!status(&host.assignment.tasks[0], host.observed.tasks.get(&TaskId::from("db")), host.now).again);
     }
@@ -440,7 +445,7 @@ fn failed_create_without_policy_is_retried_only_on_request() {
     let mut host = failing(ServiceSpec::default());
     host.now += 3_600_000;
     assert_eq!(host.settle(), "");
-    host.assignment.tasks[0].restart_generation = 1;
+    Arc::make_mut(&mut host.assignment.tasks[0]).restart_generation = 1;
     assert_eq!(host.settle(), "create container of db\nstart container of db: restart requested\n");
 }
 
@@ -462,7 +467,7 @@ fn failed_image_fetch_is_retried_after_backoff_only_while_needed() {
     host.settle();
     host.observed.tasks.clear();
     host.observed.images.insert("sha256:a".into(), MissingImage { again_at: NOW + 500, ..MissingImage::default() });
-    let desired: Vec<&TaskAssignment> = host.assignment.tasks.iter().collect();
+    let desired: Vec<&TaskAssignment> = host.assignment.tasks.iter().map(Arc::as_ref).collect();
     let waits = plan(&host.assignment, &desired, &host.observed, NOW);
     assert_eq!((waits.operations.len(), waits.wake_at), (0, Some(NOW + 500)));
     assert_eq!(plan(&host.assignment, &desired, &host.observed, NOW + 500).operations.len(), 1);
@@ -481,7 +486,7 @@ fn running_container_follows_network_changes() {
     };
     let first = endpoints[0].clone();
     let connect = |host: &mut Host, names: &[&str]| {
-        let TaskNetwork::Endpoints { endpoints, .. } = &mut host.assignment.tasks[0].network else {
+        let TaskNetwork::Endpoints { endpoints, .. } = &mut Arc::make_mut(&mut host.assignment.tasks[0]).network else {
             panic!("it has endpoints")
         };
         endpoints.clear();

@@ -254,7 +254,7 @@ impl Script {
             "names" => self.names(&mut out),
             "files" => {
                 for task in self.world.assignment().tasks {
-                    for file in task.files {
+                    for file in &task.files {
                         let _ = writeln!(
                             out,
                             "{} {} {:o} {}",

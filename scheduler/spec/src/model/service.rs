@@ -15,7 +15,7 @@ use std::str::FromStr;
 /// (bind mounts' absolute source paths apart).
 ///
 /// `None` always means "not set in the file": the image's or the engine's default applies.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct ServiceSpec {
     /// The image reference; `<stack>-<service>` when only `build` was given. Empty only for a `provider` service.

@@ -292,6 +292,9 @@ pub enum Data {
     Map(BTreeMap<String, Data>),
 }
 
+// Its numbers are finite. With `Eq`, two `Arc`s of one specification are equal without a look at it.
+impl Eq for Data {}
+
 impl Data {
     /// The value under `key` when this is a mapping that has it.
     pub fn get(&self, key: &str) -> Option<&Data> {
