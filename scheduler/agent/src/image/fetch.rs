@@ -197,6 +197,7 @@ async fn attempt(shared: &Arc<Shared>, image: &str) -> Result<(), FetchError> {
         name: name.clone(),
         partial: None,
         ticket: None,
+        offers: Vec::new(),
         failures: Vec::new(),
         slow: Some(Vec::new()),
     };
@@ -267,6 +268,7 @@ struct Fetch<'s> {
     partial: Option<(Digest, BlobTransfer, u32)>,
     /// For the present source, as long as it works.
     ticket: Option<Ticket>,
+    offers: Vec<(Holder, ImageOffer)>,
     /// The sources that have failed.
     failures: Vec<(Holder, FetchError)>,
     /// The sources that it has left because they are slow, with their rates; `None` = it leaves no further one.
@@ -334,7 +336,11 @@ impl Fetch<'_> {
         control.image_blob(self.image.to_owned(), digest.to_string(), offset, holder.clone()).await
     }
 
-    async fn from(&mut self, holder: &Holder) -> Result<(), FetchError> {
+    /// Asks each source once, through a manager. So a source with a ticket can be tried again while no manager answers.
+    async fn offer(&mut self, holder: &Holder) -> Result<ImageOffer, FetchError> {
+        if let Some((_, offer)) = self.offers.iter().find(|(asked, _)| asked == holder) {
+            return Ok(offer.clone());
+        }
         let request = self.shared.control.image_offer(self.image.to_owned(), holder.clone());
         let offer = match tokio::time::timeout(SOURCE_TIMEOUT, request).await {
             Ok(Ok(offer)) => offer,
@@ -344,7 +350,12 @@ impl Fetch<'_> {
         if offer.id != self.image {
             return Err(FetchError::permanent(format!("the node answered with another image: {}", offer.id)));
         }
-        let offer = from_api(offer).map_err(FetchError::permanent)?;
+        self.offers.push((holder.clone(), offer.clone()));
+        Ok(offer)
+    }
+
+    async fn from(&mut self, holder: &Holder) -> Result<(), FetchError> {
+        let offer = from_api(self.offer(holder).await?).map_err(FetchError::permanent)?;
         let mut is_announced = false;
         loop {
             let store = self.shared.engine.images();
