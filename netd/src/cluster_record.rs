@@ -38,6 +38,11 @@ impl ClusterRecord {
         Some(record)
     }
 
+    /// Whether there are changes beside the record, also from a former agent.
+    pub(crate) fn has_changes(run_dir: &RunDir) -> bool {
+        run_dir.cluster_changes().metadata().is_ok_and(|it| it.len() > 0)
+    }
+
     pub(crate) fn remove(run_dir: &RunDir) -> Result<(), NetdError> {
         record::remove(&run_dir.cluster())?;
         record::remove(&run_dir.cluster_changes())
@@ -65,10 +70,6 @@ pub(crate) struct ChangeFile {
 }
 
 impl ChangeFile {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.file.metadata().is_ok_and(|it| it.len() == 0)
-    }
-
     /// `None` = the record must be written whole.
     pub(crate) fn append(mut self, change: &ContainerChange) -> Option<Self> {
         let line = serde_json::to_string(&(self.record_hash, change)).ok()? + "\n";
@@ -97,9 +98,11 @@ mod tests {
             |from, to| ContainerChange::between(&with_containers(from).desired, &with_containers(to).desired).unwrap();
         let reads = |count| assert_eq!(ClusterRecord::read(run_dir), Some(with_containers(count)));
         let file = with_containers(500).write(run_dir).unwrap().unwrap();
+        assert!(!ClusterRecord::has_changes(run_dir));
         let file = file.append(&change(500, 501)).unwrap().append(&change(501, 499)).unwrap();
         assert!(file.append(&change(499, 1100)).is_none(), "larger than the record");
         reads(499);
+        assert!(ClusterRecord::has_changes(run_dir));
         let lines = std::fs::read(run_dir.cluster_changes()).unwrap();
         assert!(lines.len() < 600);
         std::fs::write(run_dir.cluster_changes(), &lines[..lines.len() - 9]).unwrap();

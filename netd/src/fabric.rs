@@ -255,7 +255,8 @@ impl Fabric {
     /// Writes the changes of the record into it, for an agent of 0.2.0.
     pub(crate) fn complete_record(&self) -> Result<(), NetdError> {
         let mut cluster = self.cluster();
-        if cluster.change_file.take_if(|file| !file.is_empty()).is_some() {
+        if cluster.desired.underlay.is_some() && ClusterRecord::has_changes(&self.host.run_dir) {
+            cluster.change_file = None;
             let record = ClusterRecord { desired: (*cluster.desired).clone(), numbers: cluster.numbers.clone() };
             cluster.change_file = record.write(&self.host.run_dir)?;
         }
