@@ -74,7 +74,9 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
 
 /// The MTU of the interface towards the other nodes.
 pub(crate) fn mtu(Shared { config, netd, .. }: &Shared) -> Option<u32> {
-    let own = if config.translated.load(Relaxed) { cluster::source_towards(config.address?) } else { config.address };
+    // The agent of the first manager has started without an address.
+    let address = config.address.or_else(|| Some(netd.cluster().underlay?.address))?;
+    let own = if config.translated.load(Relaxed) { cluster::source_towards(address) } else { Some(address) };
     netd.underlay_mtu(own?).ok()
 }
 
