@@ -13,10 +13,6 @@ use crate::state::{EncryptionCommand, KeyStep, Node, NodeState, State, Timer};
 
 /// How long nodes test a new way, milliseconds. WireGuard repeats a handshake three times meanwhile.
 const TEST_TIMEOUT_MS: u64 = 18_000;
-/// What VXLAN and WireGuard add to a packet, over IPv4 and over IPv6.
-const OVERHEAD_BYTES: [u32; 2] = [50 + 60, 70 + 80];
-/// RFC 8200 §5.
-const IPV6_MIN_MTU: u32 = 1280;
 /// So many fit into a line of a table.
 const MAX_NAMED_PEERS: usize = 5;
 
@@ -88,17 +84,11 @@ impl State {
 
     /// Checks that each node could still run the overlay networks with IPv6.
     fn check_encrypted_mtu(&self) -> Result<(), ProtectionFault> {
-        let with_ipv6 = self.networks.values().find(|it| it.vni.is_some() && it.pool6.is_some());
+        let with_ipv6 = self.networks.values().find(|it| it.is_ipv6_overlay());
         let Some(network) = with_ipv6.filter(|_| self.follows(rules::ENCRYPTED_MTU)) else { return Ok(()) };
-        self.nodes.values().map(|node| &node.facts).try_for_each(|facts| {
-            let overhead = OVERHEAD_BYTES[usize::from(facts.address.is_some_and(|it| it.is_ipv6()))];
-            match facts.mtu.checked_sub(overhead).filter(|mtu| *mtu < IPV6_MIN_MTU) {
-                Some(mtu) => {
-                    Err(ProtectionFault::SmallMtu { network: network.name.clone(), node: facts.hostname.clone(), mtu })
-                }
-                None => Ok(()),
-            }
-        })
+        let small =
+            self.nodes.values().find_map(|it| it.mtu_without_ipv6(true).map(|mtu| (it.facts.hostname.clone(), mtu)));
+        small.map_or(Ok(()), |(node, mtu)| Err(ProtectionFault::SmallMtu { network: network.name.clone(), node, mtu }))
     }
 
     fn reverse_encryption(&mut self, changes: &mut Changes) {

@@ -43,6 +43,7 @@ mod initiator;
 mod job;
 mod job_run;
 pub mod lease;
+mod mtu;
 mod node;
 mod notification;
 mod operation;

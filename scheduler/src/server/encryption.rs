@@ -11,9 +11,6 @@ use orch_spec::network_option::is_encrypted;
 use super::{Body, Injected, Refused, Reply};
 use crate::control::Control;
 
-/// Bytes that VXLAN adds over IPv4 and over IPv6.
-const VXLAN_BYTES: (u32, u32) = (50, 70);
-
 async fn require_rule(control: &Control, what: &'static str) -> Result<(), Refusal> {
     let is_known = super::rules::is_in_force(control, State::protects_traffic).await;
     if is_known { Ok(()) } else { Err(ProtectionFault::OldManager { what }.into()) }
@@ -87,8 +84,6 @@ fn node_view(state: &State, id: &NodeId, node: &Node, links: usize) -> NodeEncry
             link.unreached.iter().filter(|peer| *peer != id && state.nodes.get(*peer).is_some_and(has_link));
         links - 1 - unreached.count()
     });
-    let overhead =
-        if node.facts.address.is_some_and(|address| address.is_ipv6()) { VXLAN_BYTES.1 } else { VXLAN_BYTES.0 };
     let has_old_key = encryption.is_on() && encryption.old_keys.contains(id);
     NodeEncryption {
         node: node.facts.hostname.clone(),
@@ -104,7 +99,7 @@ fn node_view(state: &State, id: &NodeId, node: &Node, links: usize) -> NodeEncry
         public_key: report.and_then(|report| report.key.clone()),
         peers: state.nodes.len() - 1,
         peers_reached: reached.unwrap_or(0),
-        mtu: link.map(|link| link.mtu).or(node.facts.mtu.checked_sub(overhead)),
+        mtu: link.map(|link| link.mtu).or(node.overlay_mtu(false)),
         down,
         problem: match down {
             true => Some("down".to_owned()),

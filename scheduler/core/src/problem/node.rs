@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use orch_spec::assignment::{DesiredTask, NodeFacts, NodeId};
 
 use super::{Now, Problem, ProblemKind};
+use crate::mtu::IPV6_MIN_MTU;
 use crate::state::{Availability, MemberRole, Node, NodeState, State, Task};
 
 /// A task that has no node counts as a victim of a node that went down at most this long before, milliseconds.
@@ -15,7 +16,8 @@ const PROBE_SPAN_MS: u64 = 120_000;
 const NAMED_SERVICES: usize = 5;
 
 pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
-    let mut problems = Vec::from_iter(quorum(state, now).into_iter().chain(broken_tunnel(state, now)));
+    let mut problems =
+        Vec::from_iter(quorum(state, now).into_iter().chain(small_mtu(state).or_else(|| broken_tunnel(state, now))));
     for node in state.nodes.values() {
         let name = &node.facts.hostname;
         if node.state == NodeState::Down {
@@ -67,6 +69,19 @@ fn broken_tunnel(state: &State, now: Now) -> Option<Problem> {
     })?;
     let message = format!("containers on {} do not reach those on {}: {why}", from.facts.hostname, to.facts.hostname);
     Some(Problem::new(ProblemKind::NodeDown, ("", "network"), message, "orch node ls".to_owned()))
+}
+
+/// A network cannot follow the MTU of one of its nodes, so large packets get lost. One problem stands for all such networks.
+fn small_mtu(state: &State) -> Option<Problem> {
+    let is_encrypted = state.encryption.is_on();
+    let (network, node, mtu) = state.networks.values().filter(|it| it.is_ipv6_overlay()).find_map(|network| {
+        let mut nodes = network.nodes.iter().filter_map(|id| state.nodes.get(id));
+        nodes.find_map(|node| Some((&network.name, &node.facts.hostname, node.mtu_without_ipv6(is_encrypted)?)))
+    })?;
+    let message = format!(
+        "network {network} has IPv6, which needs an MTU of {IPV6_MIN_MTU}, but node {node} gives it only {mtu}"
+    );
+    Some(Problem::new(ProblemKind::NodeDown, ("", "network"), message, "orch cluster encryption".to_owned()))
 }
 
 /// The voters that are up are only just enough. A single manager is its operator's choice.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_core::{Command, Now, StartRun};
-use orch_spec::assignment::NodeReport;
+use orch_spec::assignment::{NodeFacts, NodeReport};
 
 use crate::cluster::up;
 use crate::fleet::Fleet;
@@ -39,4 +39,20 @@ fn blocked_tunnel_is_a_problem_once_both_nodes_have_settled() {
     assert_eq!(messages(&fleet), ["containers on host-n1 do not reach those on host-n2: no packet arrives"]);
     report(&mut fleet, BTreeMap::new());
     assert_eq!(messages(&fleet), [""; 0]);
+}
+
+#[test]
+fn node_whose_mtu_is_too_small_for_its_ipv6_network_is_a_problem() {
+    let mut fleet = Fleet::new(2);
+    up(&mut fleet, "{services: {app: {image: app, deploy: {mode: global}}}, networks: {default: {enable_ipv6: true}}}");
+    let mut with_mtu = |mtu| {
+        let facts = NodeFacts { mtu, ..fleet.state.nodes[&"n2".into()].facts.clone() };
+        fleet.report(&"n2".into(), NodeReport::Facts(facts));
+        messages(&fleet)
+    };
+    assert_eq!(
+        with_mtu(1329),
+        ["network web_default has IPv6, which needs an MTU of 1280, but node host-n2 gives it only 1279"]
+    );
+    assert_eq!(with_mtu(1330), [""; 0]);
 }

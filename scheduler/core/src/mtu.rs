@@ -1,0 +1,29 @@
+//! What the tunnels between nodes leave of their MTU.
+
+use crate::state::{Network, Node};
+
+/// What VXLAN adds to a packet, over IPv4 and over IPv6.
+const VXLAN_BYTES: [u32; 2] = [50, 70];
+/// The same for WireGuard.
+const WIREGUARD_BYTES: [u32; 2] = [60, 80];
+/// RFC 8200 §5.
+pub(crate) const IPV6_MIN_MTU: u32 = 1280;
+
+impl Node {
+    /// The largest MTU of an overlay network on this node; `None` = it has reported none.
+    pub fn overlay_mtu(&self, is_encrypted: bool) -> Option<u32> {
+        let family = usize::from(self.facts.address.is_some_and(|it| it.is_ipv6()));
+        self.facts.mtu.checked_sub(VXLAN_BYTES[family] + if is_encrypted { WIREGUARD_BYTES[family] } else { 0 })
+    }
+
+    /// The same, if that is too small for IPv6.
+    pub(crate) fn mtu_without_ipv6(&self, is_encrypted: bool) -> Option<u32> {
+        self.overlay_mtu(is_encrypted).filter(|mtu| *mtu < IPV6_MIN_MTU)
+    }
+}
+
+impl Network {
+    pub(crate) fn is_ipv6_overlay(&self) -> bool {
+        self.vni.is_some() && self.pool6.is_some()
+    }
+}
