@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn node_that_connects_in_a_pause_gets_the_waiting_changes_with_their_round() {
         let mut state = State::new("c");
-        state.nodes.entry("n".into()).or_default();
+        state.nodes.insert("n".into(), Default::default());
         let mut dispatcher = Dispatcher::new(&state);
         dispatcher.next_round += Duration::from_secs(3600);
         state.index = 7;

@@ -188,7 +188,7 @@ fn tasks(state: &State, out: &mut Exposition) {
 fn cluster(state: &State, out: &mut Exposition) {
     let mut counts: BTreeMap<(&str, &str), u32> = BTreeMap::new();
     let mut ready = out.metric("orch_node_ready", Kind::Gauge, "Whether a node is reachable.");
-    for (id, node) in &state.nodes {
+    for (id, node) in state.nodes.iter() {
         *counts.entry((node.role.as_str(), node.state.as_str())).or_default() += 1;
         let labels = [
             ("node", node.facts.hostname.as_str()),

@@ -53,7 +53,7 @@ mod tests {
     fn only_a_large_cluster_pauses_and_only_after_a_burst() {
         let waits_ms = |nodes: u32| {
             let (mut state, mut allowed) = (State::default(), Instant::now());
-            (0..nodes).for_each(|number| _ = state.nodes.entry(number.to_string().into()).or_default());
+            (0..nodes).for_each(|number| state.nodes.insert(number.to_string().into(), Default::default()));
             let now = allowed + Duration::from_secs(60);
             [(); 3].map(|()| {
                 allowed = next_round(&state, 1.0, allowed, now);

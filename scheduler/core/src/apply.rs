@@ -338,7 +338,7 @@ impl State {
         let mut of_tasks = Revisions::new();
         // The index of a new stack can be updated here. That of an existing one is shared with the state, and a change would copy it.
         let mut new_stack = records.stack.as_mut().filter(|stack| !self.stacks.contains_key(&stack.name));
-        for (id, mut task) in records.tasks {
+        for (id, mut task) in records.tasks.into_entries() {
             for former in &task.after {
                 self.successors.entry(former.clone()).or_default().insert(id.clone());
             }

@@ -3,7 +3,6 @@
 //! A large state is summed part by part, one part each time: the cost does not grow with the number of tasks, nothing is copied, and all
 //! parts are compared in turn. The part depends only on the index and the state.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use orch_spec::assignment::TaskId;
@@ -42,8 +41,8 @@ impl Sum {
     }
 
     /// Adds the items of the current part.
-    fn add_items<K: Serialize, V: Serialize>(&mut self, all: &BTreeMap<K, V>) {
-        for item in all.iter().skip(self.part).step_by(self.parts) {
+    fn add_items(&mut self, all: impl IntoIterator<Item: Serialize>) {
+        for item in all.into_iter().skip(self.part).step_by(self.parts) {
             self.add(&item);
         }
     }
@@ -142,7 +141,7 @@ impl State {
         sum.add_items(notifications);
         sum.add_items(secrets);
         sum.add_items(configs);
-        sum.add_items(nodes);
+        sum.add_items(nodes.iter());
         sum.add_items(platforms);
         sum.add_single(security);
         sum.add_single(encryption);

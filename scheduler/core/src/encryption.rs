@@ -109,11 +109,12 @@ impl State {
     pub(crate) fn record_encryption(&mut self, id: &NodeId, report: &EncryptionReport, changes: &mut Changes) {
         let mut report = report.clone();
         // Peers know a node by its key alone.
-        let others = self.nodes.iter().filter(|(other, _)| *other != id).filter_map(|(_, it)| it.encryption.as_ref());
+        let others =
+            || self.nodes.iter().filter(|(other, _)| *other != id).filter_map(|(_, it)| it.encryption.as_ref());
         let is_own = |key: &Option<String>| key.is_some() && (*key == report.key || *key == report.next_key);
         let former = self.nodes.get(id).and_then(|node| node.encryption.as_ref());
         let has_new_key = former.is_none_or(|it| (&it.key, &it.next_key) != (&report.key, &report.next_key));
-        if has_new_key && others.flat_map(|other| [&other.key, &other.next_key]).any(is_own) {
+        if has_new_key && others().flat_map(|other| [&other.key, &other.next_key]).any(is_own) {
             (report.key, report.next_key, report.error) = (None, None, Some("another node has its key".to_owned()));
         }
         let Some(node) = self.nodes.get_mut(id).filter(|_| self.encryption.step != EncryptionStep::Off) else { return };

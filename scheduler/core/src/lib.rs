@@ -99,7 +99,7 @@ pub use state::{
 };
 pub use state::{
     AnonymousVolume, AuthorityCommand, Availability, BackupCommand, BackupFailure, BackupSchedule, Backups,
-    ClusterSettings, CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, Initiator, JobRun,
+    ClusterSettings, CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, IdMap, Initiator, JobRun,
     MadeBackup, Member, MemberChange, MemberRefusal, MemberRole, Members, MeshPort, Network, NetworkDefinition,
     NetworkPhase, Node, NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation,
     Revision, RevisionId, Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service,

@@ -23,7 +23,7 @@ impl State {
         let is_new = !self.nodes.contains_key(id);
         let (number, role) = (self.free_number(), self.first_role(id));
         let index = self.index;
-        let node = self.nodes.entry(id.clone()).or_default();
+        let node = self.nodes.get_or_insert_with(id, Default::default);
         if node.facts == *facts && !is_new {
             return;
         }

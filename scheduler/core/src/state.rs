@@ -6,6 +6,7 @@ mod backup;
 mod encryption;
 mod event;
 mod file_object;
+mod id_map;
 mod ingress;
 mod initiator;
 mod job_run;
@@ -43,6 +44,7 @@ pub use backup::{BackupCommand, BackupFailure, BackupSchedule, Backups, MadeBack
 pub use encryption::{Encryption, EncryptionCommand, KeyStep};
 pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
+pub use id_map::IdMap;
 pub use ingress::{
     AcmeAccount, ExternalAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate,
 };
@@ -114,7 +116,7 @@ pub struct State {
     #[serde(default)]
     pub platforms: BTreeMap<String, String>,
     /// Nodes.
-    pub nodes: BTreeMap<NodeId, Node>,
+    pub nodes: IdMap<NodeId, Node>,
     /// Managers and their raft ids.
     #[serde(default)]
     pub members: Members,

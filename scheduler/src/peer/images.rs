@@ -359,8 +359,8 @@ mod tests {
         let mut state = State::new("c");
         let mut task = Task { id: "t".into(), image_id: "sha256:a".to_owned(), ..Task::default() };
         (task.node, task.assigned) = (Some("n".into()), Some(DesiredTask::Running));
-        state.nodes.entry("n".into()).or_default().tasks.insert("t".into());
-        state.nodes.entry("m".into()).or_default();
+        state.nodes.get_or_insert_with(&"n".into(), Default::default).tasks.insert("t".into());
+        state.nodes.insert("m".into(), Default::default());
         state.tasks.insert(task.id.clone(), task);
         let who = |name: &str, role: Role| Admitted {
             name: name.to_owned(),

@@ -1,18 +1,18 @@
 //! All tasks by id.
 
-use std::collections::{BTreeMap, btree_map};
+use std::collections::btree_set;
 use std::ops::{Index, RangeBounds};
 use std::sync::Arc;
 
 use orch_spec::assignment::TaskId;
 use serde::{Deserialize, Serialize};
 
-use super::Task;
+use super::{IdMap, Task};
 
 /// Tasks by id. Each is copied on write: a clone of the state copies none, and an unchanged task keeps its address.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Tasks(BTreeMap<TaskId, Arc<Task>>);
+pub struct Tasks(IdMap<TaskId, Arc<Task>>);
 
 impl Tasks {
     /// The task with this id.
@@ -32,7 +32,7 @@ impl Tasks {
 
     /// The task with this id, created if missing.
     pub(crate) fn get_or_insert_with(&mut self, id: &TaskId, make: impl FnOnce() -> Task) -> &mut Task {
-        Arc::make_mut(self.0.entry(id.clone()).or_insert_with(|| Arc::new(make())))
+        Arc::make_mut(self.0.get_or_insert_with(id, || Arc::new(make())))
     }
 
     /// Whether there is a task with this id.
@@ -61,7 +61,7 @@ impl Tasks {
     }
 
     /// All ids, sorted.
-    pub fn keys(&self) -> btree_map::Keys<'_, TaskId, Arc<Task>> {
+    pub fn keys(&self) -> btree_set::Iter<'_, TaskId> {
         self.0.keys()
     }
 
@@ -80,6 +80,11 @@ impl Tasks {
         self.0.iter().map(|(id, task)| (id, &**task))
     }
 
+    /// The same by value.
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = (TaskId, Task)> {
+        self.0.into_entries().map(|(id, task)| (id, Arc::unwrap_or_clone(task)))
+    }
+
     /// Tasks in a range of ids.
     pub(crate) fn range(&self, range: impl RangeBounds<TaskId>) -> impl Iterator<Item = (&TaskId, &Task)> {
         self.0.range(range).map(|(id, task)| (id, &**task))
@@ -91,14 +96,5 @@ impl Index<&TaskId> for Tasks {
 
     fn index(&self, id: &TaskId) -> &Task {
         &self.0[id]
-    }
-}
-
-impl IntoIterator for Tasks {
-    type Item = (TaskId, Task);
-    type IntoIter = std::iter::Map<btree_map::IntoIter<TaskId, Arc<Task>>, fn((TaskId, Arc<Task>)) -> (TaskId, Task)>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.0.into_iter().map(|(id, task)| (id, Arc::unwrap_or_clone(task)))
     }
 }

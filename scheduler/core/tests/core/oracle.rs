@@ -286,7 +286,7 @@ fn demand(state: &State, task: &Task) -> Usage {
 
 /// The records of nodes and of unplaced tasks match the tasks.
 fn node_records_match_tasks(state: &State) {
-    for (id, node) in &state.nodes {
+    for (id, node) in state.nodes.iter() {
         let own: BTreeSet<&TaskId> =
             state.tasks.values().filter(|task| task.node.as_ref() == Some(id)).map(|task| &task.id).collect();
         assert_eq!(own, node.tasks.iter().collect(), "the tasks of {id}");
@@ -313,7 +313,7 @@ fn node_records_match_tasks(state: &State) {
 
 /// S1: no node is overcommitted.
 fn nodes_are_not_overcommitted(state: &State) {
-    for (id, node) in &state.nodes {
+    for (id, node) in state.nodes.iter() {
         let has = node.capacity();
         assert!(has.cpus == 0 || node.usage.cpus <= has.cpus, "{id} has more CPUs reserved than it has");
         assert!(has.memory == 0 || node.usage.memory <= has.memory, "{id} has more memory reserved than it has");
