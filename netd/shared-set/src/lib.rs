@@ -165,6 +165,18 @@ impl<T: Ord> PartialEq for SharedSet<T> {
 
 impl<T: Ord> Eq for SharedSet<T> {}
 
+impl<T: Ord> Ord for SharedSet<T> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.iter().cmp(other.iter())
+    }
+}
+
+impl<T: Ord> PartialOrd for SharedSet<T> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl<T: std::fmt::Debug> std::fmt::Debug for SharedSet<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.iter()).finish()

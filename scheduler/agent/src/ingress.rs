@@ -146,11 +146,12 @@ impl Supervisor {
             }
         }
         if self.served.as_ref() != Some(wanted) {
-            proxy.configure(&shared.config.node, wanted, &self.listeners)?;
+            proxy.configure(&shared.config.node, self.served.as_deref(), wanted, &self.listeners)?;
             self.served = Some(wanted.clone());
             // Its last requests need the routes, too.
-            self.retired
-                .take_if(|old| old.retire().and_then(|()| old.configure(&shared.config.node, wanted, &[])).is_err());
+            self.retired.take_if(|old| {
+                old.retire().and_then(|()| old.configure(&shared.config.node, None, wanted, &[])).is_err()
+            });
         }
         report.busy = proxy.busy()?;
         self.retired.take_if(|old| old.busy().map(|busy| report.busy.extend(busy)).is_err());

@@ -39,6 +39,7 @@ struct DerivedStack {
     /// Those with tasks.
     services: BTreeMap<String, DerivedService>,
     names: StackNames,
+    /// Those of its services, with their ports and routes.
     service_rows: Rows,
     routes: ingress::Part,
 }
@@ -73,9 +74,7 @@ impl Assignments {
         endpoint::add_nodes(state, &mut rows);
         rows.of(Topic::Nodes).extend(state.encryption_rows());
         add_reserved_names(state, &mut rows);
-        if let Some(ingress) = ingress::assignment(state, self.stacks.values().map(|stack| &stack.routes)) {
-            rows.of(Topic::Ingress).extend(ingress.into_rows());
-        }
+        rows.of(Topic::Ingress).extend(ingress::cluster_rows(state, self.stacks.values().map(|stack| &stack.routes)));
         self.tables.replace(&self.cluster_rows, &rows);
         self.cluster_rows = rows;
     }
@@ -100,10 +99,10 @@ impl Assignments {
             self.replace_task(&mut names, Some(&task), None);
         }
         endpoint::add_services(state, name, &mut service_rows);
+        let revisions = services.values().flat_map(|it| &it.tasks).map(|(_, it)| &*it.revision);
+        let routes = record.map(|_| ingress::add_stack(state, name, revisions, service_rows.of(Topic::Ingress)));
         self.tables.replace(&former_rows, &service_rows);
-        if record.is_some() {
-            let routes =
-                ingress::of_stack(state, name, services.values().flat_map(|it| &it.tasks).map(|(_, it)| &*it.revision));
+        if let Some(routes) = routes {
             self.stacks.insert(name.to_owned(), DerivedStack { inputs, services, names, service_rows, routes });
         }
     }

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use orch_spec::assignment::{
-    Backend, DesiredTask, IngressAssignment, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend, TaskState,
+    Backend, DesiredTask, IngressAssignment, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend, RouteKey, Row,
+    TaskState,
 };
 use orch_spec::ingress::{Route, Tls, host, image_port};
 use orch_spec::model::{ContentBytes, NetworkMode};
@@ -100,36 +101,56 @@ pub(crate) fn check_ports(
         .map_or(Ok(()), |port| Err(Clash::IngressPort { port, stack: stack.name.clone(), service: service.to_owned() }))
 }
 
-/// The part of one stack in the assignment.
+/// What the rows of the whole cluster need to know of one stack.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Part {
-    routes: Vec<RouteAssignment>,
-    containers: Vec<Backend>,
-    hosts: Vec<Backend>,
+    /// It has routes, or containers that may have requests.
+    is_served: bool,
+    /// The routes with `forward_auth`. Their login service may belong to another stack.
+    guarded: Vec<(RouteKey, RouteAssignment)>,
+    /// The hosts whose certificates the leader provides.
+    certified_hosts: Vec<String>,
     certificates: BTreeMap<String, KeyedChain>,
 }
 
-/// `of_tasks`: the specifications of its tasks. Without any route, no task is read.
-pub(crate) fn of_stack<'s>(state: &State, stack: &str, mut of_tasks: impl Iterator<Item = &'s Revision>) -> Part {
+/// Adds the rows that follow from one stack alone. `of_tasks`: the specifications of its tasks. Without any route, no task is read.
+pub(crate) fn add_stack<'s>(
+    state: &State,
+    stack: &str,
+    mut of_tasks: impl Iterator<Item = &'s Revision>,
+    rows: &mut Vec<Row>,
+) -> Part {
     let has_routes = routes_of(&state.stacks[stack], |id| state.revision(id)).next().is_some();
     if !has_routes && !state.ingress.login_services.contains_key(stack) && of_tasks.all(|it| it.routes.is_empty()) {
         return Part::default();
     }
     let container = |task: &Task| {
         let node = task.node.clone()?;
-        Some(Backend { address: state.routed_address(task)?, ready: state.node_state(&node) == NodeState::Ready, node })
+        let row = if state.revision(task.revision).is_on_host() { Row::Host } else { Row::Container };
+        Some(row(Backend {
+            address: state.routed_address(task)?,
+            ready: state.node_state(&node) == NodeState::Ready,
+            node,
+        }))
     };
     let running = state.stack_tasks(stack).filter(|task| task.serving != Serving::No && state.is_routed(task));
-    let (on_host, others): (Vec<_>, Vec<_>) = running.partition(|task| state.revision(task.revision).is_on_host());
-    Part {
-        routes: with_logins(state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect()),
-        containers: others.into_iter().filter_map(container).collect(),
-        hosts: on_host.into_iter().filter_map(container).collect(),
-        certificates: state
-            .stack_routes(stack)
-            .filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)))
-            .collect(),
+    rows.extend(running.filter_map(container));
+    let routes = with_logins(state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect());
+    let certificates = state.stack_routes(stack).filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)));
+    let mut part = Part {
+        is_served: !rows.is_empty() || !routes.is_empty(),
+        certificates: certificates.collect(),
+        ..Part::default()
+    };
+    for (position, it) in routes.into_iter().enumerate() {
+        let key = (stack.to_owned(), position);
+        part.certified_hosts.extend((it.route.tls == Tls::Auto).then(|| it.route.host.clone()));
+        match it.route.forward_auth {
+            Some(_) => part.guarded.push((key, it)),
+            None => rows.extend(it.into_rows(&key)),
+        }
     }
+    part
 }
 
 /// Marks all routes of the services that have `forward_auth`.
@@ -146,11 +167,13 @@ fn with_logins(mut routes: Vec<RouteAssignment>) -> Vec<RouteAssignment> {
     routes
 }
 
-/// What every node serves; `None` = nothing.
-pub(crate) fn assignment<'p>(state: &State, parts: impl Iterator<Item = &'p Part>) -> Option<IngressAssignment> {
-    let settings = &state.ingress.settings;
-    let mut all = IngressAssignment {
-        version: state.mesh_changed,
+/// The rows that no single stack decides; none if nothing is served.
+pub(crate) fn cluster_rows<'p>(state: &State, parts: impl Iterator<Item = &'p Part>) -> Vec<Row> {
+    let (settings, parts) = (&state.ingress.settings, Vec::from_iter(parts.filter(|it| it.is_served)));
+    if parts.is_empty() {
+        return Vec::new();
+    }
+    let settings = IngressAssignment {
         http_port: settings.http_port,
         https_port: settings.https_port,
         trusted_proxies: settings.trusted_proxies.clone(),
@@ -158,22 +181,18 @@ pub(crate) fn assignment<'p>(state: &State, parts: impl Iterator<Item = &'p Part
         tokens: state.knows_acme_details().then(|| state.ingress.tokens()),
         ..IngressAssignment::default()
     };
-    for part in parts {
-        all.routes.extend_from_slice(&part.routes);
-        all.containers.extend_from_slice(&part.containers);
-        all.hosts.extend_from_slice(&part.hosts);
-        all.certificates.extend(part.certificates.clone());
+    let mut rows = vec![Row::Ingress(Box::new(settings)), Row::IngressVersion(state.mesh_changed)];
+    for (key, mut it) in parts.iter().flat_map(|it| it.guarded.iter().cloned()) {
+        if let Some((login, auth)) = it.login.as_mut().zip(it.route.forward_auth.as_ref()) {
+            (login.waits, login.backends) = state.login_backends(auth.target(&it.stack), auth.port);
+        }
+        rows.extend(it.into_rows(&key));
     }
-    // These containers may belong to another stack, so no part can have them.
-    for it in &mut all.routes {
-        let Some((login, auth)) = it.login.as_mut().zip(it.route.forward_auth.as_ref()) else { continue };
-        (login.waits, login.backends) = state.login_backends(auth.target(&it.stack), auth.port);
-    }
-    let issued =
-        |host: &String| Some((host.clone(), state.ingress.certificates.get(host)?.issued.as_ref()?.pair.clone()));
-    all.certificates
-        .extend(all.routes.iter().filter(|it| it.route.tls == Tls::Auto).filter_map(|it| issued(&it.route.host)));
-    (!all.routes.is_empty() || !all.containers.is_empty() || !all.hosts.is_empty()).then_some(all)
+    let hosts = parts.iter().flat_map(|it| &it.certified_hosts);
+    let issued = hosts.filter_map(|host| Some((host, &state.ingress.certificates.get(host)?.issued.as_ref()?.pair)));
+    let certificates = BTreeMap::from_iter(parts.iter().flat_map(|it| &it.certificates).chain(issued));
+    rows.extend(certificates.into_iter().map(|(host, pair)| Row::Certificate(host.clone(), pair.clone())));
+    rows
 }
 
 impl State {

@@ -130,56 +130,79 @@ pub(crate) struct Backend {
 
 /// All containers that get requests or have some.
 #[derive(Default)]
-pub(crate) struct Backends(Mutex<BTreeMap<RouteBackend, Arc<Backend>>>);
+pub(crate) struct Backends(Mutex<KnownBackends>);
+
+#[derive(Default)]
+struct KnownBackends {
+    /// Each with the number of pools that have it.
+    listed: BTreeMap<RouteBackend, (usize, Arc<Backend>)>,
+    /// They get no new requests.
+    leaving: BTreeMap<RouteBackend, Arc<Backend>>,
+}
 
 impl Backends {
-    /// Lists a container.
-    pub(crate) fn get(&self, assigned: &RouteBackend, own: &NodeId) -> Arc<Backend> {
-        let mut all = self.0.lock();
-        let backend = all.entry(assigned.clone()).or_insert_with(|| {
-            Arc::new(Backend {
-                assigned: assigned.clone(),
-                name: assigned.container.as_str().into(),
-                mark: sticky::mark(&assigned.task.to_string()),
-                is_remote: assigned.node != *own,
-                is_unreachable: AtomicBool::default(),
-                is_listed: AtomicBool::default(),
-                requests: AtomicUsize::default(),
-                failed_at: Mutex::default(),
-                unused: Default::default(),
-            })
-        });
+    /// Lists a container for one more pool.
+    pub(crate) fn list(&self, assigned: &RouteBackend, own: &NodeId) -> Arc<Backend> {
+        let KnownBackends { listed, leaving } = &mut *self.0.lock();
+        let unlisted = || (0, leaving.remove(assigned).unwrap_or_else(|| Arc::new(Backend::new(assigned, own))));
+        let (pools, backend) = listed.entry(assigned.clone()).or_insert_with(unlisted);
+        *pools += 1;
         backend.is_listed.store(true, SeqCst);
         Arc::clone(backend)
     }
 
-    /// No other container gets a request after this.
-    pub(crate) fn keep_only(&self, listed: &BTreeSet<&RouteBackend>) {
-        self.0.lock().iter().for_each(|(assigned, backend)| backend.is_listed.store(listed.contains(assigned), SeqCst));
-        self.sweep();
+    /// The reverse. After its last pool, the container gets no request.
+    pub(crate) fn unlist(&self, assigned: &RouteBackend) {
+        let KnownBackends { listed, leaving } = &mut *self.0.lock();
+        if let Some((pools @ 2.., _)) = listed.get_mut(assigned) {
+            *pools -= 1;
+        } else if let Some((assigned, (_, backend))) = listed.remove_entry(assigned) {
+            backend.is_listed.store(false, SeqCst);
+            leaving.insert(assigned, backend);
+        }
     }
 
     /// The tasks that get no new requests, and still have some.
     pub(crate) fn busy(&self) -> BTreeSet<TaskId> {
-        self.sweep();
-        self.0.lock().values().filter(|it| !it.is_listed.load(SeqCst)).map(|it| it.assigned.task.clone()).collect()
+        let leaving = &mut self.0.lock().leaving;
+        leaving.retain(|_, backend| backend.sweep());
+        leaving.keys().map(|it| it.task.clone()).collect()
     }
 
     pub(crate) fn sweep(&self) {
-        self.0.lock().retain(|_, backend| {
-            let is_listed = backend.is_listed.load(SeqCst);
-            for unused in &backend.unused {
-                unused.lock().retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
-            }
-            if backend.failed_at.lock().take_if(|at| at.elapsed() > FAILURE_MEMORY).is_some() {
-                backend.is_unreachable.store(false, SeqCst);
-            }
-            is_listed || backend.requests.load(SeqCst) > 0
-        });
+        let KnownBackends { listed, leaving } = &mut *self.0.lock();
+        listed.values().for_each(|(_, backend)| _ = backend.sweep());
+        leaving.retain(|_, backend| backend.sweep());
     }
 }
 
 impl Backend {
+    fn new(assigned: &RouteBackend, own: &NodeId) -> Self {
+        Self {
+            assigned: assigned.clone(),
+            name: assigned.container.as_str().into(),
+            mark: sticky::mark(&assigned.task.to_string()),
+            is_remote: assigned.node != *own,
+            is_unreachable: AtomicBool::default(),
+            is_listed: AtomicBool::default(),
+            requests: AtomicUsize::default(),
+            failed_at: Mutex::default(),
+            unused: Default::default(),
+        }
+    }
+
+    /// Ends unused connections, and forgets an old failure. Returns whether it has requests.
+    fn sweep(&self) -> bool {
+        let is_listed = self.is_listed.load(SeqCst);
+        for unused in &self.unused {
+            unused.lock().retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
+        }
+        if self.failed_at.lock().take_if(|at| at.elapsed() > FAILURE_MEMORY).is_some() {
+            self.is_unreachable.store(false, SeqCst);
+        }
+        self.requests.load(SeqCst) > 0
+    }
+
     /// The least is chosen: no recent failure, the fewest open requests, this node. Sessions outlast their requests, so they take turns.
     pub(crate) fn rank(&self, is_for_session: bool) -> impl Ord + use<> {
         (*self.failed_at.lock(), (!is_for_session).then(|| (self.requests.load(SeqCst), self.is_remote)))

@@ -14,6 +14,7 @@ mod backend;
 mod body;
 mod clients;
 mod compress;
+mod container_change;
 mod exchange;
 mod forward;
 mod forward_auth;

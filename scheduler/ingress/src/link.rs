@@ -18,6 +18,7 @@ use orch_api::ingress::RequestLine;
 use orch_spec::assignment::{IngressAssignment, NodeId, TaskId};
 use serde::de::DeserializeOwned;
 
+use crate::container_change::ContainerChange;
 use crate::protocol::{Call, SOCKET_FILE, Statistics, program, receive, send};
 
 /// A thread of the proxy does nothing but answer, so one that is silent for this long is stopped or broken.
@@ -76,14 +77,18 @@ impl Proxy {
         Ok((program()? == its, listeners))
     }
 
-    /// Replaces its routes and its listening sockets.
+    /// Replaces its routes and its listening sockets. `served`: what a proxy of the same program has got last, with the same sockets.
     pub fn configure(
         &self,
         node: &NodeId,
+        served: Option<&IngressAssignment>,
         routes: &Arc<IngressAssignment>,
         listeners: &[TcpListener],
     ) -> io::Result<()> {
-        self.call(&Call::Configure(node.clone(), Arc::clone(routes)), listeners)
+        match served.and_then(|served| ContainerChange::between(served, routes)) {
+            Some(change) => self.call(&Call::Change(node.clone(), change), &[]),
+            None => self.call(&Call::Configure(node.clone(), Arc::clone(routes)), listeners),
+        }
     }
 
     /// The tasks that get no new requests, and still have some.

@@ -89,6 +89,7 @@ impl Process {
             Call::Statistics => return send(agent, &self.server.statistics(), &[]),
             Call::Requests(after) => return send(agent, &self.server.history.after(after), &[]),
             Call::Retire => self.retire(),
+            Call::Change(node, change) => self.server.change(&node, &change),
             Call::Configure(node, routes) => {
                 self.server.configure(&node, &routes);
                 self.listen(listeners, routes.https_port)?;

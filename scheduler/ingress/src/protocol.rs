@@ -19,6 +19,8 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::container_change::ContainerChange;
+
 /// The proxy's socket in its folder.
 pub(crate) const SOCKET_FILE: &str = "proxy.sock";
 /// Enough for 10 000 routes with certificates. The agent does not trust the proxy's lengths.
@@ -32,6 +34,8 @@ pub(crate) enum Call {
     Greet,
     /// Replaces the routes and the listening sockets of the proxy on this node.
     Configure(NodeId, Arc<IngressAssignment>),
+    /// Changes the containers of the routes that this connection has configured.
+    Change(NodeId, ContainerChange),
     /// Answered by the tasks that get no new requests, and still have some.
     Busy,
     /// Closes the listening sockets. The process exits with its last connection.

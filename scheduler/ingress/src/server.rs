@@ -1,6 +1,5 @@
 //! The state that all connections share.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
@@ -15,9 +14,10 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::backend::Backends;
 use crate::clients::Clients;
+use crate::container_change::ContainerChange;
 use crate::history::History;
 use crate::protocol::Statistics;
-use crate::table::Table;
+use crate::table::{Pool, Table};
 use crate::workers::Workers;
 
 pub(crate) struct Server {
@@ -75,12 +75,20 @@ impl Server {
     }
 
     pub(crate) fn configure(&self, node: &NodeId, assigned: &IngressAssignment) {
-        let table = Table::new(assigned, &self.table(), |backend| self.backends.get(backend, node));
-        self.table.send_replace(Arc::new(table));
-        let logins = assigned.routes.iter().flat_map(|route| &route.login).flat_map(|login| &login.backends);
-        self.backends.keep_only(
-            &assigned.routes.iter().flat_map(|route| &route.backends).chain(logins).collect::<BTreeSet<_>>(),
-        );
+        let table = Table::new(assigned, &self.table(), |backend| self.backends.list(backend, node));
+        let former = self.table.send_replace(Arc::new(table));
+        self.unlist(former.hosts.values().flat_map(|host| &host.entries).flat_map(|it| [&it.containers, &it.login]));
+    }
+
+    pub(crate) fn change(&self, node: &NodeId, change: &ContainerChange) {
+        let pools = change.routes.iter().map(|(_, it)| Pool::of_route(it, |backend| self.backends.list(backend, node)));
+        let mut pools = Vec::from_iter(pools);
+        self.table.send_modify(|table| Arc::make_mut(table).change(change, &mut pools));
+        self.unlist(pools.iter().flatten());
+    }
+
+    fn unlist<'p>(&self, pools: impl Iterator<Item = &'p Arc<Pool>>) {
+        pools.flat_map(|pool| &pool.backends).for_each(|backend| self.backends.unlist(&backend.assigned));
     }
 
     /// Ends what has been unused for too long.
@@ -105,5 +113,75 @@ impl Server {
             expiries: expiries.collect(),
             connections: self.clients.count(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use orch_spec::assignment::{Backend, LoginAssignment, RouteAssignment, RouteBackend};
+    use orch_spec::ingress::Route;
+
+    use super::*;
+
+    /// Two routes of one host and their login service. Each has two bits, one for each of the same two containers.
+    fn with_containers(bits: u8) -> IngressAssignment {
+        let backend = |number: u8| RouteBackend {
+            task: number.to_string().into(),
+            container: String::new(),
+            address: ([10, 0, 0, number], 80).into(),
+            node: "n".into(),
+            h2c: false,
+            sleeps: false,
+            https: false,
+            is_on_host: false,
+        };
+        let backends = |first: u8| Vec::from_iter((0..2).filter(|it| bits >> (first + it) & 1 == 1).map(backend));
+        let route = |(path, first): (&str, u8)| RouteAssignment {
+            route: Route { host: "a.test".to_owned(), path: path.to_owned(), ..Route::default() },
+            backends: backends(first),
+            waits: bits > 40,
+            login: Some(LoginAssignment { backends: backends(4), ..LoginAssignment::default() }),
+            ..RouteAssignment::default()
+        };
+        let container = |it: RouteBackend| Backend { address: it.address.ip(), node: it.node, ready: bits > 20 };
+        IngressAssignment {
+            routes: [("/", 0), ("/api", 2)].map(route).map(Arc::new).into(),
+            containers: backends(0).into_iter().map(container).collect(),
+            hosts: backends(2).into_iter().map(container).collect(),
+            ..IngressAssignment::default()
+        }
+    }
+
+    fn pools(server: &Server) -> Vec<Arc<Pool>> {
+        server.table().hosts["a.test"].entries.iter().flat_map(|it| [it.containers.clone(), it.login.clone()]).collect()
+    }
+
+    fn served(server: &Server) -> impl Eq + std::fmt::Debug + use<> {
+        let tasks =
+            |pool: Arc<Pool>| (pool.waits, Vec::from_iter(pool.backends.iter().map(|it| it.assigned.task.clone())));
+        (Vec::from_iter(pools(server).into_iter().map(tasks)), BTreeMap::from_iter(server.table().containers.clone()))
+    }
+
+    #[test]
+    fn change_of_containers_serves_and_drains_what_the_whole_assignment_would() {
+        let (server, node) = (Server::new(1, Workers::start(1).unwrap()), NodeId::from("n"));
+        let all = Vec::from_iter((0..64).map(with_containers));
+        let backends = || pools(&server).into_iter().flat_map(|it| it.backends.clone());
+        for (before, after) in all.iter().flat_map(|before| all.iter().map(move |after| (before, after))) {
+            server.configure(&node, before);
+            let requests = Vec::from_iter(backends().map(|it| (it.assigned.task.clone(), it.claim().unwrap())));
+            server.change(&node, &ContainerChange::between(before, after).unwrap());
+            let left =
+                requests.iter().map(|it| it.0.clone()).filter(|task| backends().all(|it| it.assigned.task != *task));
+            assert_eq!(server.backends.busy(), left.collect());
+            let changed = served(&server);
+            server.configure(&node, after);
+            assert_eq!(changed, served(&server));
+        }
+        let mut restricted = with_containers(1);
+        Arc::make_mut(&mut restricted.routes[0]).route.allow = Some(Vec::new());
+        assert!(ContainerChange::between(&all[0], &restricted).is_none());
     }
 }

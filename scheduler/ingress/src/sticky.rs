@@ -9,7 +9,7 @@ pub(crate) fn mark(name: &str) -> u64 {
 }
 
 /// The cookie of one service.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Cookie(String);
 
 impl Cookie {

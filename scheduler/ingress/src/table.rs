@@ -7,20 +7,21 @@ use std::sync::atomic::AtomicUsize;
 
 use hyper::header::{HeaderName, HeaderValue};
 use orch_certificate::Certificate;
-use orch_spec::assignment::{IngressAssignment, KeyedChain, RouteBackend};
+use orch_spec::assignment::{IngressAssignment, KeyedChain, RouteAssignment, RouteBackend};
 use orch_spec::ingress::{IpNet, Route, host};
 use orch_spec::model::ContentBytes;
 
 use crate::backend::Backend;
+use crate::container_change::ContainerChange;
 use crate::headers::Identity;
 use crate::history::Counter;
 use crate::sticky::Cookie;
 use crate::target;
 use crate::users::Users;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Table {
-    pub(crate) hosts: HashMap<String, Host>,
+    pub(crate) hosts: HashMap<String, Arc<Host>>,
     pub(crate) http_port: u16,
     pub(crate) https_port: u16,
     pub(crate) trusted_proxies: Vec<IpNet>,
@@ -36,19 +37,21 @@ pub(crate) struct Table {
     pub(crate) unrouted: Arc<Counter>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Host {
     /// In the order of [`target::precedence`]; never empty.
     pub(crate) entries: Vec<Entry>,
     pub(crate) certificate: Option<(KeyedChain, Certificate)>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Entry {
+    /// Among the routes of the assignment.
+    position: usize,
     pub(crate) route: Route,
-    pub(crate) containers: Pool,
+    pub(crate) containers: Arc<Pool>,
     /// Those of `forward_auth`.
-    pub(crate) login: Pool,
+    pub(crate) login: Arc<Pool>,
     /// Present if its service relies on `forward_auth`.
     pub(crate) identity: Option<Arc<Identity>>,
     pub(crate) users: Arc<Users>,
@@ -69,6 +72,16 @@ pub(crate) struct Pool {
     pub(crate) turn: AtomicUsize,
 }
 
+impl Pool {
+    /// That of a route's service, and that of its `forward_auth`.
+    pub(crate) fn of_route(route: &RouteAssignment, backend: impl Fn(&RouteBackend) -> Arc<Backend>) -> [Arc<Self>; 2] {
+        let login = route.login.as_ref().map(|it| (it.waits, &it.backends[..])).unwrap_or_default();
+        [(route.waits, &route.backends[..]), login].map(|(waits, backends)| {
+            Arc::new(Self { waits, backends: backends.iter().map(&backend).collect(), ..Self::default() })
+        })
+    }
+}
+
 impl Table {
     pub(crate) fn new(
         assigned: &IngressAssignment,
@@ -82,30 +95,33 @@ impl Table {
             thumbprint: assigned.thumbprint.clone(),
             tokens: assigned.tokens.clone(),
             users: BTreeMap::new(),
-            containers: assigned.containers.iter().chain(&assigned.hosts).map(|it| (it.address, it.ready)).collect(),
+            containers: assigned
+                .containers
+                .iter()
+                .chain(assigned.hosts.iter())
+                .map(|it| (it.address, it.ready))
+                .collect(),
             counters: [(Default::default(), Arc::clone(&former.unrouted))].into(),
             unrouted: Arc::clone(&former.unrouted),
             hosts: HashMap::new(),
         };
-        for it in &assigned.routes {
+        let mut hosts: HashMap<&String, Host> = HashMap::new();
+        for (position, it) in assigned.routes.iter().enumerate() {
             let counter = table.counters.entry((it.route.host.clone(), format!("{}_{}", it.stack, it.service)));
             let users = table.users.entry(it.users.clone().unwrap_or_default());
             let users = users.or_insert_with_key(|secret| {
                 former.users.get(secret).cloned().unwrap_or_else(|| Arc::new(Users::new(&secret.0)))
             });
-            let pool = |waits, backends: &[RouteBackend]| Pool {
-                waits,
-                backends: backends.iter().map(&backend).collect(),
-                ..Pool::default()
-            };
+            let [containers, login_containers] = Pool::of_route(it, &backend);
             let header = |(name, value): (&String, &String)| {
                 Some((name.parse().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
             };
             let (route, login) = (&it.route, it.login.as_ref());
-            table.hosts.entry(route.host.clone()).or_default().entries.push(Entry {
+            hosts.entry(&route.host).or_default().entries.push(Entry {
+                position,
                 route: Route { allow: login.map_or(&route.allow, |login| &login.allow).clone(), ..route.clone() },
-                containers: pool(it.waits, &it.backends),
-                login: login.map(|login| pool(login.waits, &login.backends)).unwrap_or_default(),
+                containers,
+                login: login_containers,
                 identity: login.map(|login| Arc::new(Identity::new(&login.headers, route.forward_auth.is_some()))),
                 users: Arc::clone(users),
                 cookie: route.sticky.then(|| Cookie::new(&it.stack, &it.service)),
@@ -115,7 +131,7 @@ impl Table {
                 ),
             });
         }
-        for (name, host) in &mut table.hosts {
+        for (&name, host) in &mut hosts {
             host.entries.sort_by_key(|entry| target::precedence(&entry.route));
             let Some(pair) = assigned.certificates.get(name) else { continue };
             let known = former.hosts.get(name).and_then(|host| host.certificate.as_ref());
@@ -123,12 +139,28 @@ impl Table {
             let new = known.is_none_or(|(same, _)| same != pair).then(|| Certificate::read(pair).ok()).flatten();
             host.certificate = new.map(|new| (pair.clone(), new)).or_else(|| known.cloned());
         }
-        table
+        Self { hosts: hosts.into_iter().map(|(name, host)| (name.clone(), Arc::new(host))).collect(), ..table }
+    }
+
+    /// `pools`: those of the changed routes. They are exchanged for the former ones.
+    pub(crate) fn change(&mut self, change: &ContainerChange, pools: &mut [[Arc<Pool>; 2]]) {
+        for ((position, changed), [containers, login]) in change.routes.iter().zip(pools) {
+            let mut entries =
+                self.hosts.get_mut(&changed.route.host).into_iter().flat_map(|it| &mut Arc::make_mut(it).entries);
+            if let Some(entry) = entries.find(|entry| entry.position == *position) {
+                std::mem::swap(&mut entry.containers, containers);
+                std::mem::swap(&mut entry.login, login);
+            }
+        }
+        for &(address, answers) in &change.addresses {
+            self.containers.remove(&address);
+            self.containers.extend(answers.map(|answers| (address, answers)));
+        }
     }
 
     /// The routes of a name in lower case, else those of its wildcard.
     pub(crate) fn host(&self, name: &str) -> Option<&Host> {
-        self.hosts.get(name).or_else(|| self.hosts.get(&host::wildcard(name)?))
+        self.hosts.get(name).or_else(|| self.hosts.get(&host::wildcard(name)?)).map(Arc::as_ref)
     }
 
     pub(crate) fn trusts(&self, peer: IpAddr) -> bool {

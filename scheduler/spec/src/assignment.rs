@@ -10,6 +10,7 @@ mod assembler;
 mod cluster;
 mod encryption;
 mod ingress;
+mod ingress_rows;
 mod options;
 mod parts;
 

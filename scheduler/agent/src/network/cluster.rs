@@ -14,7 +14,7 @@ use orch_netd::{
     Underlay,
 };
 use orch_spec::assignment::{
-    Assignment, MeshAssignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment,
+    Assignment, MeshAssignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment, SharedSet,
 };
 
 use super::{encryption, underlay};
@@ -166,13 +166,12 @@ fn lower_service(vip: &IpAddr, service: &ServiceAssignment) -> Service {
 
 fn lower_mesh(assignment: &Assignment, mesh: &MeshAssignment, former: &Lowered, own: &NodeId) -> Mesh {
     let lowered = former.desired.mesh.as_ref().filter(|_| former.assignment.mesh == assignment.mesh);
-    let remote = |container: &orch_spec::assignment::Backend| match container.address {
-        IpAddr::V4(address) => Some((address, address_of(&container.node, mesh)?)),
-        IpAddr::V6(_) => None,
-    };
-    let containers = match lowered.filter(|_| former.assignment.ingress == assignment.ingress) {
-        Some(lowered) => lowered.containers.clone(),
-        None => assignment.ingress.iter().flat_map(|it| &it.containers).filter_map(remote).collect(),
+    let none = SharedSet::new();
+    let [former_containers, containers] =
+        [&*former.assignment, assignment].map(|it| it.ingress.as_ref().map_or(&none, |it| &it.containers));
+    let containers = match lowered {
+        Some(lowered) => lower_containers(lowered.containers.clone(), [former_containers, containers], mesh),
+        None => lower_containers(Vec::new(), [&none, containers], mesh),
     };
     let former_ports = &former.assignment.mesh_ports;
     let lowered = lowered.filter(|it| it.ports.len() == former_ports.len());
@@ -183,6 +182,21 @@ fn lower_mesh(assignment: &Assignment, mesh: &MeshAssignment, former: &Lowered, 
         None => lower_port(port, own, mesh).map(Arc::new),
     };
     Mesh { vni: mesh.vni, containers, ports: assignment.mesh_ports.iter().enumerate().filter_map(port).collect() }
+}
+
+/// The containers of the ingress on other nodes, from the translation of the former ones. All are in the order of their addresses.
+fn lower_containers(
+    mut lowered: Vec<(Ipv4Addr, IpAddr)>,
+    [former, present]: [&SharedSet<orch_spec::assignment::Backend>; 2],
+    mesh: &MeshAssignment,
+) -> Vec<(Ipv4Addr, IpAddr)> {
+    for changed in former.change_to(present).items() {
+        let IpAddr::V4(address) = changed.address else { continue };
+        let nodes = present.range(|it| it.address.cmp(&changed.address)).filter_map(|it| address_of(&it.node, mesh));
+        let places = lowered.partition_point(|it| it.0 < address)..lowered.partition_point(|it| it.0 <= address);
+        lowered.splice(places, nodes.map(|node| (address, node)));
+    }
+    lowered
 }
 
 /// The address of another node.

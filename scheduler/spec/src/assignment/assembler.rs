@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{
-    Assignment, Backend, MeshPeer, MeshPortAssignment, NameAssignment, NetworkName, NodeId, NodeKeys,
-    OverlayAssignment, OverlayPeer, Parts, RemoteEndpoint, Row, ServiceAssignment, SetChange, SharedSet, Table, Topic,
-    parts,
+    Assignment, Backend, IngressAssignment, MeshPeer, MeshPortAssignment, NameAssignment, NetworkName, NodeId,
+    NodeKeys, OverlayAssignment, OverlayPeer, Parts, RemoteEndpoint, Row, ServiceAssignment, SetChange, SharedSet,
+    Table, Topic, ingress_rows,
 };
 
 /// The last assignment of a node, in parts and whole.
@@ -60,8 +60,8 @@ impl Assembler {
     fn assemble(&mut self, parts: &Parts) -> Assignment {
         let Parts { version, endpoints_version, .. } = *parts;
         let mut whole = Assignment { version, endpoints_version, names: self.whole.names.clone(), ..parts.own.clone() };
-        let is_same = |topic| self.parts.table(&topic) == parts.table(&topic);
-        let has_same_peers = self.parts.address == parts.address && is_same(Topic::Nodes);
+        let has_same_peers =
+            self.parts.address == parts.address && self.parts.table(&Topic::Nodes) == parts.table(&Topic::Nodes);
         if !has_same_peers {
             self.nodes = Nodes::of(parts);
         }
@@ -81,10 +81,7 @@ impl Assembler {
             whole.services.extend(self.services(table, &change));
         }
         whole.mesh_ports = self.ports(parts.table(&Topic::Ports));
-        whole.ingress = match is_same(Topic::Ingress) {
-            true => self.whole.ingress.clone(),
-            false => parts::ingress(parts.table(&Topic::Ingress).iter()).map(Arc::new),
-        };
+        whole.ingress = self.ingress(parts.table(&Topic::Ingress));
         if let Some(mesh) = &mut whole.mesh {
             mesh.peers = self.nodes.peers.clone();
         }
@@ -136,6 +133,15 @@ impl Assembler {
             })
         };
         rows.filter_map(service).collect()
+    }
+
+    fn ingress(&self, table: &Table) -> Option<Arc<IngressAssignment>> {
+        let change = self.parts.table(&Topic::Ingress).change_to(table);
+        if change.items().next().is_none() {
+            return self.whole.ingress.clone();
+        }
+        let changed = self.whole.ingress.as_ref().and_then(|former| ingress_rows::after(former, table, &change));
+        changed.or_else(|| ingress_rows::whole(table)).map(Arc::new)
     }
 
     fn ports(&self, table: &Table) -> Vec<Arc<MeshPortAssignment>> {

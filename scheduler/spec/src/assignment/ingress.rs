@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Backend, NodeId, TaskId};
+use super::{Backend, NodeId, SharedSet, TaskId};
 use crate::ingress::{IpNet, Route};
 use crate::model::ContentBytes;
 
@@ -27,15 +27,15 @@ pub struct IngressAssignment {
     /// By host, the token of the order in progress. `None`: the managers do not record tokens, so every one is answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tokens: Option<BTreeMap<String, String>>,
-    /// The routes.
-    pub routes: Vec<RouteAssignment>,
+    /// The routes, in the order of their stacks.
+    pub routes: Vec<Arc<RouteAssignment>>,
     /// All containers that may have requests, also those that get no new ones. `ready`: their node answers.
-    pub containers: Vec<Backend>,
+    pub containers: SharedSet<Backend>,
     /// The same for containers on the network of their host. Their addresses are those of nodes, and need no tunnel.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<Backend>,
+    #[serde(skip_serializing_if = "SharedSet::is_empty")]
+    pub hosts: SharedSet<Backend>,
     /// Certificates by host.
-    pub certificates: BTreeMap<String, KeyedChain>,
+    pub certificates: Arc<BTreeMap<String, KeyedChain>>,
 }
 
 /// A route with its containers.

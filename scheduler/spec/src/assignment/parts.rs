@@ -3,7 +3,6 @@
 //! The lists that grow with the cluster are sets of rows, so a manager derives them once for all nodes, and a change is a few rows.
 
 use std::collections::BTreeMap;
-use std::mem::take;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -105,91 +104,5 @@ impl Parts {
     pub(super) fn table(&self, topic: &Topic) -> &Table {
         static EMPTY: Table = Table::new();
         self.tables.get(topic).map_or(&EMPTY, |table| table)
-    }
-}
-
-/// The reverse of [`IngressAssignment::into_rows`].
-pub(super) fn ingress<'r>(mut rows: impl Iterator<Item = &'r Row>) -> Option<IngressAssignment> {
-    let Row::Ingress(settings) = rows.next()? else { return None };
-    let mut ingress = (**settings).clone();
-    let mut routes: BTreeMap<&RouteKey, RouteAssignment> = BTreeMap::new();
-    for row in rows {
-        match row {
-            Row::IngressVersion(version) => ingress.version = *version,
-            Row::Route(key, route) => _ = routes.insert(key, (**route).clone()),
-            Row::RouteBackend(key, backend) => routes.get_mut(key)?.backends.push((**backend).clone()),
-            Row::LoginBackend(key, backend) => routes.get_mut(key)?.login.as_mut()?.backends.push((**backend).clone()),
-            Row::Container(backend) => ingress.containers.push(backend.clone()),
-            Row::Host(backend) => ingress.hosts.push(backend.clone()),
-            Row::Certificate(host, pair) => _ = ingress.certificates.insert(host.clone(), pair.clone()),
-            _ => {}
-        }
-    }
-    ingress.routes = routes.into_values().collect();
-    Some(ingress)
-}
-
-impl IngressAssignment {
-    /// The rows of [`Topic::Ingress`].
-    pub fn into_rows(mut self) -> Vec<Row> {
-        let mut rows = vec![Row::IngressVersion(take(&mut self.version))];
-        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        for mut route in take(&mut self.routes) {
-            let count = counts.entry(route.stack.clone()).or_default();
-            let key = (route.stack.clone(), *count);
-            *count += 1;
-            let backends = take(&mut route.backends).into_iter();
-            rows.extend(backends.map(|it| Row::RouteBackend(key.clone(), Box::new(it))));
-            let logins = route.login.iter_mut().flat_map(|login| take(&mut login.backends));
-            rows.extend(logins.map(|it| Row::LoginBackend(key.clone(), Box::new(it))));
-            rows.push(Row::Route(key, Box::new(route)));
-        }
-        rows.extend(take(&mut self.containers).into_iter().map(Row::Container));
-        rows.extend(take(&mut self.hosts).into_iter().map(Row::Host));
-        rows.extend(take(&mut self.certificates).into_iter().map(|(host, pair)| Row::Certificate(host, pair)));
-        rows.push(Row::Ingress(Box::new(self)));
-        rows
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::assignment::LoginAssignment;
-    use crate::ingress::Route;
-
-    #[test]
-    fn ingress_is_the_same_after_it_was_rows() {
-        let backend = |task: &str| RouteBackend {
-            task: task.into(),
-            container: task.to_owned(),
-            address: ([10, 0, 0, 2], 80).into(),
-            node: "n".into(),
-            h2c: false,
-            sleeps: false,
-            https: false,
-            is_on_host: false,
-        };
-        let route = |stack: &str, host: &str, task| RouteAssignment {
-            route: Route { host: host.to_owned(), ..Route::default() },
-            stack: stack.to_owned(),
-            backends: vec![backend(task)],
-            login: Some(LoginAssignment { backends: vec![backend("login")], ..LoginAssignment::default() }),
-            ..RouteAssignment::default()
-        };
-        let container = |last: u8| Backend { address: [10, 0, 0, last].into(), node: "n".into(), ready: true };
-        let pair = KeyedChain { chain: Arc::default(), key: Arc::default() };
-        let ingress = IngressAssignment {
-            version: 7,
-            http_port: 80,
-            routes: vec![route("a", "z.test", "1"), route("a", "y.test", "2"), route("b", "x.test", "3")],
-            containers: vec![container(2), container(3)],
-            hosts: vec![container(4)],
-            certificates: [("z.test".to_owned(), pair)].into(),
-            ..IngressAssignment::default()
-        };
-        let table = ingress.clone().into_rows().into_iter().collect();
-        let parts = Parts { tables: [(Topic::Ingress, Arc::new(table))].into(), ..Parts::default() };
-        assert_eq!(parts.whole().ingress, Some(Arc::new(ingress)));
     }
 }
