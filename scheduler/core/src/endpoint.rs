@@ -83,6 +83,28 @@ pub(crate) struct Confirmations {
     of_cluster: Option<u64>,
     /// The same by network and the number of its nodes, which settling may raise.
     of_networks: BTreeMap<(NetworkName, usize), u64>,
+    of_proxies: Option<ProxyReports>,
+}
+
+/// What the proxies have reported together.
+struct ProxyReports {
+    /// `None` = one has not reported yet.
+    oldest_version: Option<u64>,
+    busy: BTreeSet<TaskId>,
+}
+
+impl ProxyReports {
+    fn of(state: &State) -> Self {
+        // A proxy outlives its agent, and would send requests to the next task that has the address.
+        let is_silent =
+            |node: &&Node| node.state == NodeState::Suspect && node.ingress.is_some() && state.has_releases();
+        let nodes = state.proxy_nodes().chain(state.nodes.values().filter(is_silent));
+        let reports = Vec::from_iter(nodes.map(|node| node.ingress.as_ref()));
+        Self {
+            oldest_version: reports.iter().map(|report| report.map(|it| it.version)).min().unwrap_or(Some(u64::MAX)),
+            busy: reports.iter().flatten().flat_map(|it| it.busy.iter().cloned()).collect(),
+        }
+    }
 }
 
 impl Confirmations {
@@ -92,13 +114,11 @@ impl Confirmations {
         if state.is_cluster() && self.oldest_of_senders(state, task) < draining.index {
             return false;
         }
-        let has_requests =
-            |node: &Node| !node.serves(draining.index) || node.ingress.iter().any(|it| it.busy.contains(&task.id));
-        // A proxy outlives its agent, and would send requests to the next task that has the address.
-        let is_silent =
-            |node: &&Node| node.state == NodeState::Suspect && node.ingress.is_some() && state.has_releases();
-        let mut proxies = state.proxy_nodes().chain(state.nodes.values().filter(is_silent));
-        task.serving == Serving::No || !state.is_routed(task) || !proxies.any(has_requests)
+        if task.serving == Serving::No || !state.is_routed(task) {
+            return true;
+        }
+        let proxies = self.of_proxies.get_or_insert_with(|| ProxyReports::of(state));
+        proxies.oldest_version >= Some(draining.index) && !proxies.busy.contains(&task.id)
     }
 
     fn oldest_of_senders(&mut self, state: &State, task: &Task) -> u64 {
