@@ -27,8 +27,8 @@ use orch_scheduler::peer::link::{Outbox, placed};
 use orch_scheduler::peer::listener::{self, Routers};
 use orch_scheduler::peer::{Host, Lane, Peers, assignments, entry, heartbeat};
 use orch_spec::assignment::{
-    Assignment, DesiredTask, EncryptionReport, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState,
-    TaskStatus, Topic, VolumeReports,
+    Assignment, DesiredTask, EncryptionReport, IngressReport, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId,
+    TaskState, TaskStatus, Topic, VolumeReports,
 };
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -162,6 +162,9 @@ impl Node {
         if assignment.endpoints_version > self.applied {
             self.applied = assignment.endpoints_version;
             reports.push(NodeReport::Applied { version: self.applied });
+            if self.checksums.contains_key(&Topic::Ingress) {
+                reports.push(NodeReport::Ingress(IngressReport { version: self.applied, ..IngressReport::default() }));
+            }
         }
         figures.networks = assignment.networks.iter().map(|network| network.name.to_string()).collect();
         (figures.is_assigned, figures.assigned_at) = (true, now_ms());
@@ -221,7 +224,7 @@ async fn join(folder: &Path, request: JoinRequest, version: &str, address: Ipv4A
         platform: format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
         version: version.to_owned(),
         mtu: 1500,
-        labels: [(NodeFacts::ABILITIES.to_owned(), NodeFacts::ENCRYPTION.to_owned())].into(),
+        labels: [(NodeFacts::ABILITIES.to_owned(), [NodeFacts::ENCRYPTION, orch_spec::ingress::KEY].join(","))].into(),
         ..NodeFacts::default()
     };
     let mut outbox = Outbox::default();
