@@ -62,13 +62,15 @@ async fn deliver(control: &Control, node: &NodeId, report: NodeReport) -> bool {
     }
 }
 
-/// Keeps the last applied version, and merges neighbouring lists of statuses, keeping the last status of each task.
+/// Keeps the last applied version and the last state of the proxy, and merges neighbouring lists of statuses, keeping the last status of each task.
 pub(crate) fn merge(reports: Vec<NodeReport>) -> Vec<NodeReport> {
     let last_applied = reports.iter().rposition(|report| matches!(report, NodeReport::Applied { .. }));
+    let last_of_proxy = reports.iter().rposition(|report| matches!(report, NodeReport::Ingress(_)));
     let mut merged: Vec<NodeReport> = Vec::new();
     for (place, report) in reports.into_iter().enumerate() {
         match (merged.last_mut(), report) {
             (_, NodeReport::Applied { .. }) if Some(place) != last_applied => {}
+            (_, NodeReport::Ingress(_)) if Some(place) != last_of_proxy => {}
             (Some(NodeReport::Tasks(known)), NodeReport::Tasks(more)) => {
                 let mut places: BTreeMap<TaskId, usize> =
                     known.iter().enumerate().map(|(place, status)| (status.task.clone(), place)).collect();
@@ -124,6 +126,9 @@ mod tests {
         let applied = |version| NodeReport::Applied { version };
         let merged = merge(vec![tasks(&["a"]), applied(1), tasks(&["b"]), applied(2), applied(3)]);
         assert_eq!(merged, [tasks(&["a", "b"]), applied(3)]);
+        let proxy =
+            |version| NodeReport::Ingress(orch_spec::assignment::IngressReport { version, ..Default::default() });
+        assert_eq!(merge(vec![tasks(&["a"]), proxy(1), tasks(&["b"]), proxy(2)]), [tasks(&["a", "b"]), proxy(2)]);
     }
 
     #[test]

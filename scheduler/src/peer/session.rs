@@ -119,10 +119,13 @@ async fn deliver(
         let mut merged = merge(waiting.drain(..).map(|said| said.report).collect()).into_iter().peekable();
         while let Some(report) = merged.next() {
             // An entry may apply other kinds of reports in another order.
-            let applied = merged.next_if(|next| matches!(next, NodeReport::Applied { .. }));
-            // Both have one number, so that their entry can be repeated.
+            let is_confirmation =
+                |next: &NodeReport| matches!(next, NodeReport::Applied { .. } | NodeReport::Ingress(_));
+            let confirmations = Vec::from_iter(std::iter::from_fn(|| merged.next_if(is_confirmation)));
+            // All have one number, so that their entry can be repeated.
             turn.number += 1;
-            let reports = [report].into_iter().chain(applied).map(|report| Report { node: node.clone(), turn, report });
+            let reports =
+                [report].into_iter().chain(confirmations).map(|report| Report { node: node.clone(), turn, report });
             match queue.propose(&leader, reports.collect()).await {
                 Delivery::Taken => {}
                 // This ends the session: the node has opened another one.
