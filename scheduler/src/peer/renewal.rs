@@ -251,8 +251,10 @@ pub async fn keep(
         let due = certificate.renew_at(share);
         let wait = due.duration_since(clock::now()).unwrap_or_default();
         let known = leadership.clone();
-        let (mut is_doubted, mut is_notified, mut is_outdated) = (false, false, false);
-        if !wait.is_zero() {
+        // The certificate is saved first, so another role in it shows a change that was interrupted.
+        let mut is_doubted = peers.membership().borrow().as_ref().is_some_and(|it| it.role != certificate.subject.role);
+        let (mut is_notified, mut is_outdated) = (false, false);
+        if !wait.is_zero() && !is_doubted {
             tokio::select! {
                 () = tokio::time::sleep(wait.min(CLOCK_CHECK_INTERVAL)) => continue,
                 () = role_changed.notified() => is_notified = true,
@@ -303,6 +305,9 @@ pub async fn keep(
             Err(error) => {
                 if !peers.is_removed() {
                     tracing::warn!(error = orch_api::error::chain(&error), "cannot renew this node's certificate");
+                }
+                if is_notified {
+                    role_changed.notify_one();
                 }
                 peers.pause(RENEWAL_RETRY_DELAY).await;
             }

@@ -47,6 +47,8 @@ use crate::{relay_process, repository_process, rootless};
 
 /// Time for the containers of a cluster to exit when the node leaves it.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Between two attempts to save a new role: the disk may be full for long.
+const ROLE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The running parts of the agent.
 pub(super) struct Composition {
@@ -347,13 +349,15 @@ fn keep_certificate(
         let become_other = renewal::keep(host.peers.clone(), leader, number, role_changed, authority).await;
         let Some(membership) = host.peers.membership().borrow().clone() else { return };
         let Ok(role) = become_other.role.parse() else { return };
-        let kept = entry::keep_invitation(&host, become_other.manager_number, &membership.cluster);
-        match kept.map_err(anyhow::Error::from).and_then(|()| Ok(host.peers.change_membership(|it| it.role = role)?)) {
-            Ok(()) => {
-                tracing::info!(%role, "the role of this node has changed: restarting");
-                host.restart.notify_one();
-            }
-            Err(error) => tracing::error!(error = format!("{error:#}"), "failed to apply the new role of this node"),
+        let save = || {
+            entry::keep_invitation(&host, become_other.manager_number, &membership.cluster)?;
+            anyhow::Ok(host.peers.change_membership(|it| it.role = role)?)
+        };
+        while let Err(error) = save() {
+            tracing::error!(error = format!("{error:#}"), "failed to apply the new role of this node, will retry");
+            tokio::time::sleep(ROLE_RETRY_DELAY).await;
         }
+        tracing::info!(%role, "the role of this node has changed: restarting");
+        host.restart.notify_one();
     });
 }
