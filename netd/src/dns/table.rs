@@ -257,7 +257,7 @@ pub struct SandboxDns {
     /// Its networks, in search order.
     pub networks: Vec<NetworkId>,
     /// Aliases for this sandbox only (`links: [db:database]` is `database` → `db`). Lower case. `#.db` → `db.copy` stands for
-    /// `1.db` → `1.db.copy`, and so on.
+    /// `1.db` → `1.db.copy`, and so on; `shop-db-#` likewise.
     pub links: HashMap<String, String>,
     /// Its own upstream servers (`dns:`), queried from inside the sandbox, as they may be behind a VPN in it. Empty: the host's servers,
     /// queried from the host.
@@ -270,8 +270,13 @@ impl SandboxDns {
     /// The name that an alias stands for.
     fn link(&self, name: &str) -> Option<String> {
         self.links.get(name).cloned().or_else(|| {
-            let (slot, service) = name.split_once('.').filter(|(slot, _)| slot.parse::<u32>().is_ok())?;
-            Some(format!("{slot}.{}", self.links.get(&format!("#.{service}"))?))
+            let is_slot = |text: &str| text.parse::<u32>().is_ok();
+            let leading =
+                name.split_once('.').filter(|it| is_slot(it.0)).map(|(slot, rest)| (slot, format!("#.{rest}")));
+            let trailing =
+                || name.rsplit_once('-').filter(|it| is_slot(it.1)).map(|(rest, slot)| (slot, format!("{rest}-#")));
+            let (slot, pattern) = leading.or_else(trailing)?;
+            Some(format!("{slot}.{}", self.links.get(&pattern)?))
         })
     }
 }

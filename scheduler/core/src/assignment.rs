@@ -69,7 +69,14 @@ impl Assignments {
 
     /// Updates the changed parts.
     pub fn refresh(&mut self, state: &State, changes: &Changes) {
-        changes.stacks.iter().for_each(|name| self.refresh_stack(state, name));
+        // A copy hides the names of all services of its original.
+        let copies = state
+            .stacks
+            .values()
+            .filter(|it| it.data.copy.as_ref().is_some_and(|it| changes.stacks.contains(&it.original)));
+        for name in BTreeSet::from_iter(changes.stacks.iter().chain(copies.map(|it| &it.name))) {
+            self.refresh_stack(state, name);
+        }
         let mut rows = Rows::default();
         endpoint::add_nodes(state, &mut rows);
         rows.of(Topic::Nodes).extend(state.encryption_rows());

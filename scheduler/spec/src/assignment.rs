@@ -496,7 +496,7 @@ impl NodeFacts {
     pub const ROUTE_KEYS: &str = "route-keys";
     /// In that list: the node knows `userns_mode: keep-id`.
     pub const KEEP_ID: &str = "keep-id";
-    /// In that list: the node knows the link `#.SERVICE`, which stands for one link for each replica.
+    /// In that list: the node knows the links `#.SERVICE` and `STACK-SERVICE-#`, which stand for one link for each replica.
     pub const REPLICA_LINKS: &str = "replica-links";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";

@@ -71,22 +71,25 @@ fn all_names_of_a_service_mean_its_own_in_a_copy_on_a_shared_network() {
     let host = hosts.host(1);
     host.orch(&["cluster", "init", "--advertise-addr", "192.0.2.1"]).ok();
     host.load("busybox");
-    host.stack(
-        "name: shop
+    let file = "name: shop
+networks: {default: {external: true, name: shared}}
 services:
-  db:
+  db: &db
     image: busybox
+    scale: 2
     init: true
     command: [sh, -c, 'echo $COMPOSE_PROJECT_NAME >/tmp/index.html; exec httpd -f -h /tmp']
-    x-ready: {tcp: 80}
-networks: {default: {external: true, name: shared}}",
-    );
+    x-ready: {tcp: 80}";
+    host.stack(file);
     host.orch(&["network", "create", "-d", "overlay", "shared"]).ok();
     host.up();
     host.orch(&["--copy", "a", "up", "-d", "--wait"]).ok();
-    let script =
-        "for name in db db.shop shop_db shop-a_db 1.db tasks.db tasks.db.shop tasks.shop_db; do wget -qO- $name; done";
-    assert_eq!(host.orch(&["--copy", "a", "exec", "-T", "db", "sh", "-c", script]).ok().lines(), ["shop-a"; 8]);
+    let script = "for name in db db.shop shop_db shop-a_db 1.db shop-db-1 shop-db-2 tasks.db tasks.db.shop tasks.shop_db; do wget -qO- $name; done";
+    assert_eq!(host.orch(&["--copy", "a", "exec", "-T", "db", "sh", "-c", script]).ok().lines(), ["shop-a"; 10]);
+    host.stack(&format!("{file}\n  cache: *db"));
+    host.up();
+    let asked = host.orch(&["--copy", "a", "exec", "-T", "db", "wget", "-qO-", "cache"]).fails();
+    assert!(asked.stderr.contains("bad address"), "{}", asked.transcript());
 }
 
 #[test]

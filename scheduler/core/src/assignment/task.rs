@@ -278,16 +278,20 @@ fn copy_links(state: &State, copy: &str) -> BTreeMap<String, String> {
         let aliases = spec.networks.values().flat_map(|attachment| &attachment.aliases).chain(&spec.hostname);
         let aliases = aliases.chain(&spec.container_name).cloned();
         own.extend(aliases.map(|alias| (alias, format!("{name}.{copy}"))));
-        own.insert(format!("{original}-{name}-1"), format!("{name}.{copy}"));
         let of_swarm =
             [original, copy].map(|stack| format!("{stack}_{name}")).into_iter().filter(|_| state.is_cluster());
         for alias in of_swarm.chain([name.clone(), format!("{name}.{original}")]) {
             own.insert(format!("tasks.{alias}"), format!("tasks.{name}.{copy}"));
             own.insert(alias, format!("{name}.{copy}"));
         }
-        own.extend((!has_old_node).then(|| (format!("#.{name}"), format!("{name}.{copy}"))));
-        let slots = 1..=if has_old_node { service.replicas } else { 0 };
-        own.extend(slots.map(|slot| (format!("{slot}.{name}"), format!("{slot}.{name}.{copy}"))));
+        let replica_names = |slot: &str| [format!("{slot}.{name}"), format!("{original}-{name}-{slot}")];
+        if has_old_node {
+            for slot in (1..=service.replicas).map(|slot| slot.to_string()) {
+                own.extend(replica_names(&slot).map(|alias| (alias, format!("{slot}.{name}.{copy}"))));
+            }
+        } else {
+            own.extend(replica_names("#").map(|alias| (alias, format!("{name}.{copy}"))));
+        }
     }
     own
 }
