@@ -227,6 +227,7 @@ fn measure() {
             network: "a".into(),
             vni: 7,
             underlay_mtu: 0,
+            changes_mtu: true,
             remote: all
                 .iter()
                 .filter(|(_, host)| *host != n)

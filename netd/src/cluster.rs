@@ -115,6 +115,9 @@ pub struct Overlay {
     pub vni: u32,
     /// The smallest MTU below the tunnels among all nodes with this network; 0 = unknown: this node's own is used.
     pub underlay_mtu: u32,
+    /// Without it, the network keeps the MTU that it was created with.
+    #[serde(default)]
+    pub changes_mtu: bool,
     /// Its containers on other nodes.
     pub remote: SharedSet<RemoteEndpoint>,
 }

@@ -85,7 +85,7 @@ mod tests {
 
     fn with_containers(count: u32) -> ClusterRecord {
         let remote = (0..count).map(|it| RemoteEndpoint::new(it.into(), [192, 0, 2, 1].into())).collect();
-        let overlays = vec![Overlay { network: "net".into(), vni: 1, underlay_mtu: 0, remote }];
+        let overlays = vec![Overlay { network: "net".into(), vni: 1, underlay_mtu: 0, changes_mtu: true, remote }];
         let desired = DesiredCluster { version: count.into(), overlays, ..DesiredCluster::default() };
         ClusterRecord { desired, numbers: NodeNumbers::new() }
     }

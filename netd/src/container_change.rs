@@ -68,7 +68,7 @@ impl ContainerChange {
         }
         let remotes = changes(
             [&before.overlays, overlays],
-            |Overlay { network, vni, underlay_mtu, remote: _ }| (network, vni, underlay_mtu),
+            |Overlay { network, vni, underlay_mtu, changes_mtu, remote: _ }| (network, vni, underlay_mtu, changes_mtu),
             |one, other| {
                 let change = one.remote.change_to(&other.remote);
                 [change.removed, change.added].map(|all| all.into_iter().copied().collect())
@@ -177,7 +177,7 @@ mod tests {
             version: all.len() as u64,
             underlay: Some(Underlay { address: node(0), port: 1, own_checksums: false, translated: None }),
             peers: vec![node(1), node(2)],
-            overlays: vec![Overlay { network: "net".into(), vni: 1, underlay_mtu: 0, remote }],
+            overlays: vec![Overlay { network: "net".into(), vni: 1, underlay_mtu: 0, changes_mtu: true, remote }],
             services: (0..3).map(service).filter(|it| !it.backends.is_empty()).map(Arc::new).collect(),
             mesh: Some(Mesh { vni: 2, ports: (0..3).map(port).map(Arc::new).collect(), containers: of(3).collect() }),
             encryption: None,

@@ -32,7 +32,7 @@ impl Sandboxes {
         let links = BTreeMap::from_iter(self.host.list_links()?.into_iter().map(|link| (link.name.clone(), link)));
         let (networks, done) = (self.networks(), report.done.len());
         let mut outcome = Ok(());
-        for overlay in &desired.overlays {
+        for overlay in desired.overlays.iter().filter(|it| it.changes_mtu) {
             let Some(former) = networks.get(&overlay.network).map(|it| &it.record) else { continue };
             let mtu = overlay_mtu(&former.config, self.fabric.tunnel_mtu(underlay.local(), own, overlay.underlay_mtu));
             if former.config.lan.is_some() || former.config.subnet6.is_some() && mtu < IPV6_MIN_MTU {

@@ -159,7 +159,8 @@ impl Sandboxes {
         if before.mesh.is_some() != desired.mesh.is_some() {
             self.refresh_foreign();
         }
-        let [former_mtus, mtus] = [&*before, desired].map(|it| it.overlays.iter().map(|overlay| overlay.underlay_mtu));
+        let [former_mtus, mtus] =
+            [&*before, desired].map(|it| it.overlays.iter().map(|it| (it.underlay_mtu, it.changes_mtu)));
         if before.encryption != desired.encryption || !former_mtus.eq(mtus) {
             self.fit_networks(&mut report);
         }

@@ -103,6 +103,7 @@ mod tests {
             network: "net".into(),
             vni: 1,
             underlay_mtu: 0,
+            changes_mtu: true,
             remote: remote.into_iter().map(endpoint).collect(),
         };
         vec![overlay]

@@ -160,6 +160,7 @@ impl Cluster {
             network: NetworkId((*network).to_owned()),
             vni: *vni,
             underlay_mtu: 0,
+            changes_mtu: true,
             remote: containers
                 .iter()
                 .filter(|(_, host)| *host != n)

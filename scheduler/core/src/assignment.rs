@@ -30,6 +30,8 @@ pub struct Assignments {
     /// The rows of nodes, standalone containers and the ingress.
     cluster_rows: Rows,
     tables: Tables,
+    /// See [`State::changes_mtu`].
+    changes_mtu: bool,
 }
 
 /// What a stack has added to the assignments.
@@ -83,7 +85,7 @@ impl Assignments {
         add_reserved_names(state, &mut rows);
         rows.of(Topic::Ingress).extend(ingress::cluster_rows(state, self.stacks.values().map(|stack| &stack.routes)));
         self.tables.replace(&self.cluster_rows, &rows);
-        self.cluster_rows = rows;
+        (self.cluster_rows, self.changes_mtu) = (rows, state.changes_mtu());
     }
 
     fn refresh_stack(&mut self, state: &State, name: &str) {
@@ -245,7 +247,7 @@ impl Assignments {
             networks: staying
                 .into_iter()
                 .map(|one| NetworkAssignment {
-                    overlay: endpoint::overlay(state, one, node).filter(|_| has_tunnels),
+                    overlay: endpoint::overlay(state, one, node, self.changes_mtu).filter(|_| has_tunnels),
                     ..network(one)
                 })
                 .collect(),

@@ -378,10 +378,16 @@ pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
 }
 
 /// What connects a network to other nodes, without its rows.
-pub(crate) fn overlay(state: &State, network: &Network, own: &NodeId) -> Option<OverlayAssignment> {
+pub(crate) fn overlay(state: &State, network: &Network, own: &NodeId, changes_mtu: bool) -> Option<OverlayAssignment> {
     let (vni, settings) = (network.vni?, state.cluster_settings.as_ref()?);
     let underlay = state.nodes.get(own).and_then(|node| node.facts.address);
-    Some(OverlayAssignment { vni, udp_port: settings.overlay_port, underlay, ..OverlayAssignment::default() })
+    Some(OverlayAssignment {
+        vni,
+        udp_port: settings.overlay_port,
+        underlay,
+        changes_mtu,
+        ..OverlayAssignment::default()
+    })
 }
 
 /// How published ports reach tasks on other nodes, without the rows of those.

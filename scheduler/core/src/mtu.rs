@@ -1,6 +1,8 @@
 //! What the tunnels between nodes leave of their MTU.
 
-use crate::state::{Network, Node};
+use orch_spec::assignment::NodeFacts;
+
+use crate::state::{Network, Node, NodeState, State};
 
 /// What VXLAN adds to a packet, over IPv4 and over IPv6.
 const VXLAN_BYTES: [u32; 2] = [50, 70];
@@ -25,5 +27,12 @@ impl Node {
 impl Network {
     pub(crate) fn is_ipv6_overlay(&self) -> bool {
         self.vni.is_some() && self.pool6.is_some()
+    }
+}
+
+impl State {
+    /// Whether all nodes can change the MTU of running networks.
+    pub(crate) fn changes_mtu(&self) -> bool {
+        self.nodes.values().all(|node| node.state == NodeState::Down || node.has_ability(NodeFacts::CHANGING_MTU))
     }
 }

@@ -498,6 +498,8 @@ impl NodeFacts {
     pub const KEEP_ID: &str = "keep-id";
     /// In that list: the node knows the links `#.SERVICE` and `STACK-SERVICE-#`, which stand for one link for each replica.
     pub const REPLICA_LINKS: &str = "replica-links";
+    /// In that list: the node changes the MTU of running networks.
+    pub const CHANGING_MTU: &str = "changing-mtu";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
 

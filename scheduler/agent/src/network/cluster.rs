@@ -139,7 +139,13 @@ fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment, former: &Lowe
         }
         None => overlay.endpoints.iter().filter_map(lower).collect(),
     };
-    Overlay { network: network.clone(), vni: overlay.vni, underlay_mtu: overlay.underlay_mtu, remote }
+    Overlay {
+        network: network.clone(),
+        vni: overlay.vni,
+        underlay_mtu: overlay.underlay_mtu,
+        changes_mtu: overlay.changes_mtu,
+        remote,
+    }
 }
 
 /// One entry per virtual address of a service. Services with `endpoint_mode: dnsrr` have none.

@@ -21,6 +21,9 @@ pub struct OverlayAssignment {
     pub underlay: Option<IpAddr>,
     /// Smallest MTU between the nodes of the network as they report it, in bytes, before the overhead of the tunnel; 0 = not known.
     pub underlay_mtu: u32,
+    /// The MTU changes while the network runs. That needs all nodes: large packets get lost between those that differ.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changes_mtu: bool,
     /// The other nodes with this network, in the order of their ids. Frames from other addresses are dropped.
     pub peers: Arc<Vec<OverlayPeer>>,
     /// Containers on other nodes, in the order of their addresses. Those of a node that is suspect or down are listed as well: only load
