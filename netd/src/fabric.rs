@@ -465,7 +465,9 @@ impl Fabric {
             return Err(NetdError::invalid(format_args!("node {peer}"), why));
         };
         let encrypted = self.desired().encryption.as_ref().filter(|it| it.clear != Clear::Sent).map(|it| it.port);
-        let mtu = self.tunnel_mtu(underlay.address, self.host.mtu_at(underlay.address)?, 0);
+        // The tunnel follows a raised MTU only with the next sweep.
+        let installed = self.cluster().mtu.map_or(0, |(_, mtu)| mtu);
+        let mtu = self.tunnel_mtu(underlay.address, self.host.mtu_at(underlay.address)?, installed);
         let verdict = probe::run(&self.host, peer, underlay, number, mtu)?;
         Ok(match (verdict, encrypted) {
             (UnderlayVerdict::Filtered { port: inner }, Some(port)) => {
