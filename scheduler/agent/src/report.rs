@@ -73,9 +73,19 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
 pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
     let observe =
         || (shared.engine.cdi_devices().names(), crate::facts::is_disk_low(&shared), crate::facts::mtu(&shared));
-    let mut known = observe();
+    let (mut known, mut changes, mut was_in_cluster) = (observe(), shared.version.subscribe(), false);
     while !reports.is_closed() {
-        tokio::time::sleep(FACTS_POLL_INTERVAL).await;
+        // The first manager has an MTU from then on.
+        let enters_cluster = async {
+            while !shared.netd.is_clustered() {
+                changes.changed().await.ok()?;
+            }
+            Some(())
+        };
+        tokio::select! {
+            () = tokio::time::sleep(FACTS_POLL_INTERVAL) => {}
+            Some(()) = enters_cluster, if !was_in_cluster => was_in_cluster = true,
+        }
         let mut now = observe();
         // A link that is away for a moment keeps its MTU.
         now.2 = now.2.or(known.2);
