@@ -17,7 +17,7 @@ const NAMED_SERVICES: usize = 5;
 
 pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
     let mut problems =
-        Vec::from_iter(quorum(state, now).into_iter().chain(small_mtu(state).or_else(|| broken_tunnel(state, now))));
+        Vec::from_iter(quorum(state, now).into_iter().chain(broken_tunnel(state, now)).chain(small_mtu(state)));
     for node in state.nodes.values() {
         let name = &node.facts.hostname;
         if node.state == NodeState::Down {
@@ -75,13 +75,14 @@ fn broken_tunnel(state: &State, now: Now) -> Option<Problem> {
 fn small_mtu(state: &State) -> Option<Problem> {
     let is_encrypted = state.encryption.is_on();
     let (network, node, mtu) = state.networks.values().filter(|it| it.is_ipv6_overlay()).find_map(|network| {
-        let mut nodes = network.nodes.iter().filter_map(|id| state.nodes.get(id));
+        let mut nodes =
+            network.nodes.iter().filter_map(|id| state.nodes.get(id)).filter(|it| it.state != NodeState::Down);
         nodes.find_map(|node| Some((&network.name, &node.facts.hostname, node.mtu_without_ipv6(is_encrypted)?)))
     })?;
     let message = format!(
         "network {network} has IPv6, which needs an MTU of {IPV6_MIN_MTU}, but node {node} gives it only {mtu}"
     );
-    Some(Problem::new(ProblemKind::NodeDown, ("", "network"), message, "orch cluster encryption".to_owned()))
+    Some(Problem::new(ProblemKind::NodeDown, ("", "mtu"), message, "orch cluster encryption".to_owned()))
 }
 
 /// The voters that are up are only just enough. A single manager is its operator's choice.
