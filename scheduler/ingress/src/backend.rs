@@ -126,6 +126,8 @@ pub(crate) struct Backend {
     is_unreachable: AtomicBool,
     /// Of each thread; the latest last.
     unused: [Mutex<Vec<(Instant, Sender)>>; MAX_THREADS],
+    /// It may have unused connections or a failure. In a large cluster, most have neither.
+    needs_sweep: AtomicBool,
 }
 
 /// All containers that get requests or have some.
@@ -164,15 +166,22 @@ impl Backends {
 
     /// The tasks that get no new requests, and still have some.
     pub(crate) fn busy(&self) -> BTreeSet<TaskId> {
-        let leaving = &mut self.0.lock().leaving;
-        leaving.retain(|_, backend| backend.sweep());
-        leaving.keys().map(|it| it.task.clone()).collect()
+        let mut known = self.0.lock();
+        known.sweep_leaving();
+        known.leaving.keys().map(|it| it.task.clone()).collect()
     }
 
     pub(crate) fn sweep(&self) {
-        let KnownBackends { listed, leaving } = &mut *self.0.lock();
-        listed.values().for_each(|(_, backend)| _ = backend.sweep());
-        leaving.retain(|_, backend| backend.sweep());
+        let mut known = self.0.lock();
+        known.listed.values().for_each(|(_, backend)| backend.sweep());
+        known.sweep_leaving();
+    }
+}
+
+impl KnownBackends {
+    fn sweep_leaving(&mut self) {
+        self.leaving.values().for_each(|backend| backend.sweep());
+        self.leaving.retain(|_, backend| backend.requests.load(SeqCst) > 0);
     }
 }
 
@@ -188,11 +197,15 @@ impl Backend {
             requests: AtomicUsize::default(),
             failed_at: Mutex::default(),
             unused: Default::default(),
+            needs_sweep: AtomicBool::default(),
         }
     }
 
-    /// Ends unused connections, and forgets an old failure. Returns whether it has requests.
-    fn sweep(&self) -> bool {
+    /// Ends unused connections, and forgets an old failure.
+    fn sweep(&self) {
+        if !self.needs_sweep.swap(false, SeqCst) {
+            return;
+        }
         let is_listed = self.is_listed.load(SeqCst);
         for unused in &self.unused {
             unused.lock().retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
@@ -200,7 +213,8 @@ impl Backend {
         if self.failed_at.lock().take_if(|at| at.elapsed() > FAILURE_MEMORY).is_some() {
             self.is_unreachable.store(false, SeqCst);
         }
-        self.requests.load(SeqCst) > 0
+        let has_more = self.failed_at.lock().is_some() || self.unused.iter().any(|unused| !unused.lock().is_empty());
+        self.needs_sweep.fetch_or(has_more, SeqCst);
     }
 
     /// The least is chosen: no recent failure, the fewest open requests, this node. Sessions outlast their requests, so they take turns.
@@ -210,6 +224,7 @@ impl Backend {
 
     pub(crate) fn note_failure(&self) {
         *self.failed_at.lock() = Some(Instant::now());
+        self.needs_sweep.store(true, SeqCst);
         self.unused.iter().for_each(|unused| unused.lock().clear());
     }
 
@@ -232,6 +247,7 @@ impl Backend {
     fn keep(&self, sender: Sender) {
         if self.is_listed.load(SeqCst) && self.assigned.h2c == matches!(sender, Sender::Http2(_)) {
             self.unused[workers::index()].lock().push((Instant::now(), sender));
+            self.needs_sweep.store(true, SeqCst);
         }
     }
 
