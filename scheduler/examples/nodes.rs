@@ -51,6 +51,7 @@ struct Figures {
     /// Its running tasks, by the hash of their specification.
     running: BTreeMap<String, usize>,
     started: usize,
+    assignments: usize,
     networks: Vec<String>,
     /// The time of its last assignment, milliseconds since the epoch.
     assigned_at: u64,
@@ -84,9 +85,7 @@ impl Node {
         let query = SessionQuery { number: now_ms(), since: self.assignment.version, format: TABLE_FORMAT, tables };
         let (name, call) = (node_name(&manager.node.0), routes::PEER_SESSION.with([], &query));
         let mut connection = self.peers.upgrade(Lane::Ordinary, &manager.address, &name, call, SESSION).await?;
-        for message in self.outbox.again() {
-            session::write(&mut connection, &message).await?;
-        }
+        session::write_all(&mut connection, &self.outbox.again()).await?;
         self.assignment = Assignment { version: self.assignment.version, ..Assignment::default() };
         while let Some(frame) = session::read_bytes(&mut connection, MAX_FRAME).await? {
             self.figures.lock().bytes += size_of::<u32>() + frame.len();
@@ -94,9 +93,8 @@ impl Node {
             if has_rows || !self.receive(serde_json::from_slice(&frame)?)? {
                 continue;
             }
-            for report in self.carry_out() {
-                session::write(&mut connection, &self.outbox.put(report)).await?;
-            }
+            let messages = Vec::from_iter(self.carry_out().into_iter().map(|report| self.outbox.put(report)));
+            session::write_all(&mut connection, &messages).await?;
         }
         Ok(())
     }
@@ -133,6 +131,7 @@ impl Node {
         let assigned = BTreeSet::from_iter(assignment.tasks.iter().map(|task| &task.id));
         self.statuses.retain(|id, _| assigned.contains(id));
         figures.running.clear();
+        figures.assignments += 1;
         for task in &assignment.tasks {
             let status = self.statuses.entry(task.id.clone()).or_default();
             if let Some(next) = next_status(task, status) {

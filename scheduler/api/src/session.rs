@@ -293,6 +293,15 @@ pub async fn write(writer: &mut (impl AsyncWrite + Unpin), message: &impl Serial
     write_bytes(writer, &serde_json::to_vec(message)?).await
 }
 
+/// Writes several messages, in as few packets as they need.
+///
+/// # Errors
+/// The connection's.
+pub async fn write_all(writer: &mut (impl AsyncWrite + Unpin), messages: &[impl Serialize]) -> std::io::Result<()> {
+    let frames: Vec<_> = messages.iter().map(serde_json::to_vec).collect::<Result<_, _>>()?;
+    write_frames(writer, &frames).await
+}
+
 /// Reads a message; `None` at the end of the connection.
 ///
 /// # Errors

@@ -85,7 +85,7 @@ impl RowCache {
     }
 }
 
-fn encode(message: &ManagerMessage) -> serde_json::Result<Bytes> {
+pub(super) fn encode(message: &ManagerMessage) -> serde_json::Result<Bytes> {
     serde_json::to_vec(message).map(Bytes::from)
 }
 

@@ -353,9 +353,7 @@ impl Conversation<'_> {
         let (received, mut messages) = mpsc::channel(16);
         // A separate task reads the frames: a read that is cancelled halfway would lose the position in the stream.
         let reading = AbortOnDrop(tokio::spawn(read(reader, received)));
-        for said in self.outbox.again() {
-            session::write(&mut writer, &said).await?;
-        }
+        session::write_all(&mut writer, &self.outbox.again()).await?;
         let end = self.talk(&mut writer, &mut messages).await;
         drop(reading);
         end
@@ -370,8 +368,9 @@ impl Conversation<'_> {
             tokio::select! {
                 report = self.reports.recv() => {
                     let Some(report) = report else { return Ok(End::Agent) };
-                    let said = self.outbox.put(placed(self.peers, report));
-                    session::write(writer, &said).await?;
+                    let waiting = std::iter::from_fn(|| self.reports.try_recv().ok()).take(AGENT_REPORT_QUEUE);
+                    let said = Vec::from_iter([report].into_iter().chain(waiting).map(|it| self.outbox.put(placed(self.peers, it))));
+                    session::write_all(writer, &said).await?;
                 }
                 message = messages.recv() => match message {
                     None => return Ok(End::Manager),

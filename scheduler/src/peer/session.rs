@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
 use super::Upgraded;
-use super::assignments::{AssignmentSender, RowCache};
+use super::assignments::{AssignmentSender, RowCache, encode};
 use super::authority::phase;
 use super::forward::{Leader, managers};
 use super::guard::Admitted;
@@ -29,6 +29,9 @@ use crate::reports::merge;
 const NODE_REPORT_QUEUE: usize = 256;
 /// How long a session waits until this manager's state is as new as what the node has already received.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// In a large cluster an acknowledgement waits so long for an assignment, whose packet it shares. No node waits for it.
+const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_secs(2);
 
 /// How long a manager without a leader keeps a session: it may be cut off, or removed without having received the message, and other
 /// managers may know a leader. Longer than an election.
@@ -154,7 +157,10 @@ async fn send_updates(
     let mut known = None;
     let mut role_sent = admitted.role;
     let mut leaderless_since: Option<Instant> = None;
+    // The number of the last report in the log, until the node gets it, and when that is due.
+    let (mut unsent, mut due) = (None, tokio::time::Instant::now());
     loop {
+        let is_large = !control.read(crate::pace::report_delay).is_zero();
         let (role, present) = control.read(|state| {
             let role = state.security.admits(&admitted.name, Role::Manager, &admitted.key);
             let revoked: Vec<String> = state.security.revoked.keys().cloned().collect();
@@ -187,15 +193,23 @@ async fn send_updates(
                     return Ok("this manager knows no leader");
                 }
                 number = taken.recv() => match number {
+                    Some(number) if is_large => {
+                        if unsent.replace(ManagerMessage::Taken(number)).is_none() {
+                            due = tokio::time::Instant::now() + ACKNOWLEDGEMENT_DELAY;
+                        }
+                    }
                     Some(number) => session::write(&mut writer, &ManagerMessage::Taken(number)).await?,
                     None => return Ok("its reports are refused: the node has another session, or the control plane has stopped"),
                 },
+                () = tokio::time::sleep_until(due), if unsent.is_some() => session::write_all(&mut writer, unsent.take().as_slice()).await?,
                 changed = assignments.changed() => {
                     if changed.is_err() {
                         return Ok("the node has opened another session");
                     }
                     let parts = assignments.borrow_and_update().clone();
-                    session::write_frames(&mut writer, &sender.frames(&parts, rows)?).await?;
+                    let mut frames = sender.frames(&parts, rows)?;
+                    frames.extend(unsent.take().as_ref().map(encode).transpose()?);
+                    session::write_frames(&mut writer, &frames).await?;
                 }
             }
         }
