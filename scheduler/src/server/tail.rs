@@ -92,6 +92,8 @@ impl StackTail {
         };
         let former = std::mem::replace(self, now);
         let is_step = self.outline.is_some() && self.outline == former.outline && updated_tasks(stack).is_some();
+        // The progress of a request shows only whether a network exists, and each view of a task has its own endpoints.
+        let network_view = if self.outline.is_some() { view::network_without_endpoints } else { view::network };
         match former.index {
             Some(since)
                 if (stack.changed <= since || is_step) && former.replicas_of_global == self.replicas_of_global =>
@@ -106,7 +108,7 @@ impl StackTail {
                 let networks = networks.iter().filter(|network| network.changed > since);
                 lines.extend(
                     networks
-                        .map(|network| StackChange::Network { index, network: view::network(state, network).into() }),
+                        .map(|network| StackChange::Network { index, network: network_view(state, network).into() }),
                 );
                 let volumes = volumes.iter().filter(|volume| volume.changed > since);
                 lines.extend(
@@ -115,7 +117,7 @@ impl StackTail {
             }
             // The stack's services or files have changed: send all of it, which also shows what was removed.
             _ => lines.extend(
-                view::stack_with(state, name, |task| self.shows(task))
+                view::stack_with(state, name, |task| self.shows(task), network_view)
                     .map(|stack| StackChange::Stack { stack: Box::new(stack) }),
             ),
         }

@@ -22,16 +22,18 @@ use crate::{snapshot_view, version};
 
 /// `running(4)`, `exited(1), running(3)`: by state, in alphabetical order, as Compose prints it.
 fn status(state: &State, name: &str) -> String {
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<TaskState, usize> = BTreeMap::new();
     let services = state.stacks.get(name).map(|stack| &stack.services);
     let is_former = |task: &Task| {
         services.and_then(|all| all.get(&task.service)).is_some_and(|service| service.is_former_run(&task.service))
     };
     for task in state.stack_tasks(name).filter(|t| !t.one_off && !is_former(t)) {
-        let word = serde_json::to_value(task.status.state).ok().and_then(|v| v.as_str().map(str::to_owned));
-        *counts.entry(word.unwrap_or_default()).or_default() += 1;
+        *counts.entry(task.status.state).or_default() += 1;
     }
-    let parts: Vec<String> = counts.into_iter().map(|(word, count)| format!("{word}({count})")).collect();
+    let part =
+        |(state, count): (TaskState, usize)| Some(format!("{}({count})", serde_json::to_value(state).ok()?.as_str()?));
+    let mut parts = Vec::from_iter(counts.into_iter().filter_map(part));
+    parts.sort();
     parts.join(", ")
 }
 
@@ -75,11 +77,16 @@ pub(crate) fn awaited<'s>(state: &'s State, stack: &str) -> impl Iterator<Item =
 
 /// A stack with everything that belongs to it.
 pub(crate) fn stack(state: &State, name: &str) -> Option<StackView> {
-    stack_with(state, name, |_| true)
+    stack_with(state, name, |_| true, network)
 }
 
-/// The same with only some of its tasks.
-pub(super) fn stack_with(state: &State, name: &str, is_shown: impl Fn(&Task) -> bool) -> Option<StackView> {
+/// The same with only some of its tasks, and this view of its networks.
+pub(super) fn stack_with(
+    state: &State,
+    name: &str,
+    is_shown: impl Fn(&Task) -> bool,
+    network: fn(&State, &Network) -> NetworkView,
+) -> Option<StackView> {
     let stack = state.stacks.get(name)?;
     let mut tasks: Vec<&Task> = state.stack_tasks(name).filter(|task| is_shown(task)).collect();
     tasks.sort_by(|a, b| a.order().cmp(&b.order()));
@@ -318,8 +325,6 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
 
 /// A network.
 pub(crate) fn network(state: &State, network: &Network) -> NetworkView {
-    let pool = |pool: &Option<orch_core::Pool>| pool.as_ref().map(|p| (p.subnet.to_string(), p.gateway));
-    let (pool4, pool6) = (pool(&network.pool4), pool(&network.pool6));
     let mut endpoints: BTreeMap<String, EndpointView> = BTreeMap::new();
     for task in network.users.iter().filter_map(|id| state.tasks.get(id)) {
         for endpoint in task.endpoints().iter().filter(|e| e.network == network.name) {
@@ -341,6 +346,12 @@ pub(crate) fn network(state: &State, network: &Network) -> NetworkView {
         };
         endpoints.insert(reservation.name.clone(), view);
     }
+    NetworkView { endpoints, ..network_without_endpoints(state, network) }
+}
+
+pub(super) fn network_without_endpoints(state: &State, network: &Network) -> NetworkView {
+    let pool = |pool: &Option<orch_core::Pool>| pool.as_ref().map(|p| (p.subnet.to_string(), p.gateway));
+    let (pool4, pool6) = (pool(&network.pool4), pool(&network.pool6));
     let driver = &network.definition.driver;
     // Without a parent interface, or when a former version created it, the network is a bridge.
     let is_bridge = network.lan.is_none() && orch_spec::lan::is_lan_driver(driver);
@@ -361,7 +372,7 @@ pub(crate) fn network(state: &State, network: &Network) -> NetworkView {
         labels: network.definition.labels.clone(),
         driver_opts: network.definition.driver_opts.clone(),
         removing: network.phase == NetworkPhase::Removing,
-        endpoints,
+        endpoints: BTreeMap::new(),
         created_at: network.created_at,
     }
 }
