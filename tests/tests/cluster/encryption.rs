@@ -326,3 +326,13 @@ fn encryption_excludes_networks_in_its_ranges_and_hosts_without_wireguard() {
     let token = host.orch(&["-q", "cluster", "token", "worker"]).ok();
     other.orch(&["cluster", "join", "--token", token.text(), "192.0.2.1"]).code(1).says(&["this host cannot"]);
 }
+
+#[test]
+fn first_manager_reports_its_mtu() {
+    let hosts = Hosts::new(1);
+    hosts.host(1).orch(&["cluster", "init", "--advertise-addr", "192.0.2.1", "--encryption", "off"]).ok();
+    eventually(WAIT_TIMEOUT, "its MTU is known", || {
+        let mtus = column(&hosts, "mtu");
+        if mtus == [1450] { Ok(()) } else { Err(format!("{mtus:?}")) }
+    });
+}

@@ -177,3 +177,19 @@ fn manager_demotes_itself_and_an_interrupted_demotion_is_completed() {
     reports(&hosts, half, "it is a manager", |info| info["role"] == "manager" && info["leader"] != "");
     hosts.wait_for_voters();
 }
+
+#[test]
+fn promotion_that_a_node_could_not_save_is_completed_after_its_restart() {
+    let hosts = Hosts::cluster(&["worker"]);
+    let (host, obstacle) = (hosts.host(2), hosts.host(2).data().join("identity/invitation.part"));
+    std::fs::create_dir(&obstacle).unwrap();
+    let _promotion = hosts.host(1).start(&["node", "promote", "host2"]);
+    eventually(WAIT_TIMEOUT, "it cannot save its role", || {
+        let log = host.agent_log();
+        if log.contains("failed to apply the new role") { Ok(()) } else { Err(log) }
+    });
+    host.kill_agent();
+    std::fs::remove_dir(&obstacle).unwrap();
+    host.start_agent();
+    reports(&hosts, 2, "it is a manager", |info| info["role"] == "manager" && info["leader"] != "");
+}

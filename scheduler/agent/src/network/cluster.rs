@@ -398,6 +398,33 @@ mod tests {
     }
 
     #[test]
+    fn containers_of_the_ingress_are_the_same_whatever_was_translated_before() {
+        let peer = |(node, last): (&str, u8)| orch_spec::assignment::MeshPeer {
+            node: node.into(),
+            underlay: [192, 0, 2, last].into(),
+            number: last.into(),
+            address: Ipv4Addr::new(10, 1, 0, last),
+        };
+        let mesh =
+            MeshAssignment { peers: Arc::new([("a", 1), ("b", 2)].map(peer).into()), ..MeshAssignment::default() };
+        let containers = [(2, "a", true), (3, "a", false), (3, "b", true), (4, "own", true), (5, "b", true)].map(
+            |(last, node, ready)| orch_spec::assignment::Backend {
+                address: [10, 0, 0, last].into(),
+                node: node.into(),
+                ready,
+            },
+        );
+        let some = |bits: usize| {
+            SharedSet::from_iter((0..5).filter(|it| bits >> it & 1 == 1).map(|it| containers[it].clone()))
+        };
+        let whole = |bits| lower_containers(Vec::new(), [&some(0), &some(bits)], &mesh);
+        assert_eq!(whole(0b11000), [([10, 0, 0, 5].into(), ip("192.0.2.2"))]);
+        for (before, after) in (0..32).flat_map(|before| (0..32).map(move |after| (before, after))) {
+            assert_eq!(lower_containers(whole(before), [&some(before), &some(after)], &mesh), whole(after));
+        }
+    }
+
+    #[test]
     fn overlay_is_the_same_whatever_was_translated_before() {
         let assignment = |(number, lasts): (u16, &[u8])| {
             let endpoint = |last: &u8| orch_spec::assignment::RemoteEndpoint {
@@ -430,6 +457,7 @@ mod tests {
             udp_port: 14_789,
             underlay: Some(ip("192.0.2.1")),
             underlay_mtu: 1400,
+            changes_mtu: true,
             peers: vec![OverlayPeer { node: "b".into(), underlay: ip("192.0.2.2") }].into(),
             endpoints: [orch_spec::assignment::RemoteEndpoint {
                 ip: ip("10.1.0.3"),

@@ -1,6 +1,6 @@
 //! Nodes that differ in what they can do: platforms, emulators, control groups.
 
-use orch_spec::assignment::{NodeId, NodeReport};
+use orch_spec::assignment::{NodeFacts, NodeId, NodeReport};
 
 use crate::cluster::{counts, up};
 use crate::fleet::Fleet;
@@ -40,4 +40,15 @@ fn limit_needs_a_node_with_its_controller() {
     assert_eq!(fleet.tasks("free")[0].unplaced, "");
     report_facts(&mut fleet, "n2", "linux/amd64", &[]);
     assert_eq!(counts(&fleet, "limited"), [0, 1]);
+}
+
+#[test]
+fn running_networks_change_their_mtu_only_when_all_nodes_can() {
+    let mut fleet = Fleet::new(2);
+    up(&mut fleet, "services: {app: {image: app, deploy: {mode: global}}}");
+    let changes = ["n1", "n2"].map(|node| {
+        report_facts(&mut fleet, node, "linux/amd64", &[(NodeFacts::ABILITIES, NodeFacts::CHANGING_MTU)]);
+        fleet.assignments.of(&fleet.state, &"n1".into()).networks[0].overlay.as_ref().unwrap().changes_mtu
+    });
+    assert_eq!(changes, [false, true]);
 }
