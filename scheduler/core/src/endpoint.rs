@@ -170,6 +170,17 @@ impl State {
         true
     }
 
+    /// Before a network is removed: see [`Node::stale_subnets`].
+    pub(crate) fn note_stale_subnets(&mut self, name: &NetworkName) {
+        let Some(network) = self.networks.get(name).filter(|_| self.follows(crate::rules::STALE_SUBNETS)) else {
+            return;
+        };
+        for node in self.nodes.values_mut().filter(|it| it.state != NodeState::Ready && it.applied < self.mesh_changed)
+        {
+            node.stale_subnets.extend(network.pool4.as_ref().map(|pool| pool.subnet));
+        }
+    }
+
     /// Marks the endpoints of a task's networks as changed.
     pub(crate) fn touch_endpoints(&mut self, id: &TaskId) {
         let index = self.index;

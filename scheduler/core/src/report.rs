@@ -62,6 +62,7 @@ impl State {
                 NodeReport::Applied { version } => {
                     if let Some(node) = self.nodes.get_mut(node).filter(|node| node.applied < *version) {
                         (node.applied, marks.confirms_drains) = (*version, true);
+                        node.stale_subnets.clear();
                     }
                 }
                 NodeReport::Ingress(report) => {

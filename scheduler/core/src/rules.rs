@@ -132,6 +132,8 @@ pub(crate) const BACKUP_RECORDS: u32 = 27;
 pub(crate) const ROUTE_KEYS: u32 = 27;
 /// In a cluster, a one-off publishes its ports on its own node.
 pub(crate) const ONE_OFF_PORTS: u32 = 27;
+/// A new network avoids the subnets to which a silent node may still send requests.
+pub(crate) const STALE_SUBNETS: u32 = 27;
 /// A plan warns of an external network that does not connect the nodes.
 pub(crate) const LOCAL_NETWORKS: u32 = 27;
 /// Encryption is not switched on if that leaves too small an MTU for a network with IPv6.

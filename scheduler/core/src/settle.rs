@@ -537,7 +537,9 @@ impl<'s> Settling<'s> {
         let (stack, index) = (network.stack.clone(), self.state.index);
         self.changes.objects = true;
         self.stacks.insert(stack.clone());
-        if let NetworkPhase::Replacing(successor) = network.phase.clone() {
+        let phase = network.phase.clone();
+        self.state.note_stale_subnets(name);
+        if let NetworkPhase::Replacing(successor) = phase {
             let mut successor = *successor;
             successor.changed = index;
             let waiting: Vec<_> = successor.users.iter().filter_map(|id| self.state.tasks.get(id)).collect();

@@ -24,6 +24,8 @@ mod fleet;
 mod leases;
 #[path = "core/oracle.rs"]
 mod oracle;
+#[path = "core/ports.rs"]
+mod ports;
 #[path = "core/problems.rs"]
 mod problems;
 #[path = "core/properties.rs"]

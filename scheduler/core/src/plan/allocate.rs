@@ -1,5 +1,6 @@
 //! Subnets for networks and addresses for tasks.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -113,6 +114,8 @@ struct UsedSubnets {
     tolerated: Overlap,
     /// Where IPv4 subnets come from.
     pools: Vec<AddressPool>,
+    /// Those that are taken last: see [`crate::Node::stale_subnets`].
+    stale: BTreeSet<IpNet>,
 }
 
 impl UsedSubnets {
@@ -150,7 +153,8 @@ impl UsedSubnets {
             let base = |(address, length)| Ipv4Net::new(address, length).expect("the pools' prefixes are valid");
             pools.extend(IPV4_POOLS.map(|pool| AddressPool { base: base(pool), size: DEFAULT_SIZE }));
         }
-        Self { networks, routes, tolerated: if is_new { Overlap::Hides } else { Overlap::None }, pools }
+        let stale = draft.state.nodes.values().flat_map(|node| &node.stale_subnets).copied().collect();
+        Self { networks, routes, stale, tolerated: if is_new { Overlap::Hides } else { Overlap::None }, pools }
     }
 
     fn is_free(&self, subnet: IpNet, tolerated: Overlap) -> bool {
@@ -186,7 +190,9 @@ impl UsedSubnets {
         };
         // A VPN may route all private ranges.
         for tolerated in [Overlap::None, self.tolerated] {
-            if let Some(subnet) = self.pools.iter().flat_map(subnets).find(|subnet| self.is_free(*subnet, tolerated)) {
+            let free = || self.pools.iter().flat_map(subnets).filter(|subnet| self.is_free(*subnet, tolerated));
+            let fresh = free().find(|subnet| !self.stale.iter().any(|stale| overlaps(*stale, *subnet)));
+            if let Some(subnet) = fresh.or_else(|| free().next()) {
                 return Ok(Pool::new(subnet, None, Pool::first_of(subnet)));
             }
         }
@@ -213,8 +219,11 @@ impl UsedSubnets {
 }
 
 fn first_overlap<'t>(mut used: impl Iterator<Item = &'t (IpNet, String)>, subnet: IpNet) -> Option<&'t str> {
-    let overlaps = |other: &IpNet| other.contains(&subnet.network()) || subnet.contains(&other.network());
-    used.find(|(other, _)| overlaps(other)).map(|(_, owner)| owner.as_str())
+    used.find(|(other, _)| overlaps(*other, subnet)).map(|(_, owner)| owner.as_str())
+}
+
+fn overlaps(one: IpNet, other: IpNet) -> bool {
+    one.contains(&other.network()) || other.contains(&one.network())
 }
 
 /// A request for addresses on a network.

@@ -53,6 +53,10 @@ pub struct Node {
     pub ready_at: Option<u64>,
     /// The version of the endpoints that it has applied.
     pub applied: u64,
+    /// The subnets of networks that were removed while it was silent. Its proxy and its published ports work without its agent, and
+    /// would lead to the next containers with those addresses.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stale_subnets: BTreeSet<ipnet::IpNet>,
     /// The order number of its last accepted report; older ones are refused.
     #[serde(rename = "heard")]
     pub last_report: ReportOrder,
