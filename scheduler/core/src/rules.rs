@@ -134,6 +134,8 @@ pub(crate) const ROUTE_KEYS: u32 = 27;
 pub(crate) const ONE_OFF_PORTS: u32 = 27;
 /// A new network avoids the subnets to which a silent node may still send requests.
 pub(crate) const STALE_SUBNETS: u32 = 27;
+/// One `up` can move a published port from one service to another.
+pub(crate) const MOVED_PORTS: u32 = 27;
 /// A plan warns of an external network that does not connect the nodes.
 pub(crate) const LOCAL_NETWORKS: u32 = 27;
 /// Encryption is not switched on if that leaves too small an MTU for a network with IPv6.

@@ -38,6 +38,15 @@ pub(crate) fn ensure(draft: &mut Draft<'_>, service: &str, revision: &Revision) 
     Ok(())
 }
 
+/// Frees the ports that a service no longer asks for, before any service of the plan gets its own.
+pub(crate) fn release(draft: &mut Draft<'_>, service: &str, spec: &ServiceSpec) {
+    if let Some(record) =
+        draft.stack.services.get_mut(service).filter(|_| draft.state.follows(crate::rules::MOVED_PORTS))
+    {
+        record.mesh_ports.retain(|had| spec.ports.iter().any(|port| had.fits(port)));
+    }
+}
+
 fn ensure_vip(draft: &mut Draft<'_>, service: &str, name: &NetworkName) -> Result<(), Refusal> {
     let key = service_key(&draft.stack.name, service);
     let present = draft.network(name).map(crate::state::Network::planned);

@@ -45,10 +45,12 @@ pub(crate) fn plan_up_or_restore(
     (draft.timeout, draft.ignores_orphans) = (request.options.timeout, request.options.ignore_orphans);
     check_options(&spec, &request.options)?;
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
-    // A renamed service takes over the name and the addresses of its former container.
+    // A renamed service takes over the name, the addresses and the ports of its former container.
+    let frees_ports = state.follows(rules::MOVED_PORTS)
+        && draft.stack.services.iter().any(|(name, it)| !it.mesh_ports.is_empty() && !spec.services.contains_key(name));
     if request.options.remove_orphans
         && state.follows(rules::AS_COMPOSE)
-        && spec.services.values().any(has_fixed_identity)
+        && (frees_ports || spec.services.values().any(has_fixed_identity))
     {
         orphans(&mut draft, &spec, true);
     }
@@ -255,6 +257,11 @@ pub(crate) fn bring_up(
     if selection.is_of_up {
         stack_data::record_replication(draft, spec);
     }
+    let is_incidental = options.incidental || !selection.is_of_up;
+    // An incidental plan may keep the deployed version of a service, with its ports.
+    if !is_incidental {
+        resolved.iter().for_each(|(name, revision)| publish::release(draft, name, &revision.spec));
+    }
     let mut cascade = Cascade::default();
     for name in &order {
         let (Some(service), Some(revision)) = (spec.services.get(name), resolved.remove(name.as_str())) else {
@@ -266,7 +273,6 @@ pub(crate) fn bring_up(
         let image_id = restored.or(images.get(&service.image)).cloned().unwrap_or_default();
         let image_id =
             super::kept_image::choose_image(draft, name, &revision, image_id, is_chosen && options.force_recreate);
-        let is_incidental = options.incidental || !selection.is_of_up;
         let kept = is_incidental.then(|| super::kept_image::deployed_instead(draft, name, &revision, &image_id));
         let (revision, image_id) = kept.flatten().unwrap_or((revision, image_id));
         super::kept_image::warn_of_repetition(draft, name, &image_id);

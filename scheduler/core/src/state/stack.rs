@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use orch_spec::model::{PortSpec, PublishMode};
 use serde::{Deserialize, Serialize};
 
 use super::job_run::JobRun;
@@ -111,6 +112,18 @@ pub struct MeshPort {
     pub target: u16,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
+}
+
+impl MeshPort {
+    /// Whether a port of a file names this port of the host, or lets orch choose one for the same port of the container.
+    pub(crate) fn fits(&self, port: &PortSpec) -> bool {
+        port.mode == PublishMode::Ingress
+            && port.protocol.to_string() == self.protocol
+            && port.host_ip.filter(|address| !address.is_unspecified()) == self.host_ip
+            && port
+                .published
+                .map_or(port.target == self.target, |range| (range.start..=range.end).contains(&self.published))
+    }
 }
 
 impl Stack {

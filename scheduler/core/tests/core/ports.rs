@@ -1,8 +1,8 @@
 //! Where the ports that every node publishes lead while services change.
 
-use orch_core::{Command, Down, NodeState};
+use orch_core::{Command, Down, NodeState, UpOptions};
 
-use crate::cluster::up;
+use crate::cluster::{file, up};
 use crate::fleet::Fleet;
 
 #[test]
@@ -21,4 +21,24 @@ fn subnet_is_not_reused_while_a_silent_node_may_send_requests_to_it() {
         fleet.settle();
         assert_eq!(deploy_again(&mut fleet), subnet);
     }
+}
+
+#[test]
+fn one_up_moves_swaps_and_renames_published_ports() {
+    let mut fleet = Fleet::new(2);
+    for wanted in [[("a", 81), ("b", 82)], [("a", 82), ("b", 81)], [("a", 81), ("b", 83)], [("a", 81), ("z", 83)]] {
+        let services = wanted.map(|(name, port)| format!("{name}: {{image: app, ports: ['{port}:80']}}")).join(", ");
+        let request = fleet.request(
+            &file(&format!("services: {{{services}}}")),
+            UpOptions { remove_orphans: true, ..UpOptions::default() },
+        );
+        fleet.apply(Command::ApplyStack(request)).result.expect("no port is wanted twice");
+        fleet.settle();
+        let ports = &fleet.hosts[&"n1".into()].assigned.mesh_ports;
+        assert_eq!(Vec::from_iter(ports.iter().map(|it| (it.service.as_str(), it.published))), wanted);
+    }
+    assert!(
+        fleet.up(&file("services: {y: {image: app, ports: ['83:80']}}")).is_err(),
+        "an orphan that stays keeps its port"
+    );
 }
