@@ -8,12 +8,12 @@ use std::net::IpAddr;
 
 use orch_spec::assignment::{
     Backend, DesiredTask, EndpointAssignment, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName,
-    NodeId, OverlayAssignment, RemoteEndpoint, Row, ServiceAssignment, TaskId, TaskState, Topic,
+    NodeId, OverlayAssignment, OwnTarget, RemoteEndpoint, Row, ServiceAssignment, TaskId, TaskState, Topic,
 };
-use orch_spec::model::EndpointMode;
+use orch_spec::model::{EndpointMode, ServiceSpec};
 
 use crate::identity;
-use crate::state::{Network, Node, NodeState, Reservation, Serving, State, Task};
+use crate::state::{MeshPort, Network, Node, NodeState, Reservation, Serving, State, Task};
 use crate::tables::Rows;
 
 /// How long a task waits at most for nodes to drain it, milliseconds: 1.5 times the time until an unreachable node becomes suspect, after
@@ -288,7 +288,12 @@ pub(crate) fn add_services(state: &State, stack: &str, rows: &mut Rows) {
 }
 
 /// The backends of a task on one network, or on its first. `is_last`: no task of the service is ready.
-pub(crate) fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool) -> Vec<Row> {
+pub(crate) fn backends(
+    task: &Task,
+    network: Option<&NetworkName>,
+    is_last: bool,
+    own_targets: &[OwnTarget],
+) -> Vec<Row> {
     let Some(node) = task.node.as_ref().filter(|_| !task.one_off && task.serving != Serving::No) else {
         return Vec::new();
     };
@@ -300,7 +305,19 @@ pub(crate) fn backends(task: &Task, network: Option<&NetworkName>, is_last: bool
     let addresses = endpoint.into_iter().flat_map(|one| [one.ipv4.map(IpAddr::V4), one.ipv6.map(IpAddr::V6)]).flatten();
     let ready = task.serving == Serving::Ready || is_last && task.serving == Serving::Unready && is_healthy(task);
     let row = |backend| Row::Backend(task.stack.clone(), task.service.clone(), (task.slot, task.sequence), backend);
-    addresses.map(|address| row(Backend { address, node: node.clone(), ready })).collect()
+    addresses
+        .map(|address| row(Backend { address, node: node.clone(), ready, own_targets: own_targets.to_vec() }))
+        .collect()
+}
+
+/// The published ports of a service that have other targets in a task's own specification. So an update that fails leaves them open.
+pub(crate) fn own_targets(ports: &[MeshPort], own: &ServiceSpec) -> Vec<OwnTarget> {
+    let differing = |port: &MeshPort| {
+        let targets = Vec::from_iter(own.ports.iter().filter(|it| port.fits(it)).map(|it| it.target));
+        let target = *targets.first().filter(|_| !targets.contains(&port.target))?;
+        Some(OwnTarget { host_ip: port.host_ip, published: port.published, protocol: port.protocol.clone(), target })
+    };
+    ports.iter().filter_map(differing).collect()
 }
 
 /// The addresses at which other nodes reach a task on one network: only once it is assigned, and only those that it already holds.

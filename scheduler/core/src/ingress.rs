@@ -127,11 +127,8 @@ pub(crate) fn add_stack<'s>(
     let container = |task: &Task| {
         let node = task.node.clone()?;
         let row = if state.revision(task.revision).is_on_host() { Row::Host } else { Row::Container };
-        Some(row(Backend {
-            address: state.routed_address(task)?,
-            ready: state.node_state(&node) == NodeState::Ready,
-            node,
-        }))
+        let answers = state.node_state(&node) == NodeState::Ready;
+        Some(row(Backend::new(state.routed_address(task)?, node, answers)))
     };
     let running = state.stack_tasks(stack).filter(|task| task.serving != Serving::No && state.is_routed(task));
     rows.extend(running.filter_map(container));

@@ -145,7 +145,7 @@ mod tests {
             login: Some(LoginAssignment { backends: backends(4), ..LoginAssignment::default() }),
             ..RouteAssignment::default()
         };
-        let container = |it: RouteBackend| Backend { address: it.address.ip(), node: it.node, ready: bits > 20 };
+        let container = |it: RouteBackend| Backend::new(it.address.ip(), it.node, bits > 20);
         IngressAssignment {
             routes: [("/", 0), ("/api", 2)].map(route).map(Arc::new).into(),
             containers: backends(0).into_iter().map(container).collect(),

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use anonymous::anonymous_volume;
 pub use assembler::Assembler;
 pub use cluster::{
-    Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, RemoteEndpoint,
+    Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, OwnTarget, RemoteEndpoint,
     ServiceAssignment,
 };
 pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};

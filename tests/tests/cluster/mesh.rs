@@ -7,7 +7,7 @@ use orch_tests::host::Host;
 use orch_tests::http;
 use orch_tests::machine::Place;
 use orch_tests::segment::address;
-use orch_tests::wait::{WAIT_TIMEOUT, until};
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
 
 const PAGE: &str = "
 name: page
@@ -115,4 +115,24 @@ networks: {default: {external: true, name: local}}",
     host.orch(&["run", "--rm", "--service-ports", "web", "true"]).ok().says(&["port 8080 leads to service web"]);
     host.orch(&["run", "-d", "-p", "9090:80", "web"]).ok();
     until(WAIT_TIMEOUT, "the one-off answers", || host.page(Place::Host, address(1), 9090, "/hosts").is_ok());
+}
+
+#[test]
+fn failed_update_of_a_target_port_leaves_the_published_port_open() {
+    let hosts = Hosts::cluster(&["worker"]);
+    let host = hosts.host(1);
+    host.load("busybox");
+    let file = |command: &str, port: u16| {
+        let web = format!("image: busybox, init: true, scale: 2, ports: ['83:{port}'], x-ready: {{tcp: {port}}}");
+        format!("{{name: shop, services: {{web: {{{web}, command: [sh, -c, '{command}']}}}}}}")
+    };
+    host.stack(&file("echo old >/tmp/index.html; exec httpd -f -h /tmp", 80));
+    host.up();
+    host.stack(&file("exit 1", 9000));
+    host.orch(&["up", "-d", "--wait"]).fails();
+    let script = "for host in 192.0.2.1 192.0.2.2; do wget -qO- $host:83; done";
+    eventually(WAIT_TIMEOUT, "the former replica answers on both nodes", || {
+        let asked = host.orch(&["container", "run", "--rm", "--network", "host", "busybox", "sh", "-c", script]);
+        if asked.lines() == ["old"; 2] { Ok(()) } else { Err(asked.transcript()) }
+    });
 }

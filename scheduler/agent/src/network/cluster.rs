@@ -223,7 +223,7 @@ fn lower_port(port: &MeshPortAssignment, own: &NodeId, mesh: &MeshAssignment) ->
             true => None,
             false => Some(address_of(&backend.node, mesh)?),
         };
-        Some(MeshBackend { address, target: port.target, weight: u16::from(backend.ready), node })
+        Some(MeshBackend { address, target: backend.target(port), weight: u16::from(backend.ready), node })
     });
     Some(MeshPort {
         protocol,
@@ -385,7 +385,7 @@ mod tests {
     }
 
     fn backend(address: &str, node: &str, ready: bool) -> orch_spec::assignment::Backend {
-        orch_spec::assignment::Backend { address: ip(address), node: node.into(), ready }
+        orch_spec::assignment::Backend::new(ip(address), node.into(), ready)
     }
 
     #[test]
@@ -408,11 +408,7 @@ mod tests {
         let mesh =
             MeshAssignment { peers: Arc::new([("a", 1), ("b", 2)].map(peer).into()), ..MeshAssignment::default() };
         let containers = [(2, "a", true), (3, "a", false), (3, "b", true), (4, "own", true), (5, "b", true)].map(
-            |(last, node, ready)| orch_spec::assignment::Backend {
-                address: [10, 0, 0, last].into(),
-                node: node.into(),
-                ready,
-            },
+            |(last, node, ready)| orch_spec::assignment::Backend::new([10, 0, 0, last].into(), node.into(), ready),
         );
         let some = |bits: usize| {
             SharedSet::from_iter((0..5).filter(|it| bits >> it & 1 == 1).map(|it| containers[it].clone()))

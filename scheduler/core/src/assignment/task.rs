@@ -8,7 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use orch_spec::assignment::{
-    DesiredTask, EndpointAssignment, NetworkName, NodeFacts, PreStart, TaskAssignment, TaskNetwork, Topic,
+    DesiredTask, EndpointAssignment, NetworkName, NodeFacts, OwnTarget, PreStart, TaskAssignment, TaskNetwork, Topic,
 };
 use orch_spec::model::{EffectiveRestart, EndpointMode};
 
@@ -46,6 +46,7 @@ pub(super) struct TaskInputs {
     is_self_contained: bool,
     /// Every node publishes ports of its service.
     has_mesh_ports: bool,
+    own_targets: Vec<OwnTarget>,
     /// No task of its service is ready. A busy node may also become suspect, so healthy tasks on such nodes are better than none.
     is_last: bool,
     /// It must not run on its node: for example, not on whatever that has under the name of a volume whose data is elsewhere.
@@ -155,6 +156,10 @@ impl TaskInputs {
                 && task.endpoints().iter().zip(&endpoints).all(is_plain),
             endpoints,
             has_mesh_ports: stack.is_cluster && service.is_some_and(|it| !it.mesh_ports.is_empty()),
+            own_targets: service
+                .filter(|it| it.revision != task.revision)
+                .map(|it| endpoint::own_targets(&it.mesh_ports, &revision.spec))
+                .unwrap_or_default(),
             is_last: of_service.is_last && task.serving == Serving::Unready,
             must_stop: state.has_data_elsewhere(task) || is_unguarded(state, task),
             bequeaths_volumes: task.assigned == Some(DesiredTask::Removed) && state.bequeaths_volumes(task),
@@ -177,11 +182,11 @@ impl TaskInputs {
             let rows = rows.of_network(&endpoint.network);
             rows.extend(inputs.remote_addresses.into_iter().filter_map(|ip| endpoint::remote(task, endpoint, ip?)));
             if inputs.is_balanced {
-                rows.extend(endpoint::backends(task, Some(&endpoint.network), self.is_last));
+                rows.extend(endpoint::backends(task, Some(&endpoint.network), self.is_last, &[]));
             }
         }
         if self.has_mesh_ports {
-            rows.of(Topic::Ports).extend(endpoint::backends(task, None, self.is_last));
+            rows.of(Topic::Ports).extend(endpoint::backends(task, None, self.is_last, &self.own_targets));
         }
         rows
     }

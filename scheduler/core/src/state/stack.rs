@@ -118,11 +118,11 @@ impl MeshPort {
     /// Whether a port of a file names this port of the host, or lets orch choose one for the same port of the container.
     pub(crate) fn fits(&self, port: &PortSpec) -> bool {
         port.mode == PublishMode::Ingress
-            && port.protocol.to_string() == self.protocol
             && port.host_ip.filter(|address| !address.is_unspecified()) == self.host_ip
             && port
                 .published
                 .map_or(port.target == self.target, |range| (range.start..=range.end).contains(&self.published))
+            && port.protocol.to_string() == self.protocol
     }
 }
 

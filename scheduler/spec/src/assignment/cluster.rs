@@ -80,6 +80,34 @@ pub struct Backend {
     /// It receives new connections: it runs, is not unhealthy, is not about to be stopped, and its node is not suspect. A backend that is
     /// not ready keeps its existing connections.
     pub ready: bool,
+    /// Behind published ports: where a task that an update has yet to replace differs from [`MeshPortAssignment::target`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_targets: Vec<OwnTarget>,
+}
+
+/// The port inside a task for one published port. See [`MeshPortAssignment`] for the fields.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "see the type")]
+pub struct OwnTarget {
+    pub host_ip: Option<IpAddr>,
+    pub published: u16,
+    pub protocol: String,
+    pub target: u16,
+}
+
+impl Backend {
+    /// One without targets of its own.
+    pub fn new(address: IpAddr, node: NodeId, ready: bool) -> Self {
+        Self { address, node, ready, own_targets: Vec::new() }
+    }
+
+    /// Its port for the connections to a published one.
+    pub fn target(&self, port: &MeshPortAssignment) -> u16 {
+        let is_meant = |it: &&OwnTarget| {
+            (it.host_ip, it.published, &it.protocol) == (port.host_ip, port.published, &port.protocol)
+        };
+        self.own_targets.iter().find(is_meant).map_or(port.target, |it| it.target)
+    }
 }
 
 /// A port that every node publishes for a service (`mode: ingress`).

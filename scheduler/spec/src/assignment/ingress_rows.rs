@@ -126,8 +126,7 @@ mod tests {
             ..RouteAssignment::default()
         };
         let routes = [("a", "z.test", 0), ("b", "y.test", 1), ("b", "x.test", 2)].map(route);
-        let container =
-            |bit| present(bit).map(|it| Backend { address: [10, 0, 0, it].into(), node: "n".into(), ready: true });
+        let container = |bit| present(bit).map(|it| Backend::new([10, 0, 0, it].into(), "n".into(), true));
         let pair = KeyedChain { chain: Arc::default(), key: Arc::default() };
         let settings = IngressAssignment { http_port: 80, ..IngressAssignment::default() };
         let rows =
