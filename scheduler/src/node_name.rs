@@ -15,16 +15,18 @@ pub(crate) fn hostname(state: &State, node: &NodeId) -> String {
 /// # Errors
 /// When there is no such node, or several have the host name.
 pub(crate) fn find(state: &State, name: &str) -> Result<NodeId, ErrorDetail> {
-    let exact = state.nodes.keys().find(|id| id.0 == name);
+    if state.nodes.contains_key(&name.into()) {
+        return Ok(name.into());
+    }
     let mut hosts = state.nodes.iter().filter(|(_, node)| node.facts.hostname == name).map(|(id, _)| id);
     let host = hosts.next();
-    if exact.is_none() && hosts.next().is_some() {
+    if hosts.next().is_some() {
         let message = format!("several nodes have the host name {name}");
         return Err(ErrorDetail::new(ErrorCode::Conflict, message).with_hint("use the id from `orch node ls`"));
     }
     let mut begun = state.nodes.keys().filter(|id| !name.is_empty() && id.0.starts_with(name));
     let begun = begun.next().filter(|_| begun.next().is_none());
-    exact.or(host).or(begun).cloned().ok_or_else(|| {
+    host.or(begun).cloned().ok_or_else(|| {
         ErrorDetail::new(ErrorCode::NotFound, format!("no such node: {name}"))
             .with_hint("`orch node ls` lists the nodes")
     })

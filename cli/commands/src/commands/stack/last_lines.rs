@@ -1,4 +1,4 @@
-//! The last log lines of containers that fail during an update. A rollback removes a failed container at once, so the logs of new
+//! The last log lines of containers that fail during an update. A rollback removes a failed container at once, so the logs of the first new
 //! containers are read from their creation on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,7 +9,7 @@ use orch_api::control::TaskView;
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, Health};
+use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,7 +18,7 @@ use crate::progress::ObservedStack;
 
 /// Log lines shown of a failed container.
 pub(crate) const LAST_LINES_MAX: usize = 20;
-/// Logs that are read at once.
+/// Logs that are read in advance. Each costs a connection to its node, and an update that gets past so many rarely fails.
 const LOG_READERS_MAX: usize = 16;
 /// Containers whose logs are shown: usually the first failures show the reason.
 const FAILED_CONTAINERS_MAX: usize = 4;
@@ -29,7 +29,7 @@ const FIRST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct LastLines {
     client: Client,
     /// Oldest first.
-    readers: VecDeque<Reader>,
+    readers: Vec<Reader>,
     /// Tasks whose log is or was read.
     followed: BTreeSet<String>,
     /// Tasks that the update has created or that have failed, as they were last seen, by id.
@@ -60,7 +60,7 @@ impl Drop for Reader {
 
 impl LastLines {
     pub(crate) fn new(client: &Client) -> Self {
-        let (readers, followed, failed) = (VecDeque::new(), BTreeSet::new(), BTreeSet::new());
+        let (readers, followed, failed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         Self { client: client.clone(), readers, followed, new: BTreeMap::new(), failed }
     }
 
@@ -88,8 +88,11 @@ impl LastLines {
         for task in observed.tasks.values().filter(|task| observed.is_updated_to(task)) {
             if task.status.health == Health::Healthy {
                 self.readers.retain(|reader| reader.task != task.id);
-            } else {
+            } else if self.followed.len() < LOG_READERS_MAX {
                 self.follow(task);
+            } else if !self.followed.contains(&task.id) && task.status.state == TaskState::Running {
+                // They are no longer the newest.
+                self.readers.retain(|reader| self.failed.contains(&reader.task));
             }
         }
     }
@@ -103,17 +106,7 @@ impl LastLines {
 
     fn follow(&mut self, task: &TaskView) {
         if !task.status.container.is_empty() && self.followed.insert(task.id.clone()) {
-            self.readers.push_back(read(self.client.clone(), task));
-            self.drop_excess_reader();
-        }
-    }
-
-    /// Drops the oldest reader whose task has not failed: it is the least likely to fail.
-    fn drop_excess_reader(&mut self) {
-        if self.readers.len() > LOG_READERS_MAX
-            && let Some(place) = self.readers.iter().position(|reader| !self.failed.contains(&reader.task))
-        {
-            self.readers.remove(place);
+            self.readers.push(read(self.client.clone(), task));
         }
     }
 
