@@ -264,6 +264,10 @@ pub fn indeterminism(files: &[File]) -> Vec<String> {
             ("Instant::now", "a time that is passed in"),
             ("SystemTime::now", "a time that is passed in"),
         ] {
+            // It only looks keys up there, and a property test compares its order with a `BTreeMap`.
+            if word == "HashMap" && file.path == "scheduler/core/src/state/id_map.rs" {
+                continue;
+            }
             let found = code_lines(file, |line| has_word(line, word));
             findings.extend(found.iter().map(|n| format!("{}:{n}: {word}: use {instead}", file.path)));
         }
