@@ -35,6 +35,8 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
+/// The network to which the benchmark adds replicas.
+const NETWORK: &str = "s0_default";
 /// Nodes that join at once.
 const CONCURRENT_JOINS: usize = 32;
 /// As long as a real node waits at most between two attempts.
@@ -52,7 +54,8 @@ struct Figures {
     running: BTreeMap<String, usize>,
     started: usize,
     assignments: usize,
-    networks: Vec<String>,
+    /// Whether it is on [`NETWORK`].
+    has_network: bool,
     /// The time of its last assignment, milliseconds since the epoch.
     assigned_at: u64,
 }
@@ -165,7 +168,9 @@ impl Node {
                 reports.push(NodeReport::Ingress(IngressReport { version: self.applied, ..IngressReport::default() }));
             }
         }
-        figures.networks = assignment.networks.iter().map(|network| network.name.to_string()).collect();
+        let networks =
+            self.checksums.keys().filter_map(|it| if let Topic::Network(name) = it { Some(name) } else { None });
+        figures.has_network = networks.chain(assignment.networks.iter().map(|it| &it.name)).any(|it| it.0 == NETWORK);
         (figures.is_assigned, figures.assigned_at) = (true, now_ms());
         reports
     }

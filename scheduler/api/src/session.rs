@@ -29,7 +29,7 @@ pub const RAFT: &str = "orch-raft";
 /// Largest frame: an assignment of a node that is full, with all its secrets and configs.
 pub const MAX_FRAME: usize = 64 << 20;
 /// The format of tables. It must grow when a node of an earlier version could not read a row, or would take two rows for one.
-pub const TABLE_FORMAT: u32 = 2;
+pub const TABLE_FORMAT: u32 = 3;
 /// How much of a frame is copied to be written with its length, bytes: one record of TLS. Many nodes may get a large frame at once.
 const MAX_COPIED_FRAME: usize = 16 << 10;
 

@@ -1,20 +1,17 @@
 //! What each node must run, derived from the state.
 
 mod names;
+mod networks;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use orch_spec::assignment::{
-    Assignment, NetworkAssignment, NodeId, Parts, Row, TaskAssignment, Topic, VolumeAssignment, VolumeReports,
-};
-use orch_spec::network_option;
+use orch_spec::assignment::{Assignment, NodeId, Parts, TaskAssignment, Topic, VolumeAssignment, VolumeReports};
 
 use self::names::StackNames;
+use self::networks::Networks;
 use self::task::{ServiceInputs, StackInputs, TaskInputs};
-use crate::address::Pool;
 use crate::operation::Changes;
 use crate::settle::is_leaving;
 use crate::state::{Network, State, TaskIndex, Volume};
@@ -27,11 +24,10 @@ pub struct Assignments {
     stacks: BTreeMap<String, DerivedStack>,
     /// By node and creation number.
     tasks: BTreeMap<NodeId, BTreeMap<u64, Arc<TaskAssignment>>>,
-    /// The rows of nodes, standalone containers and the ingress.
+    networks: Networks,
+    /// The rows of nodes and the ingress.
     cluster_rows: Rows,
     tables: Tables,
-    /// See [`State::changes_mtu`].
-    changes_mtu: bool,
 }
 
 /// What a stack has added to the assignments.
@@ -53,13 +49,6 @@ struct DerivedService {
     tasks: Vec<((u32, u64), TaskInputs)>,
 }
 
-/// At least the networks and volumes that name a node, in the order of their names.
-#[derive(Default)]
-struct Objects<'s> {
-    networks: Vec<&'s Network>,
-    volumes: Vec<&'s Volume>,
-}
-
 impl Assignments {
     /// Derives all assignments.
     pub fn new(state: &State) -> Self {
@@ -79,13 +68,13 @@ impl Assignments {
         for name in BTreeSet::from_iter(changes.stacks.iter().chain(copies.map(|it| &it.name))) {
             self.refresh_stack(state, name);
         }
+        self.networks.refresh(state, &mut self.tables);
         let mut rows = Rows::default();
         endpoint::add_nodes(state, &mut rows);
         rows.of(Topic::Nodes).extend(state.encryption_rows());
-        add_reserved_names(state, &mut rows);
         rows.of(Topic::Ingress).extend(ingress::cluster_rows(state, self.stacks.values().map(|stack| &stack.routes)));
         self.tables.replace(&self.cluster_rows, &rows);
-        (self.cluster_rows, self.changes_mtu) = (rows, state.changes_mtu());
+        self.cluster_rows = rows;
     }
 
     fn refresh_stack(&mut self, state: &State, name: &str) {
@@ -182,29 +171,22 @@ impl Assignments {
 
     /// The same in parts. That copies nothing of the node's tables.
     pub fn parts_of(&self, state: &State, node: &NodeId) -> Parts {
-        self.parts_with(
-            state,
-            node,
-            &Objects { networks: state.networks.values().collect(), volumes: state.volumes.values().collect() },
-        )
+        self.parts_with(state, node, &Vec::from_iter(state.volumes.values()))
     }
 
-    /// The same for many nodes. It reads each network and volume once, and not for each node.
+    /// The same for many nodes. It reads each volume once, and not for each node.
     pub fn parts_of_many<'s>(&'s self, state: &'s State) -> impl Fn(&NodeId) -> Parts {
-        let mut all = BTreeMap::from_iter(state.nodes.keys().map(|node| (node, Objects::default())));
-        for network in state.networks.values() {
-            network.nodes.iter().for_each(|node| all.entry(node).or_default().networks.push(network));
-        }
+        let mut all: BTreeMap<&NodeId, Vec<&Volume>> = BTreeMap::new();
         for volume in state.volumes.values() {
             let nodes = BTreeSet::from_iter(volume.nodes.iter().chain(&volume.pinned).chain(volume.retired.keys()));
-            nodes.into_iter().for_each(|node| all.entry(node).or_default().volumes.push(volume));
+            nodes.into_iter().for_each(|node| all.entry(node).or_default().push(volume));
         }
-        move |node| self.parts_with(state, node, all.get(node).unwrap_or(&Objects::default()))
+        move |node| self.parts_with(state, node, all.get(node).map_or(&[], Vec::as_slice))
     }
 
-    fn parts_with(&self, state: &State, node: &NodeId, objects: &Objects<'_>) -> Parts {
-        let (here, volumes) = (objects.networks.iter().copied(), || objects.volumes.iter().copied());
-        let here = here.filter(|network| network.nodes.contains(node));
+    /// `volumes`: at least those that name the node, in the order of their names.
+    fn parts_with(&self, state: &State, node: &NodeId, volumes: &[&Volume]) -> Parts {
+        let (here, volumes) = (self.networks.of(state, node), || volumes.iter().copied());
         let (leaving, staying): (Vec<&Network>, Vec<&Network>) = here.partition(|network| is_leaving(network));
         let assigned = volumes().filter(|volume| volume.nodes.contains(node));
         let (removed, kept): (Vec<&Volume>, Vec<&Volume>) =
@@ -244,13 +226,6 @@ impl Assignments {
             cluster: state.cluster.clone(),
             mesh: endpoint::mesh(state, node).filter(|_| has_tunnels),
             trust: state.trust.clone(),
-            networks: staying
-                .into_iter()
-                .map(|one| NetworkAssignment {
-                    overlay: endpoint::overlay(state, one, node, self.changes_mtu).filter(|_| has_tunnels),
-                    ..network(one)
-                })
-                .collect(),
             removed_networks: leaving.into_iter().map(|network| network.name.clone()).collect(),
             volumes: kept.into_iter().map(|one| volume(state, one, node)).collect(),
             removed_volumes: removed
@@ -265,43 +240,6 @@ impl Assignments {
         };
         let address = state.nodes.get(node).and_then(|node| node.facts.address);
         Parts { version: state.index, endpoints_version, address, own, tables }
-    }
-}
-
-/// Adds the names of standalone containers.
-fn add_reserved_names(state: &State, rows: &mut Rows) {
-    for network in state.networks.values() {
-        for reservation in network.reservations.values() {
-            let addresses = [None, reservation.ipv4.map(IpAddr::V4), reservation.ipv6.map(IpAddr::V6)];
-            for name in reservation.aliases.iter().chain([&reservation.name]).filter(|name| !name.is_empty()) {
-                let name = name.to_ascii_lowercase();
-                rows.of_network(&network.name).extend(addresses.map(|address| Row::Name(name.clone(), address)));
-            }
-        }
-    }
-}
-
-fn network(network: &Network) -> NetworkAssignment {
-    let subnet = |pool: &Option<Pool>| pool.as_ref().map(|pool| pool.subnet.to_string());
-    let gateway = |pool: &Option<Pool>| pool.as_ref().map(|pool| pool.gateway);
-    let option = |key: &str| network.definition.driver_opts.get(key).map(String::as_str);
-    NetworkAssignment {
-        name: network.name.clone(),
-        stack: network.stack.clone(),
-        key: network.key.clone(),
-        subnet4: subnet(&network.pool4),
-        gateway4: gateway(&network.pool4)
-            .and_then(|address| if let IpAddr::V4(four) = address { Some(four) } else { None }),
-        subnet6: subnet(&network.pool6),
-        gateway6: gateway(&network.pool6)
-            .and_then(|address| if let IpAddr::V6(six) = address { Some(six) } else { None }),
-        internal: network.definition.internal,
-        icc: option(network_option::ICC).is_none_or(|value| value != "false"),
-        mtu: option(network_option::MTU).and_then(|value| value.parse().ok()).unwrap_or(0),
-        lan: network.lan.clone(),
-        driver_opts: network.definition.driver_opts.clone(),
-        labels: network.definition.labels.clone(),
-        overlay: None,
     }
 }
 

@@ -352,7 +352,7 @@ pub(crate) fn remote(task: &Task, endpoint: &EndpointAssignment, ip: IpAddr) -> 
 }
 
 /// The endpoints of a standalone container as seen from other nodes.
-fn reserved(container: &Reservation) -> impl Iterator<Item = RemoteEndpoint> {
+pub(crate) fn reserved(container: &Reservation) -> impl Iterator<Item = RemoteEndpoint> {
     let addresses = [container.ipv4.map(IpAddr::V4), container.ipv6.map(IpAddr::V6)].into_iter().flatten();
     let first = addresses.clone().next();
     let mac = container.mac.clone().or_else(|| first.map(mac_of)).unwrap_or_default();
@@ -388,7 +388,7 @@ fn used_addresses(state: &State) -> impl Iterator<Item = IpAddr> {
     state.nodes.values().filter(|node| node.state != NodeState::Down).filter_map(|node| node.facts.address)
 }
 
-/// Adds the nodes, those of each overlay network, and the standalone containers on it.
+/// Adds the nodes of a cluster.
 pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
     if !state.is_cluster() {
         return;
@@ -396,26 +396,12 @@ pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
     let used = BTreeSet::from_iter(used_addresses(state));
     let peers = state.nodes.iter().filter_map(|(id, node)| mesh_peer(id, node, |address| used.contains(&address)));
     rows.of(Topic::Nodes).extend(peers.map(Row::Node));
-    for network in state.networks.values().filter(|network| network.vni.is_some()) {
-        let rows = rows.of_network(&network.name);
-        rows.extend(network.nodes.iter().cloned().map(Row::Member));
-        let mtus = network.nodes.iter().filter_map(|id| Some(state.nodes.get(id)?.facts.mtu));
-        rows.extend(mtus.filter(|mtu| *mtu > 0).min().map(Row::Mtu));
-        rows.extend(network.reservations.values().flat_map(reserved).map(Row::Endpoint));
-    }
 }
 
-/// What connects a network to other nodes, without its rows.
-pub(crate) fn overlay(state: &State, network: &Network, own: &NodeId, changes_mtu: bool) -> Option<OverlayAssignment> {
-    let (vni, settings) = (network.vni?, state.cluster_settings.as_ref()?);
-    let underlay = state.nodes.get(own).and_then(|node| node.facts.address);
-    Some(OverlayAssignment {
-        vni,
-        udp_port: settings.overlay_port,
-        underlay,
-        changes_mtu,
-        ..OverlayAssignment::default()
-    })
+/// What connects the nodes of a network, without its rows and a node's own address.
+pub(crate) fn overlay(state: &State, network: &Network, changes_mtu: bool) -> Option<OverlayAssignment> {
+    let (vni, udp_port) = (network.vni?, state.cluster_settings.as_ref()?.overlay_port);
+    Some(OverlayAssignment { vni, udp_port, changes_mtu, ..OverlayAssignment::default() })
 }
 
 /// How published ports reach tasks on other nodes, without the rows of those.

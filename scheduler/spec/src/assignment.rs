@@ -161,7 +161,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// One network on a node.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NetworkAssignment {
     /// Full name; the key.
     pub name: NetworkName,

@@ -12,7 +12,7 @@ use crate::problem::{Problem, Report};
 const MAX_INTERFACE_NAME_BYTES: usize = 15;
 
 /// A LAN that containers share with the host.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Lan {
     /// The host's interface on the LAN; `eth0.20` is VLAN 20 on `eth0`.
     pub parent: String,
@@ -21,7 +21,7 @@ pub struct Lan {
 }
 
 /// The kind of interface that shares a parent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LanLink {
     /// Each has a MAC address of its own.
@@ -31,7 +31,7 @@ pub enum LanLink {
 }
 
 /// `macvlan_mode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MacvlanMode {
     /// Containers reach each other directly.
@@ -45,7 +45,7 @@ pub enum MacvlanMode {
 }
 
 /// `ipvlan_mode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IpvlanMode {
     /// Containers are in the parent's Ethernet segment.
@@ -57,7 +57,7 @@ pub enum IpvlanMode {
 }
 
 /// `ipvlan_flag`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IpvlanFlag {
     /// Containers reach each other directly.

@@ -300,10 +300,14 @@ mod tests {
 
     /// A node on one network with these names.
     fn parts(version: u64, names: impl IntoIterator<Item = u32>) -> Arc<Parts> {
-        let table = names.into_iter().map(|name| Row::Name(format!("web-{name}"), None)).collect();
-        let networks = vec![NetworkAssignment { name: "net".into(), ..NetworkAssignment::default() }];
-        let tables = [(Topic::Network("net".into()), Arc::new(table))].into();
-        Arc::new(Parts { version, own: Assignment { networks, ..Assignment::default() }, tables, ..Parts::default() })
+        let tables = [network("net", names)].into();
+        Arc::new(Parts { version, tables, ..Parts::default() })
+    }
+
+    fn network(name: &str, names: impl IntoIterator<Item = u32>) -> (Topic, Arc<Table>) {
+        let network = Row::Network(Box::new(NetworkAssignment { name: name.into(), ..NetworkAssignment::default() }));
+        let names = names.into_iter().map(|name| Row::Name(format!("web-{name}"), None));
+        (Topic::Network(name.into()), Arc::new(names.chain([network]).collect()))
     }
 
     fn receive(node: &mut AssignmentReceiver, frames: &[Bytes]) -> Result<Assignment, Mismatch> {

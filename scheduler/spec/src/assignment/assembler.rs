@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{
-    Assignment, Backend, IngressAssignment, MeshPeer, MeshPortAssignment, NameAssignment, NetworkName, NodeId,
-    NodeKeys, OverlayAssignment, OverlayPeer, Parts, RemoteEndpoint, Row, ServiceAssignment, SetChange, SharedSet,
-    Table, Topic, ingress_rows,
+    Assignment, Backend, IngressAssignment, MeshPeer, MeshPortAssignment, NameAssignment, NetworkAssignment,
+    NetworkName, NodeId, NodeKeys, OverlayAssignment, OverlayPeer, Parts, RemoteEndpoint, Row, ServiceAssignment,
+    SetChange, SharedSet, Table, Topic, ingress_rows,
 };
 
 /// The last assignment of a node, in parts and whole.
@@ -48,6 +48,18 @@ impl Parts {
     pub fn whole(&self) -> Assignment {
         Assembler::default().assemble(self)
     }
+
+    /// In the order of their names, without their lists.
+    fn networks(&self) -> Vec<NetworkAssignment> {
+        let network = |table: &Arc<Table>| {
+            let Row::Network(network) = table.iter().next()? else { return None };
+            // A node outside the mesh has no tunnels at all.
+            let overlay = network.overlay.clone().filter(|_| self.own.mesh.is_some());
+            let overlay = overlay.map(|it| OverlayAssignment { underlay: self.address, ..it });
+            Some(NetworkAssignment { overlay, ..(**network).clone() })
+        };
+        self.tables.values().filter_map(network).collect()
+    }
 }
 
 impl Assembler {
@@ -59,18 +71,19 @@ impl Assembler {
 
     fn assemble(&mut self, parts: &Parts) -> Assignment {
         let Parts { version, endpoints_version, .. } = *parts;
-        let mut whole = Assignment { version, endpoints_version, names: self.whole.names.clone(), ..parts.own.clone() };
+        let (names, networks) = (self.whole.names.clone(), parts.networks());
+        let mut whole = Assignment { version, endpoints_version, names, networks, ..parts.own.clone() };
         let has_same_peers =
             self.parts.address == parts.address && self.parts.table(&Topic::Nodes) == parts.table(&Topic::Nodes);
         if !has_same_peers {
             self.nodes = Nodes::of(parts);
         }
-        for gone in self.whole.networks.iter().filter(|it| parts.own.networks.iter().all(|new| new.name != it.name)) {
+        for gone in self.whole.networks.iter().filter(|it| named(&whole.networks, &it.name).is_none()) {
             self.whole.names.range(|it| it.network.cmp(&gone.name)).for_each(|it| _ = whole.names.remove(it));
         }
         for network in &mut whole.networks {
             let (topic, empty) = (Topic::Network(network.name.clone()), Table::new());
-            let former = self.whole.networks.iter().find(|it| it.name == network.name);
+            let former = named(&self.whole.networks, &network.name);
             let table = parts.table(&topic);
             let change = former.map_or(&empty, |_| self.parts.table(&topic)).change_to(table);
             if let Some(overlay) = &mut network.overlay {
@@ -160,6 +173,10 @@ impl Assembler {
     }
 }
 
+fn named<'n>(networks: &'n [NetworkAssignment], name: &NetworkName) -> Option<&'n NetworkAssignment> {
+    networks.get(networks.binary_search_by_key(&name, |it| &it.name).ok()?)
+}
+
 /// Each with its stack.
 fn changed_services<'r>(change: &SetChange<'r, Row>) -> BTreeSet<(&'r String, &'r String)> {
     BTreeSet::from_iter(change.items().filter_map(|row| match row {
@@ -178,8 +195,8 @@ fn fill_overlay(
     change: &SetChange<'_, Row>,
     peers: &[MeshPeer],
 ) {
-    let is_about_nodes = |row: &&Row| matches!(row, Row::Member(_) | Row::Mtu(_));
-    let added = match former.filter(|_| !change.items().any(|row| is_about_nodes(&row))) {
+    let is_about_tunnels = |row: &&Row| matches!(row, Row::Network(_) | Row::Member(_) | Row::Mtu(_));
+    let added = match former.filter(|_| !change.items().any(|row| is_about_tunnels(&row))) {
         Some(former) => {
             (overlay.peers, overlay.underlay_mtu) = (former.peers.clone(), former.underlay_mtu);
             overlay.endpoints = former.endpoints.clone();
@@ -187,14 +204,14 @@ fn fill_overlay(
             Vec::from_iter(change.added.iter().copied().filter_map(endpoint))
         }
         None => {
-            for row in table.iter().take_while(is_about_nodes) {
+            for row in table.iter().take_while(is_about_tunnels) {
                 match row {
                     Row::Member(node) => Arc::make_mut(&mut overlay.peers).extend(overlay_peer(node, peers)),
                     Row::Mtu(mtu) => overlay.underlay_mtu = *mtu,
                     _ => {}
                 }
             }
-            Vec::from_iter(table.iter().skip_while(is_about_nodes).map_while(endpoint))
+            Vec::from_iter(table.iter().skip_while(is_about_tunnels).map_while(endpoint))
         }
     };
     let is_on_peer = |it: &&RemoteEndpoint| overlay.peers.binary_search_by_key(&&it.node, |peer| &peer.node).is_ok();

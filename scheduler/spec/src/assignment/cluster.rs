@@ -11,7 +11,7 @@ use crate::model::EndpointMode;
 
 /// The part of a network that extends to other nodes: a VXLAN with static forwarding and neighbour entries. Nothing is learnt or
 /// flooded: only the entries listed here exist.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OverlayAssignment {
     /// The VXLAN's number (24 bits), the network's alone.
     pub vni: u32,

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Assignment, Backend, IngressAssignment, KeyedChain, MeshPeer, MeshPortAssignment, NetworkName, NodeId, NodeKeys,
-    RemoteEndpoint, RouteAssignment, RouteBackend, ServiceAssignment, SharedSet,
+    Assignment, Backend, IngressAssignment, KeyedChain, MeshPeer, MeshPortAssignment, NetworkAssignment, NetworkName,
+    NodeId, NodeKeys, RemoteEndpoint, RouteAssignment, RouteBackend, ServiceAssignment, SharedSet,
 };
 
 /// What a table is about.
@@ -40,6 +40,8 @@ pub enum Row {
     Keys(NodeId, NodeKeys),
     /// A node runs WireGuard in user space.
     UserSpace,
+    /// The network itself. Each node adds its own address.
+    Network(Box<NetworkAssignment>),
     /// A node of the network.
     Member(NodeId),
     /// The smallest MTU of the network's nodes.

@@ -1,0 +1,122 @@
+//! The rows of networks that no task decides, and the networks of each node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use orch_spec::assignment::{NetworkAssignment, NetworkName, NodeId, OverlayAssignment, Row};
+use orch_spec::network_option;
+
+use crate::address::Pool;
+use crate::endpoint;
+use crate::state::{Network, Reservation, State};
+use crate::tables::{Rows, Tables};
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Networks {
+    derived: BTreeMap<NetworkName, DerivedNetwork>,
+    of_nodes: BTreeMap<NodeId, BTreeSet<NetworkName>>,
+    /// Of the nodes that have reported one.
+    mtus: BTreeMap<NodeId, u32>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct DerivedNetwork {
+    /// Those of its settings and its standalone containers.
+    rows: Rows,
+    nodes: BTreeSet<NodeId>,
+    /// Those that follow from `nodes` and their MTUs.
+    node_rows: Rows,
+}
+
+impl Networks {
+    /// The networks that name a node, in the order of their names.
+    pub(super) fn of<'s>(&self, state: &'s State, node: &NodeId) -> impl Iterator<Item = &'s Network> {
+        self.of_nodes.get(node).into_iter().flatten().filter_map(|name| state.networks.get(name))
+    }
+
+    pub(super) fn refresh(&mut self, state: &State, tables: &mut Tables) {
+        let mtus = || state.nodes.iter().map(|(id, node)| (id, &node.facts.mtu)).filter(|(_, mtu)| **mtu > 0);
+        let has_same_mtus = mtus().eq(&self.mtus);
+        if !has_same_mtus {
+            self.mtus = mtus().map(|(id, mtu)| (id.clone(), *mtu)).collect();
+        }
+        let (mut former, changes_mtu) = (std::mem::take(&mut self.derived), state.changes_mtu());
+        for (name, network) in &state.networks {
+            let mut derived = former.remove(name).unwrap_or_default();
+            let rows = rows(state, network, changes_mtu);
+            tables.replace(&derived.rows, &rows);
+            derived.rows = rows;
+            if !has_same_mtus || derived.nodes != network.nodes {
+                self.replace_nodes(name, &mut derived, &network.nodes, tables);
+            }
+            self.derived.insert(name.clone(), derived);
+        }
+        for (name, mut gone) in former {
+            tables.replace(&gone.rows, &Rows::default());
+            self.replace_nodes(&name, &mut gone, &BTreeSet::new(), tables);
+        }
+    }
+
+    fn replace_nodes(
+        &mut self,
+        name: &NetworkName,
+        derived: &mut DerivedNetwork,
+        nodes: &BTreeSet<NodeId>,
+        tables: &mut Tables,
+    ) {
+        for node in nodes.difference(&derived.nodes) {
+            self.of_nodes.entry(node.clone()).or_default().insert(name.clone());
+        }
+        for node in derived.nodes.difference(nodes) {
+            if self.of_nodes.get_mut(node).is_some_and(|names| names.remove(name) && names.is_empty()) {
+                self.of_nodes.remove(node);
+            }
+        }
+        let (mut rows, mtu) = (Rows::default(), nodes.iter().filter_map(|node| self.mtus.get(node)).min());
+        rows.of_network(name).extend(nodes.iter().cloned().map(Row::Member).chain(mtu.copied().map(Row::Mtu)));
+        tables.replace(&derived.node_rows, &rows);
+        (derived.nodes, derived.node_rows) = (nodes.clone(), rows);
+    }
+}
+
+/// `changes_mtu`: see [`State::changes_mtu`].
+fn rows(state: &State, network: &Network, changes_mtu: bool) -> Rows {
+    let (mut all, overlay) = (Rows::default(), endpoint::overlay(state, network, changes_mtu));
+    let (rows, containers) = (all.of_network(&network.name), network.reservations.values());
+    rows.extend(containers.clone().filter(|_| overlay.is_some()).flat_map(endpoint::reserved).map(Row::Endpoint));
+    rows.extend(containers.flat_map(names));
+    rows.push(Row::Network(Box::new(assignment(network, overlay))));
+    all
+}
+
+/// The names of a standalone container.
+fn names(container: &Reservation) -> impl Iterator<Item = Row> {
+    let addresses = [None, container.ipv4.map(IpAddr::V4), container.ipv6.map(IpAddr::V6)];
+    let names = container.aliases.iter().chain([&container.name]).filter(|name| !name.is_empty());
+    names.flat_map(move |name| addresses.map(|address| Row::Name(name.to_ascii_lowercase(), address)))
+}
+
+fn assignment(network: &Network, overlay: Option<OverlayAssignment>) -> NetworkAssignment {
+    let subnet = |pool: &Option<Pool>| pool.as_ref().map(|pool| pool.subnet.to_string());
+    let gateway = |pool: &Option<Pool>| pool.as_ref().map(|pool| pool.gateway);
+    let option = |key: &str| network.definition.driver_opts.get(key).map(String::as_str);
+    NetworkAssignment {
+        name: network.name.clone(),
+        stack: network.stack.clone(),
+        key: network.key.clone(),
+        subnet4: subnet(&network.pool4),
+        gateway4: gateway(&network.pool4)
+            .and_then(|address| if let IpAddr::V4(four) = address { Some(four) } else { None }),
+        subnet6: subnet(&network.pool6),
+        gateway6: gateway(&network.pool6)
+            .and_then(|address| if let IpAddr::V6(six) = address { Some(six) } else { None }),
+        internal: network.definition.internal,
+        icc: option(network_option::ICC).is_none_or(|value| value != "false"),
+        mtu: option(network_option::MTU).and_then(|value| value.parse().ok()).unwrap_or(0),
+        lan: network.lan.clone(),
+        driver_opts: network.definition.driver_opts.clone(),
+        labels: network.definition.labels.clone(),
+        overlay,
+    }
+}
