@@ -108,9 +108,10 @@ impl Node {
             ManagerMessage::Complete(assignment) => self.assignment = *assignment,
             ManagerMessage::Change { change, .. } => self.assignment = change.apply(&self.assignment)?,
             ManagerMessage::Difference(difference) => {
-                if let Some((_, change)) = difference.own {
-                    self.assignment = change.apply(&self.assignment)?;
+                if let Some((_, own)) = difference.own {
+                    self.assignment = Assignment { tasks: std::mem::take(&mut self.assignment.tasks), ..*own };
                 }
+                difference.tasks.into_iter().try_for_each(|edit| edit.apply(&mut self.assignment.tasks))?;
                 self.assignment.version = difference.version;
                 self.assignment.endpoints_version = difference.endpoints_version;
                 for (topic, checksum) in difference.tables {

@@ -6,6 +6,8 @@
 //! follow closes the connection, and the next one begins with a complete assignment. The node sends [`NodeMessage`], numbered by itself; the
 //! manager acknowledges with [`ManagerMessage::Taken`] what the log has, and the node repeats the rest on its next connection.
 
+mod task_edit;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+pub use self::task_edit::{Gap, TaskEdit};
 use crate::cluster::PeerView;
 use crate::lease::LeaseGrant;
 
@@ -98,9 +101,12 @@ pub struct Difference {
     pub version: u64,
     /// The new version of the endpoints.
     pub endpoints_version: u64,
-    /// The node's address and the change of its own part, unless both are the same.
+    /// The node's address and its own part, unless both are the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub own: Option<(Option<IpAddr>, Box<AssignmentChange>)>,
+    pub own: Option<(Option<IpAddr>, Box<Assignment>)>,
+    /// The changes of its tasks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<TaskEdit>,
     /// The tables that have changed, with the checksums that they must have now; `None` = the node drops it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<(Topic, Option<u64>)>,
@@ -173,11 +179,6 @@ pub enum Part {
     /// Mesh ports.
     MeshPorts,
 }
-
-/// A change that does not fit what it is applied to.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the change refers to the unknown task {0}")]
-pub struct Gap(pub TaskId);
 
 impl AssignmentChange {
     /// What turns one assignment into another.

@@ -234,12 +234,12 @@ impl Assignments {
                 .chain(state.unwanted_anonymous_volumes(node))
                 .cloned()
                 .collect(),
-            tasks: self.tasks.get(node).into_iter().flat_map(BTreeMap::values).cloned().collect(),
             lease_removed_at: state.nodes.get(node).map_or(0, |node| node.lease_removed_at),
             ..Assignment::default()
         };
         let address = state.nodes.get(node).and_then(|node| node.facts.address);
-        Parts { version: state.index, endpoints_version, address, own, tables }
+        let tasks = self.tasks.get(node).into_iter().flat_map(BTreeMap::values).cloned().collect();
+        Parts { version: state.index, endpoints_version, address, own, tasks, tables }
     }
 }
 

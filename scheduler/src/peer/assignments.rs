@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use orch_api::query::SessionQuery;
-use orch_api::session::{AssignmentChange, Difference, Gap, MAX_FRAME, ManagerMessage, Rows, TABLE_FORMAT};
+use orch_api::session::{AssignmentChange, Difference, Gap, MAX_FRAME, ManagerMessage, Rows, TABLE_FORMAT, TaskEdit};
 use orch_spec::assignment::{Assembler, Assignment, Parts, Row, Table, Topic};
 use parking_lot::Mutex;
 use serde_json::value::{RawValue, to_raw_value};
@@ -192,8 +192,10 @@ impl DifferenceSender {
         }
         let sent = std::mem::replace(&mut self.sent, parts.clone());
         let own = (sent.address != parts.address || sent.own != parts.own)
-            .then(|| (parts.address, Box::new(AssignmentChange::between(&sent.own, &parts.own))));
-        let difference = Difference { version: parts.version, endpoints_version: parts.endpoints_version, own, tables };
+            .then(|| (parts.address, Box::new(parts.own.clone())));
+        let tasks = TaskEdit::between(&sent.tasks, &parts.tasks);
+        let difference =
+            Difference { version: parts.version, endpoints_version: parts.endpoints_version, own, tasks, tables };
         frames.push(encode(&ManagerMessage::Difference(difference))?);
         Ok(frames)
     }
@@ -268,16 +270,17 @@ impl AssignmentReceiver {
     }
 
     fn complete(&mut self, difference: Difference) -> Result<Arc<Assignment>, Mismatch> {
-        let Difference { version, endpoints_version, own, tables } = difference;
+        let Difference { version, endpoints_version, own, tasks, tables } = difference;
         let (is_first, tables) = (self.parts.version == 0, BTreeMap::from_iter(tables));
         self.checksums.retain(|topic, _| tables.get(topic).map_or(!is_first, Option::is_some));
         self.parts.tables.retain(|topic, _| self.checksums.contains_key(topic));
         if let Some((topic, _)) = tables.into_iter().find(|(topic, sum)| self.checksums.get(topic) != sum.as_ref()) {
             return Err(Mismatch::Table(topic));
         }
-        if let Some((address, change)) = own {
-            (self.parts.address, self.parts.own) = (address, change.apply(&self.parts.own)?);
+        if let Some((address, own)) = own {
+            (self.parts.address, self.parts.own) = (address, *own);
         }
+        tasks.into_iter().try_for_each(|edit| edit.apply(&mut self.parts.tasks))?;
         (self.parts.version, self.parts.endpoints_version) = (version, endpoints_version);
         Ok(self.assembler.advance(Arc::new(self.parts.clone())))
     }
@@ -294,7 +297,7 @@ impl AssignmentReceiver {
 
 #[cfg(test)]
 mod tests {
-    use orch_spec::assignment::NetworkAssignment;
+    use orch_spec::assignment::{NetworkAssignment, TaskAssignment};
 
     use super::*;
 
@@ -336,6 +339,22 @@ mod tests {
             send(&mut manager, &mut node, &Arc::new(Parts { version: 3, ..Parts::default() }));
             assert_eq!(node.connect(2, 3).tables, "", "it has left the network");
         }
+    }
+
+    #[test]
+    fn task_on_a_new_network_costs_the_same_on_a_full_node() {
+        let [beside_few, beside_many] = [10, 99].map(|count| {
+            let (mut node, mut parts) = (AssignmentReceiver::default(), Parts::default());
+            let mut manager = AssignmentSender::new(&node.connect(1, 0));
+            let mut add = |name: &str| {
+                parts.tables.extend([network(name, 0..1)]);
+                parts.tasks.push(Arc::new(TaskAssignment { id: name.into(), ..TaskAssignment::default() }));
+                send(&mut manager, &mut node, &Arc::new(Parts { version: 1, ..parts.clone() }))
+            };
+            (0..count).for_each(|number| _ = add(&number.to_string()));
+            add("last")
+        });
+        assert_eq!(beside_few, beside_many);
     }
 
     #[test]

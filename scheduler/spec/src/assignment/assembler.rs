@@ -71,8 +71,8 @@ impl Assembler {
 
     fn assemble(&mut self, parts: &Parts) -> Assignment {
         let Parts { version, endpoints_version, .. } = *parts;
-        let (names, networks) = (self.whole.names.clone(), parts.networks());
-        let mut whole = Assignment { version, endpoints_version, names, networks, ..parts.own.clone() };
+        let (names, networks, tasks) = (self.whole.names.clone(), parts.networks(), parts.tasks.clone());
+        let mut whole = Assignment { version, endpoints_version, names, networks, tasks, ..parts.own.clone() };
         let has_same_peers =
             self.parts.address == parts.address && self.parts.table(&Topic::Nodes) == parts.table(&Topic::Nodes);
         if !has_same_peers {

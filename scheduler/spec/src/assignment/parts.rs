@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Assignment, Backend, IngressAssignment, KeyedChain, MeshPeer, MeshPortAssignment, NetworkAssignment, NetworkName,
-    NodeId, NodeKeys, RemoteEndpoint, RouteAssignment, RouteBackend, ServiceAssignment, SharedSet,
+    NodeId, NodeKeys, RemoteEndpoint, RouteAssignment, RouteBackend, ServiceAssignment, SharedSet, TaskAssignment,
 };
 
 /// What a table is about.
@@ -86,8 +86,10 @@ pub struct Parts {
     pub endpoints_version: u64,
     /// The node's address. A node with the same address is no peer: it is this one, or this host before it was reinstalled.
     pub address: Option<IpAddr>,
-    /// The assignment without its versions, and without what the tables have.
+    /// The assignment without its versions, its tasks, and what the tables have.
     pub own: Assignment,
+    /// See [`Assignment::tasks`].
+    pub tasks: Vec<Arc<TaskAssignment>>,
     /// The tables that concern the node, unless they are empty.
     pub tables: BTreeMap<Topic, Arc<Table>>,
 }
@@ -99,6 +101,7 @@ impl Parts {
         (self.endpoints_version, self.address) == (former.endpoints_version, former.address)
             && self.tables.len() == former.tables.len()
             && tables.all(|(table, former)| Arc::ptr_eq(table, former))
+            && self.tasks == former.tasks
             && self.own == former.own
     }
 
