@@ -5,10 +5,10 @@
 //! ```text
 //! table inet orch-services {
 //!   set vips   { type ipv4_addr }                                 # and the same for IPv6: vips6, counts6, slots6
-//!   set counts { type ipv4_addr . slot }                          # a service and its number of slots, if that is above 1
+//!   set counts { type ipv4_addr . slot }                          # a service and its rounded number of slots, if that is above 1
 //!   map slots  { type ipv4_addr . slot : ipv4_addr }
 //!   chain balance { type nat hook output priority -100
-//!     ip daddr . N @counts dnat ip to ip daddr . numgen random mod N map @slots     # for each number N in use
+//!     ip daddr . N @counts dnat ip to ip daddr . numgen random mod N map @slots     # for each N in use; a large one has 3 rules
 //!     dnat ip to ip daddr . 0 map @slots }                        # also for a packet that passes during a change
 //!   chain refuse { type filter hook output priority 0
 //!     ip daddr @vips meta l4proto tcp reject with tcp reset       # no backend: the destination was not rewritten

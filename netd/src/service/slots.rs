@@ -2,13 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::cluster::Service;
 use crate::sandbox_flows::Services;
 
-/// Numbers of slots above 1, each with whether it is of IPv4.
+/// Up to so many slots, each number has a rule of its own. Larger ones are rounded, as the kernel checks all slots for each new rule.
+const MAX_EXACT_COUNT: u32 = 64;
+
+/// Rounded numbers of slots above 1, each with whether it is of IPv4.
 pub(super) type Counts = BTreeSet<(bool, u32)>;
+
+/// The numbers of slots that share their rules with this one. The last is their rounded number, and at most a 32nd above the first.
+pub(super) fn similar_counts(count: u32) -> RangeInclusive<u32> {
+    let step = count.next_power_of_two().div_ceil(MAX_EXACT_COUNT);
+    let last = count.next_multiple_of(step);
+    last + 1 - step..=last
+}
+
+/// The rounded number of these slots, if there are several.
+pub(super) fn rounded_count(slots: &[IpAddr]) -> Option<u32> {
+    (slots.len() > 1).then(|| *similar_counts(slots.len() as u32).end())
+}
 
 /// All services with their slots.
 #[derive(Debug, Default)]
@@ -26,9 +42,7 @@ impl ServiceSlots {
             let vip = service.vip;
             let kept = self.slots.get(&vip).filter(|_| self.services.get(&vip) == Some(service));
             let slots = kept.cloned().unwrap_or_else(|| reassign(self.of(&vip), service).into());
-            if slots.len() > 1 {
-                next.counts.insert((vip.is_ipv4(), slots.len() as u32));
-            }
+            next.counts.extend(rounded_count(&slots).map(|count| (vip.is_ipv4(), count)));
             services.insert(vip, Arc::clone(service));
             next.slots.insert(vip, slots);
         }
@@ -85,6 +99,16 @@ mod tests {
                 let moved = after.iter().enumerate().filter(|(slot, it)| before.get(*slot) != Some(it)).count();
                 assert!(moved <= changed, "{before:?} to {after:?}");
             }
+        }
+    }
+
+    #[test]
+    fn large_counts_share_their_rules() {
+        assert_eq!([1, 64, 65, 1000].map(similar_counts), [1..=1, 64..=64, 65..=66, 993..=1008]);
+        for count in 1..5000 {
+            let similar = similar_counts(count);
+            assert!(similar.contains(&count) && similar == similar_counts(*similar.end()), "{count}");
+            assert!(similar.end() - count <= count / 32, "{count}");
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::slots::{Counts, ServiceSlots};
+use super::slots::{Counts, ServiceSlots, rounded_count, similar_counts};
 use crate::address::octets;
 use crate::error::NetdError;
 use crate::namespace::Namespace;
@@ -13,8 +13,8 @@ use crate::nft::expression::{Meta, Reject};
 use crate::nft::{Element, Family, Field, Hook, Rule, SetLayout, Transaction, hook};
 
 const SERVICE_TABLE: &str = "orch-services";
-/// Rules for numbers of slots that no service has any more. Each costs a new connection one lookup.
-const MAX_UNUSED_RULES: usize = 16;
+/// Numbers of slots that keep their rules although no service has them any more. Each rule costs a new connection one lookup.
+const MAX_UNUSED_COUNTS: usize = 16;
 /// Addresses, counts and slots, of IPv6 and of IPv4.
 const SETS: [[SetLayout; 3]; 2] = [
     [
@@ -64,13 +64,15 @@ impl ServiceTable {
     /// Changes the elements of some services. After a failure the table must be replaced.
     pub(super) fn change(&mut self, difference: &Difference, slots: &ServiceSlots) -> Result<(), NetlinkError> {
         let mut transaction = Transaction::new();
-        if self.counts.difference(&slots.counts).count() > MAX_UNUSED_RULES {
+        if self.counts.difference(&slots.counts).count() > MAX_UNUSED_COUNTS {
             transaction.flush_chain(Family::Inet, SERVICE_TABLE, "balance");
             self.write_balance(&mut transaction, &slots.counts);
         }
         // The other rules stay: for each new one, the kernel checks all slots.
         for &count in slots.counts.iter().filter(|count| self.counts.insert(**count)) {
-            transaction.rule_first(Family::Inet, SERVICE_TABLE, "balance", &balance_rule(count));
+            for rule in balance_rules(count).rev() {
+                transaction.rule_first(Family::Inet, SERVICE_TABLE, "balance", &rule);
+            }
         }
         for ((layout, removed), (_, added)) in difference.removed.by_set().zip(difference.added.by_set()) {
             transaction.delete_elements(Family::Inet, SERVICE_TABLE, layout, removed);
@@ -81,15 +83,20 @@ impl ServiceTable {
 
     /// Fills the empty chain `balance`.
     fn write_balance(&mut self, transaction: &mut Transaction, counts: &Counts) {
-        for count in counts.iter().copied().chain([(true, 1), (false, 1)]) {
-            transaction.rule(Family::Inet, SERVICE_TABLE, "balance", &balance_rule(count));
+        for rule in counts.iter().copied().chain([(true, 1), (false, 1)]).flat_map(balance_rules) {
+            transaction.rule(Family::Inet, SERVICE_TABLE, "balance", &rule);
         }
         self.counts.clone_from(counts);
     }
 }
 
-/// For the services with this number of slots. That for one slot takes any service.
-fn balance_rule((ipv4, count): (bool, u32)) -> Rule {
+/// For the services with this rounded number of slots. That for one slot takes any service.
+///
+/// A rule that draws a missing slot does not match. The third draws among the slots that all these services have, which takes at most a
+/// thousandth from the share of the other slots.
+fn balance_rules((ipv4, count): (bool, u32)) -> impl DoubleEndedIterator<Item = Rule> {
+    let least = *similar_counts(count).start();
+    let draws = if least == count { vec![count] } else { vec![count, count, least] };
     let [_, counts, slots] = &SETS[usize::from(ipv4)];
     // An IPv6 address takes four registers.
     let after = if ipv4 { 1 } else { 4 };
@@ -97,7 +104,9 @@ fn balance_rule((ipv4, count): (bool, u32)) -> Rule {
     if count > 1 {
         rule = destination(rule, ipv4).random_from(count, 1, after).lookup(counts.name, 0, false);
     }
-    destination(rule, ipv4).random(count, after).map(slots.name, 0, 0).dnat_address(family(ipv4), 0)
+    draws.into_iter().map(move |among| {
+        destination(rule.clone(), ipv4).random(among, after).map(slots.name, 0, 0).dnat_address(family(ipv4), 0)
+    })
 }
 
 /// The elements that change when some services are replaced by others.
@@ -130,8 +139,8 @@ impl Content {
             let (backends, other, vip) = (all.of(vip), other(vip), octets(*vip));
             let other_backends = other.unwrap_or_default();
             let key = |number: usize| [&vip[..], &(number as u32).to_ne_bytes()].concat();
-            if backends.len() > 1 && backends.len() != other_backends.len() {
-                counts.insert(Element { key: key(backends.len()), last: None, value: None });
+            if let Some(count) = rounded_count(backends).filter(|count| Some(*count) != rounded_count(other_backends)) {
+                counts.insert(Element { key: key(count as usize), last: None, value: None });
             }
             for (slot, backend) in
                 backends.iter().enumerate().filter(|(slot, it)| other_backends.get(*slot) != Some(it))

@@ -134,6 +134,22 @@ fn no_connection_fails_while_the_number_of_backends_changes() {
 }
 
 #[test]
+fn large_service_grows_without_a_new_rule_and_uses_its_last_slots() {
+    in_cluster(|cluster| {
+        let (_containers, caller) = stage(cluster, &[service(&[1, 0, 0])]);
+        let rules = || caller.namespace.run(|| nft("list chain inet orch-services balance")).unwrap();
+        apply(cluster, 2, &[service(&[1, 1024, 0])]);
+        let before = rules();
+        // Slot 0 would get the 3 % of the draws that find no slot: 45, and not 1.5.
+        let answered = answers(&caller.namespace, 1500);
+        assert!(answered["1"] > 1485, "{answered:?}");
+        apply(cluster, 3, &[service(&[1, 1024, 30])]);
+        assert_eq!(rules(), before);
+        assert!(answers(&caller.namespace, 1000).contains_key("2"));
+    });
+}
+
+#[test]
 fn service_without_backends_refuses_and_removed_address_is_unreachable() {
     in_cluster(|cluster| {
         let (_containers, caller) = stage(cluster, &[service(&[])]);
