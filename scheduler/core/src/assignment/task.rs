@@ -291,7 +291,7 @@ fn copy_links(state: &State, copy: &str) -> BTreeMap<String, String> {
         }
         let replica_names = |slot: &str| [format!("{slot}.{name}"), format!("{original}-{name}-{slot}")];
         if has_old_node {
-            for slot in (1..=service.replicas).map(|slot| slot.to_string()) {
+            for slot in (1..=service.replicas.max(1)).map(|slot| slot.to_string()) {
                 own.extend(replica_names(&slot).map(|alias| (alias, format!("{slot}.{name}.{copy}"))));
             }
         } else {
