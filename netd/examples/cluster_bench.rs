@@ -335,7 +335,7 @@ fn mesh(hosts: &[Host; 2], wire: &Namespace, desired: &dyn Fn(usize, u64) -> Des
             };
             let mesh = Some(Mesh {
                 vni: 9,
-                containers: Vec::new(),
+                containers: Default::default(),
                 ports: vec![port(8080, 5001).into(), port(8081, 5002).into()],
             });
             host.apply(&DesiredCluster { mesh, ..desired(n, 4 + target as u64) });

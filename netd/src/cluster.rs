@@ -182,8 +182,8 @@ pub struct Mesh {
     /// The ports.
     pub ports: Vec<Arc<MeshPort>>,
     /// Further containers to which programs of this host connect, each with the address of its node.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub containers: Vec<(Ipv4Addr, IpAddr)>,
+    #[serde(default, skip_serializing_if = "SharedSet::is_empty")]
+    pub containers: SharedSet<(Ipv4Addr, IpAddr)>,
 }
 
 /// A port that every node publishes.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use orch_shared_set::SharedSet;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Backend, DesiredCluster, Mesh, MeshBackend, MeshPort, Overlay, RemoteEndpoint, Service};
@@ -34,17 +35,38 @@ impl<T: Clone + Eq> Splice<T> {
     }
 }
 
+/// The items that a set loses and gains.
+#[derive(Debug, Serialize, Deserialize)]
+struct SetEdit<T>([Vec<T>; 2]);
+
+impl<T: Copy + Ord> SetEdit<T> {
+    fn between(before: &SharedSet<T>, after: &SharedSet<T>) -> Self {
+        let change = before.change_to(after);
+        Self([change.removed, change.added].map(|all| all.into_iter().copied().collect()))
+    }
+
+    fn apply(self, set: &mut SharedSet<T>) {
+        let [removed, added] = self.0;
+        removed.iter().for_each(|it| _ = set.remove(it));
+        set.extend(added);
+    }
+
+    fn items(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().flatten()
+    }
+}
+
 /// See the module. The numbers are positions in the lists of [`DesiredCluster`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ContainerChange {
     version: u64,
-    /// The removed and the added containers of overlay networks.
-    remotes: Vec<(usize, [Vec<RemoteEndpoint>; 2])>,
+    /// The containers of overlay networks.
+    remotes: Vec<(usize, SetEdit<RemoteEndpoint>)>,
     /// `None` = only their backends differ.
     services: Option<Splice<Arc<Service>>>,
     service_backends: Vec<(usize, Splice<Backend>)>,
     port_backends: Vec<(usize, Splice<MeshBackend>)>,
-    containers: Option<Splice<(Ipv4Addr, IpAddr)>>,
+    containers: Option<SetEdit<(Ipv4Addr, IpAddr)>>,
 }
 
 /// The changes of the items of two lists; `None` = their `settings` differ.
@@ -69,10 +91,7 @@ impl ContainerChange {
         let remotes = changes(
             [&before.overlays, overlays],
             |Overlay { network, vni, underlay_mtu, changes_mtu, remote: _ }| (network, vni, underlay_mtu, changes_mtu),
-            |one, other| {
-                let change = one.remote.change_to(&other.remote);
-                [change.removed, change.added].map(|all| all.into_iter().copied().collect())
-            },
+            |one, other| SetEdit::between(&one.remote, &other.remote),
         )?;
         let mut change = Self { version: *version, remotes, ..Self::default() };
         let backends = changes(
@@ -90,7 +109,7 @@ impl ContainerChange {
         match (&before.mesh, mesh) {
             (None, None) => {}
             (Some(before), Some(Mesh { vni, ports, containers })) if before.vni == *vni => {
-                change.containers = Some(Splice::between(&before.containers, containers));
+                change.containers = Some(SetEdit::between(&before.containers, containers));
                 change.port_backends = changes(
                     [&before.ports, ports],
                     |it| {
@@ -107,10 +126,8 @@ impl ContainerChange {
 
     /// The state after it; `None` = it was made from another one.
     pub(crate) fn apply(self, mut state: DesiredCluster) -> Option<DesiredCluster> {
-        for (place, [removed, added]) in self.remotes {
-            let remote = &mut state.overlays.get_mut(place)?.remote;
-            removed.iter().for_each(|it| _ = remote.remove(it));
-            remote.extend(added);
+        for (place, edit) in self.remotes {
+            edit.apply(&mut state.overlays.get_mut(place)?.remote);
         }
         if let Some(splice) = self.services {
             splice.apply(&mut state.services)?;
@@ -121,8 +138,8 @@ impl ContainerChange {
         for (place, splice) in self.port_backends {
             splice.apply(&mut Arc::make_mut(state.mesh.as_mut()?.ports.get_mut(place)?).backends)?;
         }
-        if let Some(splice) = self.containers {
-            splice.apply(&mut state.mesh.as_mut()?.containers)?;
+        if let Some(edit) = self.containers {
+            edit.apply(&mut state.mesh.as_mut()?.containers);
         }
         Some(DesiredCluster { version: self.version, ..state })
     }
@@ -132,13 +149,14 @@ impl ContainerChange {
     pub(crate) fn mesh_parts(&self, before: &DesiredCluster, after: &DesiredCluster) -> Option<[DesiredCluster; 2]> {
         let backends = self.port_backends.iter().flat_map(|(_, it)| it.items()).map(|it| it.address);
         let changed =
-            BTreeSet::from_iter(self.containers.iter().flat_map(Splice::items).map(|it| it.0).chain(backends));
+            BTreeSet::from_iter(self.containers.iter().flat_map(SetEdit::items).map(|it| it.0).chain(backends));
         let (former, mesh) = before.mesh.as_ref().zip(after.mesh.as_ref()).filter(|_| !changed.is_empty())?;
         let has_one = |port: &MeshPort| port.backends.iter().any(|it| changed.contains(&it.address));
         let ports = former.ports.iter().cloned().zip(mesh.ports.iter().cloned());
         let (former_ports, ports) = ports.filter(|(one, other)| one != other || has_one(one)).unzip();
         Some([(former, former_ports), (mesh, ports)].map(|(mesh, ports)| {
-            let containers = mesh.containers.iter().copied().filter(|it| changed.contains(&it.0)).collect();
+            let containers =
+                changed.iter().flat_map(|address| mesh.containers.range(|it| it.0.cmp(address))).copied().collect();
             let mesh = Some(Mesh { vni: mesh.vni, ports, containers });
             DesiredCluster { underlay: after.underlay, mesh, ..DesiredCluster::default() }
         }))

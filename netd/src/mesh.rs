@@ -392,7 +392,7 @@ mod tests {
         let backend = |it: u32| MeshBackend { address: it.into(), target: 80, weight: 1, node: None };
         let port =
             MeshPort { protocol: Protocol::Tcp, host_ip: None, port: 80, backends: (0..1000).map(backend).collect() };
-        let mesh = Some(Mesh { vni: 1, ports: vec![port.into()], containers: Vec::new() });
+        let mesh = Some(Mesh { vni: 1, ports: vec![port.into()], containers: Default::default() });
         let targets = peers(&[1, 2, 3, 4, 5, 6, 7, 8]).into_iter().flat_map(|address| {
             let underlay = Some(crate::Underlay { address, port: 1, own_checksums: false, translated: None });
             let desired = DesiredCluster { underlay, mesh: mesh.clone(), ..DesiredCluster::default() };

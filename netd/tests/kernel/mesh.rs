@@ -43,7 +43,7 @@ fn desired(cluster: &Cluster, n: usize, version: u64, backends: &[(usize, u16)])
     let all: Vec<(Ipv4Addr, usize)> = (0..cluster.hosts.len()).map(|n| (nth(n), n)).chain([(nth(9), 0)]).collect();
     let mesh = Some(Mesh {
         vni: 4096,
-        containers: Vec::new(),
+        containers: Default::default(),
         ports: ports(cluster, n, backends).into_iter().map(Into::into).collect(),
     });
     DesiredCluster { mesh, ..cluster.desired(n, version, &[("a", 7, &all)]) }

@@ -177,7 +177,7 @@ fn lower_mesh(assignment: &Assignment, mesh: &MeshAssignment, former: &Lowered, 
         [&*former.assignment, assignment].map(|it| it.ingress.as_ref().map_or(&none, |it| &it.containers));
     let containers = match lowered {
         Some(lowered) => lower_containers(lowered.containers.clone(), [former_containers, containers], mesh),
-        None => lower_containers(Vec::new(), [&none, containers], mesh),
+        None => lower_containers(SharedSet::new(), [&none, containers], mesh),
     };
     let former_ports = &former.assignment.mesh_ports;
     let lowered = lowered.filter(|it| it.ports.len() == former_ports.len());
@@ -190,17 +190,17 @@ fn lower_mesh(assignment: &Assignment, mesh: &MeshAssignment, former: &Lowered, 
     Mesh { vni: mesh.vni, containers, ports: assignment.mesh_ports.iter().enumerate().filter_map(port).collect() }
 }
 
-/// The containers of the ingress on other nodes, from the translation of the former ones. All are in the order of their addresses.
+/// The containers of the ingress on other nodes, from the translation of the former ones.
 fn lower_containers(
-    mut lowered: Vec<(Ipv4Addr, IpAddr)>,
+    mut lowered: SharedSet<(Ipv4Addr, IpAddr)>,
     [former, present]: [&SharedSet<orch_spec::assignment::Backend>; 2],
     mesh: &MeshAssignment,
-) -> Vec<(Ipv4Addr, IpAddr)> {
+) -> SharedSet<(Ipv4Addr, IpAddr)> {
     for changed in former.change_to(present).items() {
         let IpAddr::V4(address) = changed.address else { continue };
         let nodes = present.range(|it| it.address.cmp(&changed.address)).filter_map(|it| address_of(&it.node, mesh));
-        let places = lowered.partition_point(|it| it.0 < address)..lowered.partition_point(|it| it.0 <= address);
-        lowered.splice(places, nodes.map(|node| (address, node)));
+        Vec::from_iter(lowered.range(|it| it.0.cmp(&address)).copied()).iter().for_each(|it| _ = lowered.remove(it));
+        lowered.extend(nodes.map(|node| (address, node)));
     }
     lowered
 }
@@ -413,8 +413,8 @@ mod tests {
         let some = |bits: usize| {
             SharedSet::from_iter((0..5).filter(|it| bits >> it & 1 == 1).map(|it| containers[it].clone()))
         };
-        let whole = |bits| lower_containers(Vec::new(), [&some(0), &some(bits)], &mesh);
-        assert_eq!(whole(0b11000), [([10, 0, 0, 5].into(), ip("192.0.2.2"))]);
+        let whole = |bits| lower_containers(SharedSet::new(), [&some(0), &some(bits)], &mesh);
+        assert_eq!(whole(0b11000), SharedSet::from_iter([([10, 0, 0, 5].into(), ip("192.0.2.2"))]));
         for (before, after) in (0..32).flat_map(|before| (0..32).map(move |after| (before, after))) {
             assert_eq!(lower_containers(whole(before), [&some(before), &some(after)], &mesh), whole(after));
         }
