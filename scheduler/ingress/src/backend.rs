@@ -7,9 +7,9 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
@@ -126,9 +126,12 @@ pub(crate) struct Backend {
     is_unreachable: AtomicBool,
     /// Of each thread; the latest last.
     unused: [Mutex<Vec<(Instant, Sender)>>; MAX_THREADS],
-    /// It may have unused connections or a failure. In a large cluster, most have neither.
-    needs_sweep: AtomicBool,
+    is_queued: AtomicBool,
+    queue: SweepQueue,
 }
+
+/// The containers that may have unused connections or a failure. In a large cluster, most have neither.
+type SweepQueue = Arc<Mutex<Vec<Weak<Backend>>>>;
 
 /// All containers that get requests or have some.
 #[derive(Default)]
@@ -140,13 +143,15 @@ struct KnownBackends {
     listed: BTreeMap<RouteBackend, (usize, Arc<Backend>)>,
     /// They get no new requests.
     leaving: BTreeMap<RouteBackend, Arc<Backend>>,
+    queue: SweepQueue,
 }
 
 impl Backends {
     /// Lists a container for one more pool.
     pub(crate) fn list(&self, assigned: &RouteBackend, own: &NodeId) -> Arc<Backend> {
-        let KnownBackends { listed, leaving } = &mut *self.0.lock();
-        let unlisted = || (0, leaving.remove(assigned).unwrap_or_else(|| Arc::new(Backend::new(assigned, own))));
+        let KnownBackends { listed, leaving, queue } = &mut *self.0.lock();
+        let unlisted =
+            || (0, leaving.remove(assigned).unwrap_or_else(|| Arc::new(Backend::new(assigned, own, queue.clone()))));
         let (pools, backend) = listed.entry(assigned.clone()).or_insert_with(unlisted);
         *pools += 1;
         backend.is_listed.store(true, SeqCst);
@@ -155,7 +160,7 @@ impl Backends {
 
     /// The reverse. After its last pool, the container gets no request.
     pub(crate) fn unlist(&self, assigned: &RouteBackend) {
-        let KnownBackends { listed, leaving } = &mut *self.0.lock();
+        let KnownBackends { listed, leaving, .. } = &mut *self.0.lock();
         if let Some((pools @ 2.., _)) = listed.get_mut(assigned) {
             *pools -= 1;
         } else if let Some((assigned, (_, backend))) = listed.remove_entry(assigned) {
@@ -173,7 +178,11 @@ impl Backends {
 
     pub(crate) fn sweep(&self) {
         let mut known = self.0.lock();
-        known.listed.values().for_each(|(_, backend)| backend.sweep());
+        let queued = std::mem::take(&mut *known.queue.lock());
+        for backend in queued.iter().filter_map(Weak::upgrade) {
+            backend.is_queued.store(false, SeqCst);
+            backend.sweep();
+        }
         known.sweep_leaving();
     }
 }
@@ -186,7 +195,7 @@ impl KnownBackends {
 }
 
 impl Backend {
-    fn new(assigned: &RouteBackend, own: &NodeId) -> Self {
+    fn new(assigned: &RouteBackend, own: &NodeId, queue: SweepQueue) -> Self {
         Self {
             assigned: assigned.clone(),
             name: assigned.container.as_str().into(),
@@ -197,15 +206,13 @@ impl Backend {
             requests: AtomicUsize::default(),
             failed_at: Mutex::default(),
             unused: Default::default(),
-            needs_sweep: AtomicBool::default(),
+            is_queued: AtomicBool::default(),
+            queue,
         }
     }
 
     /// Ends unused connections, and forgets an old failure.
-    fn sweep(&self) {
-        if !self.needs_sweep.swap(false, SeqCst) {
-            return;
-        }
+    fn sweep(self: &Arc<Self>) {
         let is_listed = self.is_listed.load(SeqCst);
         for unused in &self.unused {
             unused.lock().retain(|(since, _)| is_listed && since.elapsed() < REUSE_LIMIT);
@@ -213,8 +220,16 @@ impl Backend {
         if self.failed_at.lock().take_if(|at| at.elapsed() > FAILURE_MEMORY).is_some() {
             self.is_unreachable.store(false, SeqCst);
         }
-        let has_more = self.failed_at.lock().is_some() || self.unused.iter().any(|unused| !unused.lock().is_empty());
-        self.needs_sweep.fetch_or(has_more, SeqCst);
+        let has_failed = self.failed_at.lock().is_some();
+        if has_failed || self.unused.iter().any(|unused| !unused.lock().is_empty()) {
+            self.queue_sweep();
+        }
+    }
+
+    fn queue_sweep(self: &Arc<Self>) {
+        if !self.is_queued.swap(true, SeqCst) {
+            self.queue.lock().push(Arc::downgrade(self));
+        }
     }
 
     /// The least is chosen: no recent failure, the fewest open requests, this node. Sessions outlast their requests, so they take turns.
@@ -222,13 +237,13 @@ impl Backend {
         (*self.failed_at.lock(), (!is_for_session).then(|| (self.requests.load(SeqCst), self.is_remote)))
     }
 
-    pub(crate) fn note_failure(&self) {
+    pub(crate) fn note_failure(self: &Arc<Self>) {
         *self.failed_at.lock() = Some(Instant::now());
-        self.needs_sweep.store(true, SeqCst);
+        self.queue_sweep();
         self.unused.iter().for_each(|unused| unused.lock().clear());
     }
 
-    pub(crate) fn note_unreachable(&self) {
+    pub(crate) fn note_unreachable(self: &Arc<Self>) {
         self.note_failure();
         self.is_unreachable.store(true, SeqCst);
     }
@@ -244,10 +259,10 @@ impl Backend {
         Some(Claim { backend: Arc::clone(self), sender: None }).filter(|_| self.is_listed.load(SeqCst))
     }
 
-    fn keep(&self, sender: Sender) {
+    fn keep(self: &Arc<Self>, sender: Sender) {
         if self.is_listed.load(SeqCst) && self.assigned.h2c == matches!(sender, Sender::Http2(_)) {
             self.unused[workers::index()].lock().push((Instant::now(), sender));
-            self.needs_sweep.store(true, SeqCst);
+            self.queue_sweep();
         }
     }
 
