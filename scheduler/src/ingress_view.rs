@@ -38,6 +38,15 @@ pub(crate) fn node_problems(state: &State) -> Vec<String> {
     problems
 }
 
+/// See [`Reachability::outdated_proxies`](orch_api::control::Reachability::outdated_proxies). A proxy outlives its agent.
+pub(crate) fn outdated_proxies(state: &State, stack: &str) -> Vec<String> {
+    let restricted = state.stack_routes(stack).filter(|it| it.route.is_restricted());
+    let changed = restricted.filter_map(|it| Some(state.service_version(stack, it.service)?.index)).max();
+    let silent = state.nodes.values().filter(|node| node.state != NodeState::Ready);
+    let outdated = silent.filter(|node| node.ingress.as_ref().is_some_and(|it| Some(it.version) < changed));
+    outdated.map(|node| node.facts.hostname.clone()).collect()
+}
+
 pub(crate) fn routes<'s>(state: &State, routes: impl Iterator<Item = ServedRoute<'s>>) -> Vec<RouteView> {
     let of_nodes = node_problems(state);
     let mut views: Vec<RouteView> = routes.map(|served| route(state, &served, of_nodes.clone())).collect();

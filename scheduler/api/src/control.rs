@@ -562,6 +562,9 @@ pub struct Reachability {
     /// Services whose port some node does not publish, because another program uses it there: one sentence each.
     #[serde(default)]
     pub unpublished: Vec<String>,
+    /// Hostnames of silent nodes whose proxies have not got the present version of its restricted routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outdated_proxies: Vec<String>,
     /// Its routes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<crate::ingress::RouteView>,

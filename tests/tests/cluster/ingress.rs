@@ -232,6 +232,31 @@ networks: {{default: {{ipam: {{config: [{{subnet: 172.30.33.0/24}}]}}}}}}"
 }
 
 #[test]
+fn up_names_the_node_whose_proxy_misses_a_new_restriction() {
+    const WARNING: &str = "node host2 does not answer";
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.wait_for_nodes(1);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    let allow = |subnet: &str| {
+        host.stack(&format!(
+            "name: shop\nservices: {{web: {{{HTTPD}, x-ingress: {{host: shop.test, tls: none, allow: [{subnet}]}},
+                deploy: {{placement: {{constraints: ['node.hostname == host1']}}}}}}}}"
+        ));
+        host.orch(&["up", "-d", "--wait"]).ok()
+    };
+    let is_refused = |node| host.curl(Place::Host, address(node), "http://shop.test/").ends_with("403");
+    allow("0.0.0.0/0");
+    hosts.host(2).kill_agent();
+    until(WAIT_TIMEOUT, "its node is silent", || hosts.states(1)["host2"] != "ready");
+    assert!(!allow("0.0.0.0/0").stderr.contains(WARNING));
+    allow("198.51.100.0/24").says(&[WARNING]);
+    assert_eq!([1, 2].map(is_refused), [true, false]);
+    hosts.host(2).start_agent();
+    until(WAIT_TIMEOUT, "its proxy has the restriction", || is_refused(2));
+}
+
+#[test]
 fn certificate_renews_itself() {
     let hosts = Hosts::managers(1);
     hosts.load("busybox");

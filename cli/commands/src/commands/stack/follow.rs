@@ -176,9 +176,14 @@ pub(crate) fn failure(faults: Vec<Fault>) -> Failure {
 
 /// Says where started services answer, and which nodes do not route traffic to them.
 async fn report_routes(client: &Client, what: &Follow, reachability: Reachability) -> Result<(), Failure> {
-    let Reachability { behind, unpublished, mut routes, is_unserved } = reachability;
+    let Reachability { behind, unpublished, outdated_proxies, mut routes, is_unserved } = reachability;
     for hostname in behind {
         printer::message(&format!("warning: node {hostname} has not applied the new service routes yet"));
+    }
+    for hostname in outdated_proxies {
+        printer::message(&format!(
+            "warning: node {hostname} does not answer; if its host runs, it serves routes without their new restrictions until its agent is back"
+        ));
     }
     printer::warnings(&unpublished);
     routes.retain(|route| what.includes(&route.service));
