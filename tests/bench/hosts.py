@@ -22,12 +22,12 @@ exec cat >/dev/null
 """
 
 
-def until(what, condition, every=0.02):
+def until(what, condition, every=0.02, patience=PATIENCE):
     """Waits for a condition and returns the duration in seconds."""
     began = time.perf_counter()
     while not condition():
-        if time.perf_counter() - began > PATIENCE:
-            sys.exit(f"{what}: not within {PATIENCE} s")
+        if time.perf_counter() - began > patience:
+            sys.exit(f"{what}: not within {patience} s")
         time.sleep(every)
     return time.perf_counter() - began
 
@@ -84,6 +84,8 @@ class OrchHosts:
         ip("netns", "add", self.switch)
         self.inside("ip", "link", "add", "switch", "type", "bridge")
         self.inside("ip", "link", "set", "switch", "up")
+        # A real switch takes no CPU time from the hosts for a firewall.
+        self.inside("sysctl", "--quiet", "--ignore", "net.bridge.bridge-nf-call-iptables=0")
         for number in HOSTS[:1] if self.is_single else HOSTS:
             self.add(number)
 
