@@ -224,7 +224,10 @@ pub(crate) async fn local_authority(control: &Control) -> Result<KeyedChain, Str
 pub(crate) async fn wait_for_nodes(control: &Control) -> Vec<String> {
     let version = control.read(|state| state.mesh_changed);
     let behind = |state: &State| -> Vec<String> {
-        let behind = state.proxy_nodes().filter(|node| !node.serves(version) && state.routes().next().is_some());
+        if state.routes().next().is_none() {
+            return Vec::new();
+        }
+        let behind = state.proxy_nodes().filter(|node| !node.serves(version));
         behind.map(|node| node.facts.hostname.clone()).collect()
     };
     control.wait_until(NODES_TIMEOUT, |state| behind(state).is_empty()).await;
