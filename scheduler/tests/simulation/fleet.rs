@@ -28,7 +28,7 @@ use orch_scheduler::peer::heartbeat::{HEARTBEAT_INTERVAL, LastHeartbeats, Livene
 use orch_scheduler::peer::session::LEADERLESS_TIMEOUT;
 use orch_scheduler::replica::encode_command;
 use orch_scheduler::steward::{self, Observation};
-use orch_spec::assignment::{Assignment, NodeId, Parts, TaskId, TaskState, TaskStatus};
+use orch_spec::assignment::{Assignment, DesiredTask, NodeId, Parts, TaskId, TaskState, TaskStatus};
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, load};
 use orch_spec::model::StackSpec;
 use raft::StateRole;
@@ -669,6 +669,11 @@ impl World {
             let name = &task.container_name;
             if task.is_retiring() {
                 return Some(format!("{name} is not removed: {:?}", task.waiting));
+            }
+            // A task does not start when a user removes what it waits for. The last `up` starts all such tasks, except orphans.
+            let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+            if task.desired == DesiredTask::Created && !task.released && service.is_some_and(|it| it.orphan) {
+                continue;
             }
             let agent = self.fleet.agents.iter().find(|agent| Some(&agent.name) == task.node.as_ref());
             let container = agent.and_then(|agent| agent.containers.get(&task.id));
