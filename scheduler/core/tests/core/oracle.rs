@@ -168,7 +168,17 @@ fn enough_replicas_are_available(before: &State, state: &State) {
         let excused = tasks().filter(|other| rolled.contains(&other.id)).map(|other| other.slot);
         let excused: BTreeSet<u32> = excused.filter(|_| !restarts).collect();
         let missing = missing.difference(&excused).count();
-        assert!(missing < width, "O2: {} is stopped while {missing} others are unavailable", task.container_name);
+        let whole = |state: &State| {
+            let record = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+            format!("{record:?} {:?}", Vec::from_iter(state.service_tasks(&task.stack, &task.service)))
+        };
+        let name = &task.container_name;
+        assert!(
+            missing < width,
+            "O2: {name} is stopped while {missing} others are unavailable\nbefore: {}\nafter: {}",
+            whole(before),
+            whole(state)
+        );
     }
 }
 
