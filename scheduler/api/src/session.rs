@@ -107,6 +107,9 @@ pub struct Difference {
     /// The changes of its tasks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskEdit>,
+    /// The checksum that its tasks must have now, if they have changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tasks_checksum: Option<u32>,
     /// The tables that have changed, with the checksums that they must have now; `None` = the node drops it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<(Topic, Option<u64>)>,

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use orch_api::query::SessionQuery;
 use orch_api::session::{AssignmentChange, Difference, Gap, MAX_FRAME, ManagerMessage, Rows, TABLE_FORMAT, TaskEdit};
-use orch_spec::assignment::{Assembler, Assignment, Parts, Row, Table, Topic};
+use orch_spec::assignment::{Assembler, Assignment, Parts, Row, Table, TaskAssignment, Topic};
 use parking_lot::Mutex;
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -33,6 +33,16 @@ fn checksum(former: u64, rows: &Rows) -> serde_json::Result<u64> {
     let start = if rows.whole { hash(&to_raw_value(&rows.topic)?) } else { former };
     let sum = rows.removed.iter().fold(start, |sum, row| sum.wrapping_sub(hash(row)));
     Ok(rows.added.iter().fold(sum, |sum, row| sum.wrapping_add(hash(row))))
+}
+
+/// Covers which tasks a node has, in which versions, and what it must do with them.
+fn checksum_of_tasks(tasks: &[Arc<TaskAssignment>]) -> u32 {
+    tasks.iter().fold(0, |sum, task| {
+        let (desired, restarts) = ([task.desired as u8], task.restart_generation.to_be_bytes());
+        [task.id.as_str().as_bytes(), task.spec_hash.as_bytes(), &desired, &restarts]
+            .into_iter()
+            .fold(sum, crc32c::crc32c_append)
+    })
 }
 
 /// A table that a node has been sent, with its checksum.
@@ -194,8 +204,9 @@ impl DifferenceSender {
         let own = (sent.address != parts.address || sent.own != parts.own)
             .then(|| (parts.address, Box::new(parts.own.clone())));
         let tasks = TaskEdit::between(&sent.tasks, &parts.tasks);
-        let difference =
-            Difference { version: parts.version, endpoints_version: parts.endpoints_version, own, tasks, tables };
+        let tasks_checksum = (!tasks.is_empty()).then(|| checksum_of_tasks(&parts.tasks));
+        let Parts { version, endpoints_version, .. } = **parts;
+        let difference = Difference { version, endpoints_version, own, tasks, tasks_checksum, tables };
         frames.push(encode(&ManagerMessage::Difference(difference))?);
         Ok(frames)
     }
@@ -207,6 +218,9 @@ pub enum Mismatch {
     /// A table is not what the manager has.
     #[error("the table {0:?} differs from the manager's")]
     Table(Topic),
+    /// The tasks are not what the manager has.
+    #[error("the tasks differ from the manager's")]
+    Tasks,
     /// A change is missing.
     #[error("a change of the assignment is missing")]
     Missing,
@@ -270,7 +284,7 @@ impl AssignmentReceiver {
     }
 
     fn complete(&mut self, difference: Difference) -> Result<Arc<Assignment>, Mismatch> {
-        let Difference { version, endpoints_version, own, tasks, tables } = difference;
+        let Difference { version, endpoints_version, own, tasks, tasks_checksum, tables } = difference;
         let (is_first, tables) = (self.parts.version == 0, BTreeMap::from_iter(tables));
         self.checksums.retain(|topic, _| tables.get(topic).map_or(!is_first, Option::is_some));
         self.parts.tables.retain(|topic, _| self.checksums.contains_key(topic));
@@ -281,6 +295,9 @@ impl AssignmentReceiver {
             (self.parts.address, self.parts.own) = (address, *own);
         }
         tasks.into_iter().try_for_each(|edit| edit.apply(&mut self.parts.tasks))?;
+        if tasks_checksum.is_some_and(|sum| sum != checksum_of_tasks(&self.parts.tasks)) {
+            return Err(Mismatch::Tasks);
+        }
         (self.parts.version, self.parts.endpoints_version) = (version, endpoints_version);
         Ok(self.assembler.advance(Arc::new(self.parts.clone())))
     }
@@ -297,7 +314,7 @@ impl AssignmentReceiver {
 
 #[cfg(test)]
 mod tests {
-    use orch_spec::assignment::{NetworkAssignment, TaskAssignment};
+    use orch_spec::assignment::{DesiredTask, NetworkAssignment};
 
     use super::*;
 
@@ -377,6 +394,30 @@ mod tests {
         let query = node.connect(2, 1);
         assert_eq!(query.tables, "");
         send(&mut AssignmentSender::new(&query), &mut node, &parts(3, 0..5));
+    }
+
+    #[test]
+    fn node_that_has_missed_a_change_of_tasks_notices_it_and_starts_from_nothing() {
+        let task =
+            |id: &str| TaskAssignment { id: id.into(), desired: DesiredTask::Running, ..TaskAssignment::default() };
+        let with = |tasks: Vec<TaskAssignment>| {
+            Arc::new(Parts { version: 1, tasks: tasks.into_iter().map(Arc::new).collect(), ..Parts::default() })
+        };
+        for missed in [
+            vec![],
+            vec![task("b"), task("c")],
+            vec![TaskAssignment { desired: DesiredTask::Stopped, ..task("b") }],
+            vec![TaskAssignment { restart_generation: 1, ..task("b") }],
+        ] {
+            let (mut node, cache) = (AssignmentReceiver::default(), RowCache::default());
+            let mut manager = AssignmentSender::new(&node.connect(1, 0));
+            send(&mut manager, &mut node, &with(vec![task("b")]));
+            let _lost = manager.frames(&with(missed.clone()), &cache).unwrap();
+            // An insertion at the start fits any list.
+            let next = with([vec![task("a")], missed].concat());
+            assert!(matches!(receive(&mut node, &manager.frames(&next, &cache).unwrap()), Err(Mismatch::Tasks)));
+            send(&mut AssignmentSender::new(&node.connect(2, 1)), &mut node, &next);
+        }
     }
 
     #[test]
