@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::pace::{Rounds, round_interval};
 
-/// A round does not wait for one in so many nodes: some are always slow or cut off.
+/// A round starts without the answers of 2 % of the nodes: some are always slow or cut off.
 const NODES_PER_STRAGGLER: usize = 50;
 
 type Session = watch::Sender<Arc<Parts>>;
@@ -46,7 +46,8 @@ impl Dispatcher {
     /// Takes the changes that have led to this state, and sends all that wait if a round is due.
     pub(crate) fn dispatch(&mut self, state: &State, changes: Changes) {
         self.pending.merge(changes);
-        self.next_round = self.rounds.next(round_interval(state), || self.is_answered(state));
+        self.next_round =
+            self.rounds.next(round_interval(state), || self.pending.is_empty() || self.is_answered(state));
         if self.due().is_some_and(|due| due <= Instant::now()) {
             self.assignments.refresh(state, &std::mem::take(&mut self.pending));
             self.send_all(state);

@@ -10,7 +10,7 @@ const MAX_UNPACED_NODES: usize = 50;
 const ROUND_INTERVAL_PER_NODE: Duration = Duration::from_micros(500);
 /// A third of the time for which a task waits until the nodes have drained it.
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// Half of that time.
+/// Half of the time for which a task waits until the nodes have drained it.
 const MAX_ANSWER_WAIT: Duration = Duration::from_millis(1500);
 /// Intervals for which a round waits for the answers to the one before. After one more, the cluster has been quiet.
 const ANSWER_INTERVALS: u32 = 3;

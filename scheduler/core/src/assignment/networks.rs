@@ -25,7 +25,9 @@ struct DerivedNetwork {
     /// Those of its settings and its standalone containers.
     rows: Rows,
     nodes: BTreeSet<NodeId>,
-    /// Those that follow from `nodes` and their MTUs.
+    /// The smallest of `nodes`.
+    mtu: Option<u32>,
+    /// Those that follow from `nodes` and `mtu`.
     node_rows: Rows,
 }
 
@@ -47,7 +49,7 @@ impl Networks {
             let rows = rows(state, network, changes_mtu);
             tables.replace(&derived.rows, &rows);
             derived.rows = rows;
-            if !has_same_mtus || derived.nodes != network.nodes {
+            if derived.nodes != network.nodes || !has_same_mtus && derived.mtu != self.smallest_mtu(&derived.nodes) {
                 self.replace_nodes(name, &mut derived, &network.nodes, tables);
             }
             self.derived.insert(name.clone(), derived);
@@ -56,6 +58,10 @@ impl Networks {
             tables.replace(&gone.rows, &Rows::default());
             self.replace_nodes(&name, &mut gone, &BTreeSet::new(), tables);
         }
+    }
+
+    fn smallest_mtu(&self, nodes: &BTreeSet<NodeId>) -> Option<u32> {
+        nodes.iter().filter_map(|node| self.mtus.get(node)).min().copied()
     }
 
     fn replace_nodes(
@@ -73,10 +79,10 @@ impl Networks {
                 self.of_nodes.remove(node);
             }
         }
-        let (mut rows, mtu) = (Rows::default(), nodes.iter().filter_map(|node| self.mtus.get(node)).min());
-        rows.of_network(name).extend(nodes.iter().cloned().map(Row::Member).chain(mtu.copied().map(Row::Mtu)));
+        let (mut rows, mtu) = (Rows::default(), self.smallest_mtu(nodes));
+        rows.of_network(name).extend(nodes.iter().cloned().map(Row::Member).chain(mtu.map(Row::Mtu)));
         tables.replace(&derived.node_rows, &rows);
-        (derived.nodes, derived.node_rows) = (nodes.clone(), rows);
+        (derived.nodes, derived.mtu, derived.node_rows) = (nodes.clone(), mtu, rows);
     }
 }
 
