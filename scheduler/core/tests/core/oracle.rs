@@ -157,12 +157,17 @@ fn enough_replicas_are_available(before: &State, state: &State) {
                 other.draining.is_some() && in_turn
             })
         };
+        // Also by a task whose node has come back in this entry.
+        let was_covered = |slot: u32| {
+            let mut former = before.slot_tasks(&task.stack, &task.service, slot);
+            former.any(|other| is_available(before, other) || is_available(state, other))
+        };
         let missing: BTreeSet<u32> = tasks()
             .filter(|other| other.is_replica() && matches!(other.desired, DesiredTask::Running | DesiredTask::Paused))
             .filter(|other| other.unavailable_since.is_some_and(|since| since + EXPECTED_LIMIT_MS > state.time))
             .map(|other| other.slot)
             .filter(|slot| *slot != task.slot && !is_covered(state, *slot))
-            .filter(|slot| !is_covered(before, *slot) || goes_too(*slot))
+            .filter(|slot| !was_covered(*slot) || goes_too(*slot))
             .collect();
         let rolled = service.rollout.as_ref().map(|rollout| rollout.failed.clone()).unwrap_or_default();
         let excused = tasks().filter(|other| rolled.contains(&other.id)).map(|other| other.slot);
