@@ -429,11 +429,12 @@ impl Replica {
             self.out.reads.push((number, Err(Failure::NotLeader(leader))));
         }
         self.tick_transfers();
+        // First, or a manager that is leaving could get its vote back.
+        self.depart();
         if self.is_leader() {
             self.assign_votes();
             self.hand_over_when_stalled();
         }
-        self.depart();
         self.report_address();
         self.report_rules();
     }

@@ -96,6 +96,8 @@ const REGRESSIONS: &[(&str, u64)] = &[
     ("Safety+Nodes+Jobs", 9136),
     // A manager began an election while it installed a raft snapshot, and the library panicked.
     ("Safety", 67_549),
+    // One of two voters was elected during its removal, committed it and exited, and the other one missed the commit (R14).
+    ("Safety+Nodes+Leases", 68_226),
 ];
 
 fn run(kind: Kind, seed: u64) -> Summary {

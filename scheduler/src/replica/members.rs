@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use orch_core::Command;
+use orch_core::{Command, rules};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Message, MessageType};
 use raft::{ProgressState, StateRole};
 
@@ -104,15 +104,29 @@ impl Replica {
             let leader = self.leader();
             return self.fail(number, Failure::NotLeader(leader));
         }
-        if self.survives_without(id, since) {
+        let is_late = self.ticks > since + REACHABLE_TIMEOUT_TICKS;
+        if self.must_lose_vote_first(id) {
+            self.change_members(NO_CALLER, MemberChange::Demote { id });
+            if is_late {
+                self.departure.removal = None;
+                self.fail(number, Failure::ChangePending);
+            }
+        } else if self.survives_without(id, since) {
             self.departure.removal = None;
             self.change_members(number, MemberChange::Remove { id });
-        } else if self.ticks > since + REACHABLE_TIMEOUT_TICKS {
+        } else if is_late {
             self.departure.removal = None;
             let node = self.node_of(id).map_or_else(|| id.to_string(), |node| node.0);
             let why = format!("without {node} too few voting managers would be reachable for a quorum");
             self.fail(number, Failure::Busy(why));
         }
+    }
+
+    /// One of two voters could be elected during its removal, commit it and exit. If the other one missed that commit, it would wait for
+    /// a vote indefinitely. A learner stays, and its answer to a candidate has the commit.
+    fn must_lose_vote_first(&self, id: u64) -> bool {
+        let voters = self.members.voters();
+        voters.len() == 2 && voters.contains(&id) && self.members.rules >= rules::DEMOTE_VOTERS
     }
 
     /// Records that another replica has answered the leader. Other messages do not count: a replica that receives nothing sends them, too.
@@ -264,7 +278,7 @@ impl Replica {
     pub(super) fn take_members(&mut self, members: Members) {
         for id in self.members.voters().into_iter().filter(|id| members.learners().contains(id)) {
             let manager = self.node_of(id).map_or_else(|| id.to_string(), |node| node.0);
-            tracing::warn!(manager, "a manager was silent for long and has lost its vote");
+            tracing::warn!(manager, "a manager has lost its vote: it was silent for long, or is being removed");
         }
         self.members = members;
         if self.members.removed.contains_key(&self.identity.id) {

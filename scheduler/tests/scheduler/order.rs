@@ -408,7 +408,11 @@ fn heartbeats_continue_while_the_disk_is_stalled() {
 
 /// A leader with three voters, where the others have its whole log on disk.
 fn of_three() -> Stage {
-    let mut stage = with_learner();
+    let mut stage = Stage::with_rules(1, &SimulatedDisk::default(), orch_core::rules::NEWEST);
+    stage.settle();
+    stage.replica.add_member(1, "node-2".into(), "node-2:1".to_owned());
+    stage.look();
+    stage.settle();
     stage.replica.add_member(2, "node-3".into(), "node-3:1".to_owned());
     for _ in 0..100 {
         stage.look();
@@ -422,6 +426,24 @@ fn of_three() -> Stage {
         }
     }
     panic!("they never become voters: {:?}", stage.replica.configuration());
+}
+
+#[test]
+fn one_of_two_voters_becomes_a_learner_before_it_is_removed() {
+    let (mut stage, mut configurations) = (of_three(), Vec::new());
+    for (number, node) in [(3, "node-3"), (4, "node-2")] {
+        stage.replica.remove_member(number, &node.into());
+        for _ in 0..ELECTION_TICKS {
+            stage.replica.tick();
+            stage.look();
+            stage.others_have(stage.replica.raft().raft_log.last_index());
+            stage.settle();
+            configurations.push(stage.replica.configuration());
+        }
+    }
+    configurations.dedup();
+    assert_eq!(configurations[1..], [(vec![1, 2], vec![]), (vec![1], vec![2]), (vec![1], vec![])]);
+    assert_eq!(stage.failed, []);
 }
 
 #[test]
