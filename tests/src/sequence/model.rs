@@ -20,6 +20,8 @@ pub(super) struct Model {
     written: usize,
     /// The markers that each store must have.
     stores: BTreeMap<Store, Markers>,
+    /// By volume or folder, the first stack that could write to it.
+    writers: BTreeMap<String, String>,
     snapshots: BTreeMap<String, Taken>,
     saved: Saved,
     /// The jobs and tools that have ended, by stack.
@@ -110,6 +112,10 @@ fn taker(snapshot: &Value) -> String {
     snapshot["copy"].as_str().map_or(stack.to_owned(), |copy| format!("{stack}-{copy}"))
 }
 
+fn is_copy_of(stack: &str, original: &str) -> bool {
+    stack.split_once('-').is_some_and(|(base, _)| base == original)
+}
+
 fn number(marker: &str) -> usize {
     marker[MARKER.len()..].parse().unwrap_or(0)
 }
@@ -142,6 +148,7 @@ impl Model {
         self.note_snapshots(done, before, after);
         self.check_backups(done, after).map_err(|text| Invariant::BackupsStay.broken(text))?;
         check_site(done, before, after).map_err(|text| Invariant::SiteStaysUp.broken(text))?;
+        self.check_writers(after).map_err(|text| Invariant::DataStays.broken(text))?;
         self.check_data(done, before, after).map_err(|text| Invariant::DataStays.broken(text))?;
         super::status::check(after).map_err(|text| Invariant::StatusIsTrue.broken(text))?;
         check_sent_files(after).map_err(|text| Invariant::FilesMatchRelease.broken(text))?;
@@ -211,6 +218,23 @@ impl Model {
         self.saved.check(backup, views(after).into_iter().filter(is_saved).filter_map(oldest))
     }
 
+    fn check_writers(&mut self, after: &Observation) -> Result<(), String> {
+        for container in after.containers.iter().filter(|it| !it.get("stack").is_empty()) {
+            let stack = container.get("stack");
+            // Also those of a container that has exited at once.
+            let volumes = container.view["volumes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            for anonymous in volumes.filter(|name| name.chars().all(|it| it.is_ascii_hexdigit())) {
+                self.writers.entry(anonymous.to_owned()).or_insert_with(|| stack.to_owned());
+            }
+            for Mount { volume, .. } in container.mounts.iter().filter(|it| it.is_writable) {
+                if is_copy_of(stack, self.writers.entry(volume.clone()).or_insert_with(|| stack.to_owned())) {
+                    return Err(format!("the copy {stack} can write to {volume} of its original"));
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn check_data(&mut self, done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
         let views = views(after);
         for view in views.iter().filter(|view| view.store.kind == Kind::Layer) {
@@ -228,8 +252,13 @@ impl Model {
             }
         }
         for (store, markers) in &mut self.stores {
-            let volumes = markers.iter().filter_map(|marker| before.in_volumes.get(marker)).flatten();
-            let volume = volumes.last().map_or("", String::as_str);
+            // A copy gets the markers of its original with a snapshot.
+            let is_own = |volume: &&String| match store.kind {
+                Kind::Anonymous => self.writers.get(*volume).is_none_or(|writer| *writer == store.stack),
+                Kind::Named | Kind::Bind | Kind::Layer => **volume == store.name,
+            };
+            let mut volumes = markers.iter().filter_map(|marker| before.in_volumes.get(marker)).flatten();
+            let volume = volumes.rfind(is_own).map_or("", String::as_str);
             let fates = done.with_others().map(|(outcome, other)| {
                 Case { store, volume, before, other: other.map(|it| &it.intent) }.fate(outcome)
             });
@@ -247,7 +276,7 @@ impl Model {
             for marker in markers.clone() {
                 let exists = match store.kind {
                     Kind::Layer => after.containers.iter().any(|it| it.get("id") == store.name),
-                    _ => after.in_volumes.contains_key(&marker),
+                    _ => after.in_volumes.get(&marker).into_iter().flatten().any(|it| is_own(&it)),
                 };
                 let lacking = seen.iter().find(|(_, has)| !has.contains(&marker)).map(|(name, _)| name);
                 let what = format!(
