@@ -18,7 +18,30 @@ const LENGTH: usize = 40;
 const UP: &str = "orch up <-d|-d|--wait|--wait|--wait --snapshot|--rollback>";
 const STANDALONE: &str = "orch container <run -d|run -d|create> --name $solo --init <|--volume /anonymous|--volume $volume:/data> solo sleep infinity";
 const PRUNE: &str = "orch <image prune -f -a|volume prune -f -a|system prune -f -a --volumes>";
-const DOWN: &str = "orch <down|down|down -v>";
+/// Requests are quick enough to be repeated many times during one command.
+const QUICK_PRUNES: &[&str] = &[
+    r#"api POST /v1/prune {"volumes":true,"all_volumes":<true|false>} = volume prune <-a|>"#,
+    "socket POST /volumes/prune<|?filters=%7B%22all%22:[%22true%22]%7D> = volume prune <|-a>",
+    "socket POST /<containers|networks>/prune = <container|network> prune",
+    "socket POST /images/prune?filters=%7B%22dangling%22:[%22false%22]%7D = image prune -a",
+];
+const DOWN: &str = "orch <down|down|down -v|--profile * down -v>";
+const APPLY: &str = r#"api POST /v1/stacks/$base/apply {"spec":%spec} = --copy - up -d db"#;
+/// The ways to deploy a file.
+const WAYS_UP: &[&str] = &[
+    UP,
+    "orch up --wait --snapshot",
+    "orch up -d <tool|$service>",
+    "orch ci -- true",
+    "orch --copy fix up -d",
+    "docker compose up -d",
+    APPLY,
+];
+const WAY_DOWN: &str = "orch <down|down|down -v|rm -f -s $server|rm -f -s|--env-file test.env down -v>";
+const WAY_BACK: &str =
+    "orch <undo|undo|snapshot restore s1|snapshot restore --data-only s1|snapshot restore --data-only s1|rollback>";
+/// Only as the last step.
+const LEAVE: &str = "orch cluster leave --force";
 
 const RELEASES_AND_SNAPSHOTS: &[&str] = &[
     "orch snapshot create <|--force> $snapshot",
@@ -137,7 +160,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
     (
         Setup::Single,
         &[
-            r#"api POST /v1/stacks/$base/apply {"spec":%spec} = --copy - up -d db"#,
+            APPLY,
             r#"api POST /v1/stacks/$stack/down {"volumes":<true|false>} = -p $stack down <-v|>"#,
             r#"api POST /v1/stacks/$stack/act {"action":"<start|stop|restart|kill|remove>"} = -p $stack <start|stop|restart|kill|rm>"#,
             r#"api POST /v1/stacks/$stack/scale {"services":{"web":$count}} = -p $stack scale web=$count"#,
@@ -240,6 +263,8 @@ struct Generator {
     subjects: Vec<&'static [&'static str]>,
     /// The folder in which the operator works now.
     folder: &'static str,
+    /// Whether the bound client does the work in the folder of her stack.
+    is_bound: bool,
     variables: BTreeMap<&'static str, String>,
     steps: Vec<Step>,
 }
@@ -249,7 +274,7 @@ struct Generator {
 pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
     let random = SeededRandom::from(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let (subjects, variables, steps) = Default::default();
-    let mut it = Generator { random, setup, subjects, folder: "shop", variables, steps };
+    let mut it = Generator { random, setup, subjects, folder: "shop", is_bound: false, variables, steps };
     let known: Vec<_> = SUBJECTS.iter().filter(|(least, _)| *least <= setup).collect();
     it.subjects = (0..4).map(|_| it.pick(&known).1).collect();
     it.subjects.extend(known.iter().filter(|(least, _)| *least == setup && setup != Setup::Single).map(|it| it.1));
@@ -262,6 +287,12 @@ pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
             let feature = it.pick(SETTINGS);
             it.edit(&format!("+{feature}"));
         }
+        if setup != Setup::Three && it.below(4) == 0 {
+            it.edit("+bound");
+        }
+        if it.below(4) == 0 {
+            it.begin_with_standalone_container();
+        }
         it.run("orch up -d");
         it.run("orch snapshot create s1");
     }
@@ -273,6 +304,9 @@ pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
         } else {
             it.next_steps()
         }
+    }
+    if setup == Setup::Cluster && it.below(2) == 0 {
+        it.run(LEAVE);
     }
     Sequence { setup, steps: it.steps }
 }
@@ -321,6 +355,9 @@ impl Generator {
     fn fill(&mut self, template: &str) -> Command {
         let line = choose(template, |count| self.below(count));
         let line = self.variables.iter().fold(line, |line, (name, value)| line.replace(name, value));
+        let is_bound = self.setup != Setup::Single && self.folder == "blog" && self.is_bound;
+        let line =
+            line.strip_prefix("orch ").filter(|_| is_bound).map_or(line.clone(), |words| format!("alice {words}"));
         // Standalone containers and their volumes exist on one host only.
         let is_of_first = ["solo", " own", "/own", "alice ", "socket "].iter().any(|word| line.contains(word));
         let host = if is_of_first { 1 } else { self.host() };
@@ -381,7 +418,8 @@ impl Generator {
             self.folder = self.pick(&["shop", "shop", "shop", "blog", "blog", "fix"]);
         }
         self.draw_variables();
-        match self.below(36) {
+        self.is_bound = self.below(3) == 0;
+        match self.below(46) {
             0 | 1 => self.steps.extend(self.steps.last().cloned()),
             2 | 3 => self.add_template(UP),
             4 => {
@@ -427,11 +465,44 @@ impl Generator {
                 });
             }
             18 | 19 => self.steps.push(Step::Ask),
+            20..27 => self.round_trip(),
+            27..30 => {
+                let (template, prune) =
+                    (self.pick(&[STANDALONE, STANDALONE, UP, WAY_BACK, WAY_BACK]), self.pick(QUICK_PRUNES));
+                self.edit("version");
+                let step = Step::Throughout(self.fill(template), self.fill(prune));
+                self.steps.push(step);
+            }
             _ => self.add_any(),
         }
         if self.below(3) == 0 {
             self.steps.push(Step::Hint);
         }
+    }
+
+    /// The data is older than the stack, and the first file may not fit it.
+    fn begin_with_standalone_container(&mut self) {
+        self.draw_variables();
+        self.run("orch container run -d --name solo1 --init --volume $stack_data:/data solo sleep infinity");
+        self.run("orch container rm -f solo1");
+        let (change, way) = (self.pick(CHANGES), self.pick(&[UP, APPLY]));
+        self.edit(&format!("+{change}"));
+        self.run(way);
+        self.edit(&format!("-{change}"));
+    }
+
+    /// Any way down, any edit, any way up, and any way back. The other stack may be down meanwhile.
+    fn round_trip(&mut self) {
+        self.folder = self.pick(&["shop", "shop", "blog", "blog", "fix"]);
+        self.draw_variables();
+        match self.below(6) {
+            0..4 => self.run(WAY_DOWN),
+            4 if self.folder == "blog" => self.run("orch -p shop down"),
+            _ => {}
+        }
+        let features = self.pick(&[SETTINGS, CHANGES, FAULTS]);
+        let (feature, way) = (self.pick(features), self.pick(WAYS_UP));
+        self.with_feature(feature, way, WAY_BACK);
     }
 
     fn release_or_backup(&mut self) {

@@ -91,9 +91,8 @@ impl Case<'_> {
                 is_of_stack(intent, store)
             }
             "rm" => is_of_stack(intent, store) && (intent.has("-s") || self.is_stopped() || self.other.is_some()),
-            "volume mv" | "volume pin" | "node drain" | "node update" | "cluster rebalance" | "secret update" => {
-                !store.stack.is_empty()
-            }
+            "volume mv" | "volume pin" | "node drain" | "node update" | "cluster rebalance" | "cluster leave"
+            | "secret update" => !store.stack.is_empty(),
             "container rm" => {
                 intent.names(&store.container) && (intent.has("-f") || self.is_stopped() || self.other.is_some())
             }
@@ -137,8 +136,7 @@ impl Case<'_> {
         let is_in_file = || {
             intent.file.as_ref().is_none_or(|file| {
                 let is_of_copy = key == "folder-files" && file.has("included");
-                !file.has_typo()
-                    && (key == file.data_key() || is_of_copy || key == "tools" && intent.has("--profile tools"))
+                !file.has_typo() && (key == file.data_key() || is_of_copy || key == "tools" && intent.has("--profile"))
             })
         };
         let is_deleted = match intent.command.as_str() {

@@ -1,7 +1,7 @@
 //! The two stack files of a sequence, which the operator edits by switching features on and off.
 //!
 //! `shop` has a database, a web service, a job and a tool of a profile, and may have a migration, bind mounts and backups.
-//! `blog` has the first two, and may read the volume of `shop`.
+//! `blog` has the first two, may read the volume of `shop`, and may have no named volume itself.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "migrated",
     "configured",
     "configured",
+    "unnamed",
 ];
 /// Features of a version that fails.
 pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration"];
@@ -65,7 +66,7 @@ impl StackFile {
 
     pub(super) fn has(&self, feature: &str) -> bool {
         let is_of_shop = ["included", "bound", "scheduled", "migrated", "bad-migration"].contains(&feature);
-        self.features.contains(feature) && (self.name == "shop" || !is_of_shop)
+        self.features.contains(feature) && if self.name == "shop" { feature != "unnamed" } else { !is_of_shop }
     }
 
     pub(super) fn has_typo(&self) -> bool {
@@ -102,6 +103,9 @@ impl StackFile {
 
     fn database(&self, anonymous: &[String]) -> Value {
         let mut volumes = [&[format!("{}:/data", self.data_key())], anonymous].concat();
+        if self.has("unnamed") {
+            volumes = vec!["/anonymous".to_owned()];
+        }
         volumes.extend((self.has("shares") && self.name == "blog").then(|| "shared:/shared:ro".to_owned()));
         volumes.extend(BINDS.iter().filter(|(feature, _)| self.has(feature)).map(|(_, it)| format!("./{it}:/{it}")));
         let mut db =

@@ -40,6 +40,8 @@ pub(super) enum Step {
     Rehearse(Command),
     /// `COMMAND || TIME COMMAND`: the second one starts while the first one runs.
     Both(Command, u64, Command),
+    /// `COMMAND |* COMMAND`: the second one is repeated until the first one ends, so it meets each of its phases.
+    Throughout(Command, Command),
     /// `kill SIGNAL TIME COMMAND`.
     Kill(Signal, u64, Command),
     /// `crash TIME COMMAND`: the agent of its host is killed, and started again.
@@ -75,6 +77,7 @@ impl fmt::Display for Step {
             Self::Run(command) => write!(f, "{command}"),
             Self::Rehearse(command) => write!(f, "rehearse {command}"),
             Self::Both(first, delay, second) => write!(f, "{first} || {delay} {second}"),
+            Self::Throughout(command, repeated) => write!(f, "{command} |* {repeated}"),
             Self::Kill(signal, delay, command) => write!(f, "kill {signal} {delay} {command}"),
             Self::Crash(delay, command) => write!(f, "crash {delay} {command}"),
             Self::Lose => f.write_str("lose"),
@@ -113,6 +116,9 @@ impl Step {
         if let Some((first, rest)) = line.split_once(" || ") {
             let (delay, second) = with_number(rest)?;
             return Some(Self::Both(Command::parse(first)?, delay, Command::parse(second)?));
+        }
+        if let Some((command, repeated)) = line.split_once(" |* ") {
+            return Some(Self::Throughout(Command::parse(command)?, Command::parse(repeated)?));
         }
         Some(match line.split_once(' ').unwrap_or((line, "")) {
             ("edit", rest) => {

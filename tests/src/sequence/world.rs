@@ -186,6 +186,16 @@ impl World {
                 let second = self.run(second, before, None);
                 Ok(vec![first.join().expect("a command does not panic")?, second?])
             })?,
+            Step::Throughout(command, repeated) => std::thread::scope(|scope| {
+                let (first, begun) = (scope.spawn(|| self.run(command, before, None)), Instant::now());
+                let mut last = self.run(repeated, before, None)?;
+                while !first.is_finished() {
+                    // A long command has long phases.
+                    std::thread::sleep(begun.elapsed() / 100);
+                    last = self.run(repeated, before, None)?;
+                }
+                Ok(vec![first.join().expect("a command does not panic")?, last])
+            })?,
             Step::Crash(delay, command) => std::thread::scope(|scope| {
                 let host = self.hosts.host(command.host);
                 let agent = host.agent().expect("an agent runs");
