@@ -38,7 +38,7 @@ impl State {
         }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
-            self.requests.note(request, self.time, answer);
+            self.requests.note(request, self.time, answer, self.warnings_to_keep(answer));
         }
         Outcome { result, changes }
     }

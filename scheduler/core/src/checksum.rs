@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(differ(&same_count, &other), 2, "a different event: when it is new, and in its piece");
         let asked = |number| {
             let mut state = one.clone();
-            state.requests.note(number, 0, &crate::operation::Answer::default());
+            state.requests.note(number, 0, &crate::operation::Answer::default(), Vec::new());
             state
         };
         assert_eq!(differ(&asked(7), &one), 32);

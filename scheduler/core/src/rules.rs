@@ -121,7 +121,7 @@ pub(crate) const KEPT_BINDS: u32 = 27;
 /// Statuses, updates and requests have fields for what clients have read from their texts.
 pub(crate) const TYPED_REASONS: u32 = 27;
 /// Requests have records with results, and the planner resolves selections. A task is blocked by a dependency that a user keeps stopped.
-/// `restart` without names runs no completed job again.
+/// `restart` without names runs no completed job again. A repeated request gets its warnings again.
 pub(crate) const REQUEST_RESULTS: u32 = 27;
 /// Stacks have releases, and can be rolled back. An update stops no container while the dependencies of its replacement hold that back.
 pub(crate) const RELEASES: u32 = 27;

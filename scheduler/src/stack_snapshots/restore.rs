@@ -236,7 +236,8 @@ impl Data {
             (SnapshotPhase::Exchanging | SnapshotPhase::Collecting, _)
             | (SnapshotPhase::Ready, orch_spec::snapshot::Cause::Restore) => {
                 let replaced = self.await_exchange(job).await?;
-                Ok(WorkResult { replaced, applied: Some(ApplyResponse::default()), ..WorkResult::default() })
+                let applied = ApplyResponse { warnings: snapshot.warnings, ..ApplyResponse::default() };
+                Ok(WorkResult { replaced, applied: Some(applied), ..WorkResult::default() })
             }
             (SnapshotPhase::Ready, _) => {
                 Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() })

@@ -234,6 +234,26 @@ fn killed_agent_leaves_the_former_or_the_restored_data() {
 }
 
 #[test]
+fn restore_prints_its_warnings_after_its_agent_was_killed() {
+    let host = Host::with_busybox();
+    let up = |keys: &str| {
+        host.stack(&format!(
+            "name: shop\nvolumes: {{data: }}\nservices: {{db: {{image: busybox, command: sleep 1d, volumes: [data:/data], {keys}}}}}"
+        ));
+        host.up();
+    };
+    up("init: true");
+    host.orch(&["snapshot", "create", "open"]).ok();
+    up("x-egress: [], stop_grace_period: 4s");
+    let restore = host.start(&["snapshot", "restore", "open"]);
+    until(WAIT_TIMEOUT, "the restore is committed", || restore.stderr().contains("stopping containers"));
+    host.kill_agent();
+    host.start_agent();
+    restore.exits_within(WAIT_TIMEOUT).ok().says(&["loses `x-egress`"]);
+    remove_all(host);
+}
+
+#[test]
 fn snapshot_that_would_fill_the_disk_is_refused() {
     let host = Host::with_busybox();
     host.move_to_small_disk();

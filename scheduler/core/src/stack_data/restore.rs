@@ -512,6 +512,7 @@ impl State {
         for SnapshotPart { name, hostname, .. } in &kept.left_folders {
             plan.answer.warnings.push(format!("the former files of folder {name} stay on {hostname}"));
         }
+        kept.warnings = self.warnings_to_keep(&plan.answer);
         self.snapshots.insert(id.clone(), kept);
         self.restores.insert(id.clone(), Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges });
         if !source_name.is_empty() {

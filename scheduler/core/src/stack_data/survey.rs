@@ -14,7 +14,12 @@ impl StackSnapshot {
     /// What a node keeps of this record; `None` = nothing.
     pub fn label(&self, node: &NodeId) -> Option<Self> {
         let parts: Vec<_> = self.parts.iter().filter(|part| part.node == *node).cloned().collect();
-        (self.is_listed() && !parts.is_empty()).then(|| Self { parts, content: Arc::default(), ..self.clone() })
+        (self.is_listed() && !parts.is_empty()).then(|| Self {
+            parts,
+            content: Arc::default(),
+            warnings: Vec::new(),
+            ..self.clone()
+        })
     }
 }
 

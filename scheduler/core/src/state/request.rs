@@ -10,7 +10,9 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use orch_spec::assignment::TaskId;
 use serde::{Deserialize, Serialize};
 
+use super::State;
 use crate::operation::Answer;
+use crate::rules;
 
 /// How long a request is remembered, milliseconds. Senders retry for a few seconds.
 const REQUEST_LIFETIME_MS: u64 = 60_000;
@@ -42,13 +44,22 @@ struct Done {
     tracked: Option<u64>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     images: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+impl State {
+    /// The warnings to store for a client that has missed this answer.
+    pub(crate) fn warnings_to_keep(&self, answer: &Answer) -> Vec<String> {
+        if self.follows(rules::REQUEST_RESULTS) { answer.warnings.clone() } else { Vec::new() }
+    }
 }
 
 impl Requests {
     /// The answer to an applied request, without its plan; `None` = not applied.
     pub(crate) fn answer(&self, request: u64) -> Option<Answer> {
-        let Done { task, v4, v6, run, tracked, images } = self.done.get(&request)?.clone();
-        Some(Answer { task, run, tracked, images, addresses: (v4, v6), ..Answer::default() })
+        let Done { task, v4, v6, run, tracked, images, warnings } = self.done.get(&request)?.clone();
+        Some(Answer { task, run, tracked, images, warnings, addresses: (v4, v6), ..Answer::default() })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -66,7 +77,7 @@ impl Requests {
     }
 
     /// Remembers a request and drops old ones. `now` is the log's time, milliseconds.
-    pub(crate) fn note(&mut self, request: u64, now: u64, answer: &Answer) {
+    pub(crate) fn note(&mut self, request: u64, now: u64, answer: &Answer, warnings: Vec<String>) {
         let (v4, v6) = answer.addresses;
         self.done.insert(
             request,
@@ -77,6 +88,7 @@ impl Requests {
                 run: answer.run.clone(),
                 tracked: answer.tracked,
                 images: answer.images.clone(),
+                warnings,
             },
         );
         self.order.push_back((now, request));
@@ -92,7 +104,7 @@ impl Requests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, Entry, NewVolume, State};
+    use crate::{Command, Entry, NewVolume};
 
     #[test]
     fn repeated_request_is_applied_once() {
@@ -128,15 +140,21 @@ mod tests {
     #[test]
     fn requests_are_remembered_for_a_minute_up_to_a_maximum() {
         let mut requests = Requests::default();
-        requests.note(7, 1000, &Answer { task: Some(TaskId::from("t")), ..Answer::default() });
+        requests.note(
+            7,
+            1000,
+            &Answer { task: Some(TaskId::from("t")), ..Answer::default() },
+            vec!["careful".to_owned()],
+        );
+        assert_eq!(requests.answer(7).unwrap().warnings, ["careful"]);
         assert_eq!(requests.answer(7).and_then(|answer| answer.task), Some(TaskId::from("t")));
         assert!(requests.answer(8).is_none());
-        requests.note(8, 1000 + REQUEST_LIFETIME_MS, &Answer::default());
+        requests.note(8, 1000 + REQUEST_LIFETIME_MS, &Answer::default(), Vec::new());
         assert!(requests.answer(7).is_some() && requests.answer(8).is_some());
-        requests.note(9, 1001 + REQUEST_LIFETIME_MS, &Answer::default());
+        requests.note(9, 1001 + REQUEST_LIFETIME_MS, &Answer::default(), Vec::new());
         assert!(requests.answer(7).is_none() && requests.answer(8).is_some());
         for number in 0..MAX_REQUESTS as u64 {
-            requests.note(100 + number, 1001 + REQUEST_LIFETIME_MS, &Answer::default());
+            requests.note(100 + number, 1001 + REQUEST_LIFETIME_MS, &Answer::default(), Vec::new());
         }
         assert_eq!((requests.done.len(), requests.order.len()), (MAX_REQUESTS, MAX_REQUESTS));
         assert!(requests.answer(9).is_none() && requests.answer(100).is_some());

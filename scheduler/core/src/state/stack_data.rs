@@ -157,6 +157,9 @@ pub struct StackSnapshot {
     /// For the snapshot of a restore: the included folders whose former files have stayed on another node, and are still there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub left_folders: Vec<SnapshotPart>,
+    /// For the snapshot of a restore: the warnings of that restore. Another leader may be the one that answers its client.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
     /// It comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
