@@ -97,6 +97,13 @@ pub(crate) async fn prune(shared: &Arc<Shared>, all: bool, pruned: &mut Pruned) 
             Err(error) => return Err(volume_detail(&error)),
         }
     }
+    for name in if all { shared.control.uncreated_volumes() } else { Vec::new() } {
+        if shared.engine.volumes().inspect(&name).is_err()
+            && shared.control.prune_volume(name.clone()).await?.is_empty()
+        {
+            pruned.removed.push(name);
+        }
+    }
     records_are_gone(shared, &pruned.removed).await
 }
 

@@ -39,6 +39,9 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// The images that this node keeps in case another one is lost. Returns when they differ from `known`: never on a worker.
     fn spare_images(&self, known: SpareImages) -> BoxFuture<'_, SpareImages>;
 
+    /// The volumes that have a record, and that no node has created. A worker knows none.
+    fn uncreated_volumes(&self) -> Vec<String>;
+
     /// Removes a volume of this node with its record, or returns what holds it. A worker removes none.
     fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<assignment::Holder>, ErrorDetail>>;
 

@@ -200,6 +200,13 @@ impl State {
         holders.map(|(stack, name, _)| format!("service {}_{name}", stack.name)).collect()
     }
 
+    /// The volumes that are only a record, because no container has mounted them. A prune finds them on no disk.
+    pub fn uncreated_volumes(&self) -> Vec<String> {
+        let is_uncreated =
+            |it: &&Volume| it.nodes.is_empty() && it.data.is_none() && self.stamps(&it.name).next().is_none();
+        self.volumes.values().filter(is_uncreated).map(|it| it.name.clone()).collect()
+    }
+
     /// What keeps a prune on one node from removing a volume with its record, and so on all nodes.
     pub fn prune_holders(&self, name: &String, node: &NodeId) -> Vec<Holder> {
         let Some(volume) = self.volumes.get(name) else { return Vec::new() };

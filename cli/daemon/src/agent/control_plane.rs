@@ -236,6 +236,10 @@ impl ControlPlane for ControlPlaneClient {
         })
     }
 
+    fn uncreated_volumes(&self) -> Vec<String> {
+        self.leader.iter().flat_map(|leader| leader.control.read(orch_core::State::uncreated_volumes)).collect()
+    }
+
     fn volume_elsewhere(&self, name: &str) -> Option<String> {
         self.leader.as_ref()?.control.read(|state| {
             let home = state.volumes.get(name).filter(|volume| volume.data.is_some())?.pinned.as_ref()?;
