@@ -43,6 +43,8 @@ pub enum Cause {
     Unwanted,
     /// It waits for a task that has failed or does not start; see [`Task::blocked`].
     Blocked,
+    /// The same, while the process of its former run goes on.
+    BlockedRestart,
     /// Its node could not create or start it.
     Failed,
     /// Its data is on a node that takes no tasks, or on two nodes; see [`Task::unplaced`].
@@ -53,7 +55,8 @@ impl Prospect {
     /// Whether no process of it exists or will, until a user acts.
     pub fn has_ended(self) -> bool {
         match self {
-            Self::Finished(_) | Self::Never(_) => true,
+            Self::Never(cause) => cause != Cause::BlockedRestart,
+            Self::Finished(_) => true,
             Self::Runs | Self::MayRun | Self::Retries | Self::Waits(_) => false,
         }
     }
@@ -104,6 +107,7 @@ impl State {
     fn prospect_of_wanted(&self, task: &Task) -> Prospect {
         let status = &task.status;
         match status.state {
+            _ if !task.blocked.is_empty() && task.has_process() => Prospect::Never(Cause::BlockedRestart),
             _ if !task.blocked.is_empty() => Prospect::Never(Cause::Blocked),
             _ if task.awaits_restart() => self.prospect_of_start(task),
             TaskState::Pending | TaskState::Assigned | TaskState::Preparing | TaskState::Created => {

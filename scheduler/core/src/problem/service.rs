@@ -144,7 +144,9 @@ fn grace(state: &State, stack: &Stack, task: &Task) -> u64 {
     match state.prospect(task) {
         // No wait would help.
         Prospect::Finished(_) | Prospect::Never(Cause::Failed | Cause::ClosedNode) => 0,
-        Prospect::Waits(Awaited::Node) | Prospect::Never(Cause::Blocked | Cause::Unwanted) => GRACE_MS,
+        Prospect::Waits(Awaited::Node) | Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::Unwanted) => {
+            GRACE_MS
+        }
         Prospect::Waits(Awaited::Others | Awaited::Turn) => LONG_GRACE_MS,
         Prospect::Runs | Prospect::MayRun | Prospect::Retries if is_in_release => LONG_GRACE_MS,
         Prospect::Runs | Prospect::MayRun | Prospect::Retries => GRACE_MS,
@@ -155,7 +157,7 @@ fn grace(state: &State, stack: &Stack, task: &Task) -> u64 {
 fn reason(state: &State, task: &Task) -> String {
     let status = &task.status;
     let why = match (state.prospect(task), &task.node) {
-        (Prospect::Never(Cause::Blocked), _) => format!("cannot start: {}", task.blocked),
+        (Prospect::Never(Cause::Blocked | Cause::BlockedRestart), _) => format!("cannot start: {}", task.blocked),
         (_, None) if !task.unplaced.is_empty() => format!("has no node: {}", task.unplaced),
         (Prospect::Waits(Awaited::Node), Some(node)) => format!("is on node {}, which is down", state.hostname(node)),
         (Prospect::Waits(_), _) => format!("waits for {}", task.waiting.first().map_or("others", |wait| &wait.text)),

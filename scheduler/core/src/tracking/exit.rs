@@ -50,7 +50,7 @@ fn deciding_exit(subject: Subject<'_>, rule: &ExitRule) -> Option<i32> {
         let code = match state.prospect(task) {
             Prospect::Finished(code) => code.unwrap_or(1),
             Prospect::Never(Cause::Failed) => task.status.error_code.unwrap_or(1),
-            Prospect::Never(Cause::Blocked | Cause::ClosedNode | Cause::Unwanted) => 1,
+            Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::ClosedNode | Cause::Unwanted) => 1,
             Prospect::Runs | Prospect::MayRun | Prospect::Retries | Prospect::Waits(_) => return None,
         };
         rule.ends_with(&task.service, code, awaited.contains(task.service.as_str())).then_some(code)

@@ -160,8 +160,9 @@ fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Jud
         subject.service(name).is_some_and(|it| it.is_rolling())
             && !subject.service_tasks(name).any(|it| subject.state.needs_closed_node(it))
     };
-    let is_stuck =
-        is_new && matches!(prospect, Prospect::Never(Cause::Blocked | Cause::ClosedNode)) && !needed.any(may_recover);
+    let is_stuck = is_new
+        && matches!(prospect, Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::ClosedNode))
+        && !needed.any(may_recover);
     start_fault(task, prospect).filter(|_| is_stuck).map_or(Judgement::Good, Judgement::Bad)
 }
 
@@ -280,7 +281,7 @@ pub(super) fn start_fault(task: &Task, prospect: Prospect) -> Option<Fault> {
         ..fault(task, format!("container {name} cannot start: {cause}"))
     };
     match prospect {
-        Prospect::Never(Cause::Blocked) => Some(cannot_start(&task.blocked)),
+        Prospect::Never(Cause::Blocked | Cause::BlockedRestart) => Some(cannot_start(&task.blocked)),
         Prospect::Never(Cause::ClosedNode) => Some(cannot_start(&task.unplaced)),
         Prospect::Never(Cause::Failed) | Prospect::Retries if status.state == TaskState::Failed => Some(Fault {
             cause: status.error.clone(),

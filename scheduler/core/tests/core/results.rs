@@ -102,6 +102,16 @@ fn clock_of_a_node_that_is_ahead_does_not_prolong_the_wait() {
 }
 
 #[test]
+fn container_whose_restart_is_blocked_has_not_ended() {
+    let fleet = running_shop();
+    let mut task = fleet.tasks("web")[0].clone();
+    task.blocked = "db is stopped".to_owned();
+    assert!(!fleet.state.prospect(&task).has_ended(), "`stop` would succeed while it runs");
+    task.status.state = TaskState::Exited;
+    assert!(fleet.state.prospect(&task).has_ended());
+}
+
+#[test]
 fn failures_name_their_containers() {
     let mut fleet = Fleet::new(1);
     fleet.sick.insert("db".to_owned());
