@@ -9,6 +9,7 @@ use super::draft::Draft;
 use crate::place::{NodeCheck, Obstacle};
 use crate::rules;
 use crate::state::{Revision, State, Task};
+use crate::volume_data::Home;
 
 /// The paths of a service's anonymous volumes: those of its file, and those that its containers have from the image.
 fn paths<'s>(state: &'s State, stack: &str, name: &str, spec: &'s ServiceSpec) -> BTreeSet<&'s str> {
@@ -68,7 +69,8 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
         return;
     };
     let Some((home, node)) = task.node.as_ref().and_then(|home| state.nodes.get_key_value(home)) else { return };
-    let leaves = NodeCheck::with(state, task, new).obstacle(home, node, Some(task)).as_ref().is_some_and(is_lasting);
+    let leaves = NodeCheck::with(state, task, new).obstacle(home, node, Some(task)).as_ref().is_some_and(is_lasting)
+        || has_data_elsewhere(draft, new, home);
     if let Some(paths) = anonymous(draft, &task.service, &state.revision(task.revision).spec).filter(|_| leaves) {
         warn_of_move(draft, &task.service, &paths);
     }
@@ -90,17 +92,27 @@ pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
         is_new && !task.renew_anonymous_volumes && !has_container(task.slot)
     };
     let new: Vec<&Task> = draft.tasks_of(service).into_iter().filter(returns).collect();
-    let Some(check) = new.first().map(|task| NodeCheck::with(state, task, draft.revision(task.revision))) else {
-        return;
-    };
+    let Some(first) = new.first() else { return };
+    let revision = draft.revision(first.revision);
+    let check = NodeCheck::with(state, first, revision);
     let homes = new.iter().filter_map(|task| state.nodes.get_key_value(*homes.get(&task.slot)?));
-    let closed = homes.filter(|(id, node)| check.obstacle(id, node, None).as_ref().is_some_and(is_lasting));
+    let closed = homes.filter(|(id, node)| {
+        check.obstacle(id, node, None).as_ref().is_some_and(is_lasting) || has_data_elsewhere(draft, revision, id)
+    });
     let closed: BTreeSet<&NodeId> = closed.map(|(id, _)| id).collect();
     let left = state.anonymous_volumes(&stack).filter(|(node, _, it)| it.service == service && closed.contains(node));
     let paths: BTreeSet<&str> = left.map(|(.., it)| it.path.as_str()).collect();
     if !paths.is_empty() {
         warn_of_move(draft, service, &Vec::from_iter(paths).join(", "));
     }
+}
+
+/// Whether the plan gives a record to a volume that another node has. [`NodeCheck`] sees only the records from before the plan.
+fn has_data_elsewhere(draft: &Draft<'_>, revision: &Revision, node: &NodeId) -> bool {
+    let mut planned = revision.volumes.values().filter_map(|name| draft.records.volumes.get(name));
+    !revision.spec.deploy.mode.is_global()
+        && !draft.replaces_data
+        && planned.any(|volume| matches!(draft.state.home(volume), Home::Node(home) if home != node))
 }
 
 /// Whether an obstacle stays when the former tasks of a service are gone.
