@@ -26,7 +26,7 @@ impl Task {
 
 impl Volume {
     /// The nodes that have its data.
-    fn places(&self) -> impl Iterator<Item = &NodeId> {
+    pub(super) fn places(&self) -> impl Iterator<Item = &NodeId> {
         self.pinned.iter().chain(self.nodes.iter().filter(|_| self.pinned.is_none()))
     }
 }

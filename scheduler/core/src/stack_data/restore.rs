@@ -267,6 +267,11 @@ impl State {
         }
         self.check_together(&records)?;
         self.check_has_target(source, &request.spec, exchanges.is_empty() && !is_whole)?;
+        for name in self.volumes_beyond(source, &records).into_iter().filter(|_| !is_fill) {
+            if exchanges.iter().all(|it| it.volume != *name) {
+                answer.warnings.push(format!("volume {name} keeps its present data: the snapshot does not have it"));
+            }
+        }
         let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
         for part in present.iter().flatten().filter(|part| !former.iter().any(|it| it.key == part.key)) {
             if part
@@ -284,6 +289,23 @@ impl State {
         let images: BTreeMap<_, _> = used.map(|(service, id)| (id.clone(), name(service))).collect();
         let (admitted, answer) = admit(self, Origin::Restore, bound, Planned { answer, records })?;
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, admitted, former, returns })
+    }
+
+    /// The volumes with data that the planned stack writes to, and that a snapshot neither has nor has skipped.
+    fn volumes_beyond<'s>(&'s self, source: &StackSnapshot, records: &'s Records) -> BTreeSet<&'s String> {
+        let Some(stack) = &records.stack else { return BTreeSet::new() };
+        let revision = |it: &Service| records.revisions.get(&it.revision).unwrap_or_else(|| self.revision(it.revision));
+        let written = stack.services.values().flat_map(|it| revision(it).written_volumes());
+        let has_data = |it: &&Volume| stack.skips(it).is_none() && it.places().next().is_some();
+        let is_known = |name: &String| {
+            source.content.skipped.contains_key(name) || source.parts.iter().any(|part| part.name == *name)
+        };
+        written
+            .filter_map(|name| self.volumes.get(name))
+            .filter(has_data)
+            .map(|it| &it.name)
+            .filter(|it| !is_known(it))
+            .collect()
     }
 
     /// Refuses a part of a snapshot whose node cannot answer. The present volume may be elsewhere by now.
