@@ -24,7 +24,7 @@ fn is_well(hosts: &Observation, task: &Value) -> bool {
         "running" => matches!(it.get("health"), "healthy" | "none" | "") && task["status"]["restarts"] == 0,
         state => state == "exited" && it.view["exit_code"] == 0,
     });
-    task["desired"] != "running" || works
+    task["desired"] != "running" || works && task["blocked"] == ""
 }
 
 /// `status` names no service that answers, and is not silent about one that has failed for good or about a backup that is not current.
