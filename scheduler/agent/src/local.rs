@@ -544,19 +544,40 @@ fn release_addresses(shared: Arc<Shared>, holder: String, networks: Vec<String>)
 /// Changes the desired state of a standalone container and saves its record.
 ///
 /// # Errors
-/// When the container belongs to a stack, or its record cannot be written.
+/// When the container belongs to a stack, is to run during its removal, or its record cannot be written.
 pub(crate) async fn change_task(
     shared: &Arc<Shared>,
     id: &TaskId,
     change: impl FnOnce(&mut TaskAssignment),
 ) -> Result<(), ErrorDetail> {
+    change_task_if(shared, id, |_| Ok(()), change).await
+}
+
+/// The same after a check. No other request comes between the two.
+pub(crate) async fn change_task_if(
+    shared: &Arc<Shared>,
+    id: &TaskId,
+    check: impl FnOnce(&crate::state::State) -> Result<(), ErrorDetail>,
+    change: impl FnOnce(&mut TaskAssignment),
+) -> Result<(), ErrorDetail> {
     {
         let mut state = shared.lock();
+        check(&state)?;
         let Some(local) = state.locals.get_mut(id) else {
             return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} belongs to a stack"))
                 .with_hint("use the stack commands: `orch stop`, `orch start`, `orch rm`"));
         };
-        change(&mut local.task);
+        let mut task = local.task.clone();
+        change(&mut task);
+        // A removal is final: it may have begun, and its client waits for it.
+        match (local.task.desired, task.desired) {
+            (DesiredTask::Removed, DesiredTask::Running | DesiredTask::Paused) => {
+                let text = format!("container {} is being removed", task.container_name);
+                return Err(ErrorDetail::new(ErrorCode::Conflict, text));
+            }
+            (DesiredTask::Removed, DesiredTask::Created | DesiredTask::Stopped) => return Ok(()),
+            _ => local.task = task,
+        }
         // The new request supersedes an earlier failure.
         state.errors.remove(id);
     }

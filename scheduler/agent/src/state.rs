@@ -386,6 +386,16 @@ impl State {
         tasks.filter_map(of).collect()
     }
 
+    /// Whether the start of a standalone container is requested or in progress.
+    pub fn is_starting(&self, id: &TaskId) -> bool {
+        let Some((local, seen)) = self.locals.get(id).zip(self.observed.tasks.get(id)) else { return false };
+        let is_new = seen.container.as_ref().is_none_or(|it| it.state == ContainerState::Created);
+        local.task.desired == DesiredTask::Running
+            && (local.task.restart_generation > seen.record.restart_generation
+                || seen.activity == Some(Activity::Starting)
+                || is_new && seen.record.error.is_none())
+    }
+
     /// Whether a container is running, as last observed.
     pub fn runs(&self, container: &ContainerId) -> bool {
         self.observed

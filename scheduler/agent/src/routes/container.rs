@@ -1,6 +1,7 @@
 //! Containers: list, create, change, copy files.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
@@ -26,6 +27,9 @@ use crate::body::{body_reader, written_body};
 use crate::details::details;
 use crate::task::status;
 use crate::{Shared, local, now_ms, view};
+
+/// How long a removal without `force` waits for a start in progress: many times what one takes on a busy host.
+const START_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn list(
     State(shared): State<Arc<Shared>>,
@@ -378,20 +382,24 @@ pub(super) async fn remove(
     Query(query): Query<ContainerRemovalQuery>,
 ) -> Answer<()> {
     let container = find(&shared, &id)?;
-    if shared.lock().runs(&container) && !query.force {
-        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} is running"))
-            .with_hint("stop it first, or use -f")
-            .into());
-    }
-    let task = TaskId::from(container.0.as_str());
-    local::change_task(&shared, &task, |task| {
+    let (task, mut version) = (TaskId::from(container.0.as_str()), shared.version.subscribe());
+    // The start may fail, or its program may have exited already.
+    let start = async { while !query.force && shared.lock().is_starting(&task) && version.changed().await.is_ok() {} };
+    let _ = tokio::time::timeout(START_WAIT, start).await;
+    let check = |state: &crate::state::State| {
+        if query.force || !(state.runs(&container) || state.is_starting(&task)) {
+            return Ok(());
+        }
+        Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} is running"))
+            .with_hint("stop it first, or use -f"))
+    };
+    local::change_task_if(&shared, &task, check, |task| {
         task.desired = DesiredTask::Removed;
         task.stop_timeout = Some(0);
         task.stop_signal = Some("KILL".to_owned());
         task.remove_volumes = query.volumes;
     })
     .await?;
-    let mut version = shared.version.subscribe();
     while shared.lock().observed.tasks.get(&task).is_some_and(|t| t.container.is_some()) {
         if version.changed().await.is_err() {
             break;

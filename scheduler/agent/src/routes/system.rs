@@ -218,17 +218,13 @@ fn retire_stopped(shared: &Shared) -> Vec<TaskId> {
     let (mut state, now) = (shared.lock(), crate::now_ms());
     let is_stopped = |id: &&TaskId| {
         let Some((task, seen)) = state.task(id).zip(state.observed.tasks.get(*id)) else { return false };
-        let is_asked_to_start = task.desired == DesiredTask::Running
-            && (task.restart_generation > seen.record.restart_generation
-                || seen.container.as_ref().is_some_and(|it| it.state == ContainerState::Created)
-                    && seen.record.error.is_none());
         seen.activity.is_none()
             && seen
                 .container
                 .as_ref()
                 .is_some_and(|it| matches!(it.state, ContainerState::Exited | ContainerState::Created))
             && crate::task::state(task, seen, now) != TaskState::Restarting
-            && !is_asked_to_start
+            && !state.is_starting(id)
     };
     let stopped: Vec<TaskId> = state.locals.keys().filter(is_stopped).cloned().collect();
     // Under the same lock, so that no start comes in between.
