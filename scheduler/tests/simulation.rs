@@ -97,6 +97,7 @@ const REGRESSIONS: &[(&str, u64)] = &[
     // A manager began an election while it installed a raft snapshot, and the library panicked.
     ("Safety", 67_549),
     // One of two voters was elected during its removal, committed it and exited, and the other one missed the commit (R14).
+    // And as a leader without a vote, it answered reads from an old state (R13).
     ("Safety+Nodes+Leases", 68_226),
 ];
 

@@ -284,6 +284,12 @@ impl Replica {
         if self.members.removed.contains_key(&self.identity.id) {
             return self.retire();
         }
+        // It was elected before the loss of its vote was committed. With one voter left, the library would take this leader for that
+        // voter, and answer reads without a quorum.
+        if self.is_leader() && !self.raw.raft.promotable() {
+            let term = self.raw.raft.term;
+            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        }
         self.departure.last_answer.retain(|id, _| self.members.managers.contains_key(id));
         self.senders.retain(|id, _| !self.members.managers.contains_key(id));
         let mut expected = (self.members.voters(), self.members.learners());

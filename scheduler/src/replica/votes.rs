@@ -27,13 +27,6 @@ impl Replica {
             return;
         }
         let (voters, ready) = (self.members.voters(), self.ready_learners());
-        if !voters.contains(&self.identity.id) {
-            // It was silent, and has been elected before the change of its vote was committed.
-            if !self.has_just_handed_over() {
-                self.hand_over();
-            }
-            return;
-        }
         let silent = self.silent_voter(&voters).map(|id| MemberChange::Demote { id });
         let promotion = ready.first().map(|id| MemberChange::Promote { id: *id });
         let change = match (voters.len() % 2 == 0, ready.len()) {
