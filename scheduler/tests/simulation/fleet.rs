@@ -546,7 +546,7 @@ impl World {
     /// An agent recovers.
     pub(super) fn recover_agent(&mut self, place: usize) {
         let agent = &mut self.fleet.agents[place];
-        if !agent.is_healthy() || agent.holder.blind_for.take().is_some() {
+        if agent.holder.blind_for.take().is_some() || !agent.is_healthy() {
             agent.well_since = self.now;
         }
         if !agent.up {
