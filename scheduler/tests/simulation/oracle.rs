@@ -216,8 +216,9 @@ impl Oracle {
                     assert_eq!(candidate, id, "R4: {id} votes for two in term {term}");
                 }
                 MessageType::MsgAppendResponse if !message.reject => {
+                    // While the answer waited for the disk, a later leader may have replaced its entry in memory.
                     if let Ok(last) = replica.raft().raft_log.term(message.index)
-                        && last > 0
+                        && (1..=term).contains(&last)
                     {
                         let promise = self.promises.entry(id).or_default();
                         *promise = (*promise).max((last, message.index));
