@@ -267,10 +267,8 @@ impl State {
         }
         self.check_together(&records)?;
         self.check_has_target(source, &request.spec, exchanges.is_empty() && !is_whole)?;
-        for name in self.volumes_beyond(source, &records).into_iter().filter(|_| !is_fill) {
-            if exchanges.iter().all(|it| it.volume != *name) {
-                answer.warnings.push(format!("volume {name} keeps its present data: the snapshot does not have it"));
-            }
+        if !is_fill {
+            answer.warnings.extend(self.check_kept_volumes(source, &records, &exchanges, is_whole)?);
         }
         let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
         for part in present.iter().flatten().filter(|part| !former.iter().any(|it| it.key == part.key)) {
@@ -291,21 +289,40 @@ impl State {
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, admitted, former, returns })
     }
 
-    /// The volumes with data that the planned stack writes to, and that a snapshot neither has nor has skipped.
-    fn volumes_beyond<'s>(&'s self, source: &StackSnapshot, records: &'s Records) -> BTreeSet<&'s String> {
-        let Some(stack) = &records.stack else { return BTreeSet::new() };
+    /// Warns of the volumes with data that the planned stack writes to, and that a snapshot neither has nor has skipped. Refuses a
+    /// restore of data that would fill only volumes which no service mounts any more.
+    fn check_kept_volumes(
+        &self,
+        source: &StackSnapshot,
+        records: &Records,
+        exchanges: &[Exchange],
+        is_whole: bool,
+    ) -> Result<Vec<String>, DataFault> {
+        let Some(stack) = &records.stack else { return Ok(Vec::new()) };
         let revision = |it: &Service| records.revisions.get(&it.revision).unwrap_or_else(|| self.revision(it.revision));
-        let written = stack.services.values().flat_map(|it| revision(it).written_volumes());
-        let has_data = |it: &&Volume| stack.skips(it).is_none() && it.places().next().is_some();
-        let is_known = |name: &String| {
-            source.content.skipped.contains_key(name) || source.parts.iter().any(|part| part.name == *name)
+        let written = BTreeSet::from_iter(stack.services.values().flat_map(|it| revision(it).written_volumes()));
+        let is_kept = |volume: &&Volume| {
+            stack.skips(volume).is_none()
+                && volume.places().next().is_some()
+                && !source.content.skipped.contains_key(&volume.name)
+                && source.parts.iter().all(|part| part.name != volume.name)
+                && exchanges.iter().all(|it| it.volume != volume.name)
         };
-        written
-            .filter_map(|name| self.volumes.get(name))
-            .filter(has_data)
-            .map(|it| &it.name)
-            .filter(|it| !is_known(it))
-            .collect()
+        let kept = Vec::from_iter(written.into_iter().filter_map(|name| self.volumes.get(name)).filter(is_kept));
+        let is_unmounted =
+            |it: &Exchange| self.volumes.contains_key(&it.volume) && !self.declared_volumes().contains_key(&it.volume);
+        let misses_all = !kept.is_empty() && !exchanges.is_empty() && exchanges.iter().all(is_unmounted);
+        if misses_all && !is_whole && self.follows(rules::OWN_DATA) {
+            return Err(DataFault::NoTarget {
+                has: Vec::from_iter(exchanges.iter().map(|it| it.key.as_str())).join(", "),
+                stack: stack.name.clone(),
+                wants: Vec::from_iter(kept.iter().map(|it| it.key.as_str())).join(", "),
+            });
+        }
+        Ok(kept
+            .iter()
+            .map(|it| format!("volume {} keeps its present data: the snapshot does not have it", it.name))
+            .collect())
     }
 
     /// Refuses a part of a snapshot whose node cannot answer. The present volume may be elsewhere by now.
