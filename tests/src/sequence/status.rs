@@ -44,8 +44,8 @@ pub(super) fn check(hosts: &Observation) -> Result<(), String> {
                 || hosts.tasks.iter().any(|task| is_of(task, stack, service) && !is_well(hosts, task))
         };
         let services = Vec::from_iter(problem["services"].as_array().into_iter().flatten().filter_map(Value::as_str));
-        if problem["kind"] != "certificate" && !services.is_empty() && !services.into_iter().any(has_failed) {
-            return Err(format!("the service is well, and status says: {}", problem["message"]));
+        if problem["kind"] != "certificate" && !services.is_empty() && !services.iter().copied().any(has_failed) {
+            return Err(format!("{services:?} are well, and status says: {}", problem["message"]));
         }
     }
     let is_named =
