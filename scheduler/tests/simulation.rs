@@ -99,6 +99,8 @@ const REGRESSIONS: &[(&str, u64)] = &[
     // One of two voters was elected during its removal, committed it and exited, and the other one missed the commit (R14).
     // And as a leader without a vote, it answered reads from an old state (R13).
     ("Safety+Nodes+Leases", 68_226),
+    // A task took the fixed address of one in another slot and went first, which freed the address while that one served (I1).
+    ("Safety+Nodes", 69_135),
 ];
 
 fn run(kind: Kind, seed: u64) -> Summary {

@@ -467,11 +467,18 @@ impl<'s> Settling<'s> {
 
     /// A replacement holds the addresses of its slot from its creation on. If it goes first, they return to the task that has them.
     fn return_addresses(&mut self, gone: &crate::state::Task) {
-        let slot = self
-            .state
-            .slot_tasks(&gone.stack, &gone.service, gone.slot)
-            .filter(|_| !gone.one_off && self.state.has_releases());
-        let others = Vec::from_iter(slot.rev().map(|task| (holder_of(&task.id), task.endpoints().to_vec())));
+        let state = &*self.state;
+        if !state.has_releases() {
+            return;
+        }
+        let slot = state.slot_tasks(&gone.stack, &gone.service, gone.slot).filter(|_| !gone.one_off);
+        // A fixed address may come from any task that is being removed.
+        let mut attachments = state.revisions.get(&gone.revision).into_iter().flat_map(|it| it.spec.networks.values());
+        let is_fixed = attachments.any(|it| it.ipv4_address.is_some() || it.ipv6_address.is_some());
+        let networks = gone.endpoints().iter().filter(|_| is_fixed).filter_map(|it| state.networks.get(&it.network));
+        let users = networks.flat_map(|it| &it.users).filter_map(|id| state.tasks.get(id));
+        let heirs = slot.rev().chain(users.filter(|it| it.is_retiring() && !it.lost));
+        let others = Vec::from_iter(heirs.map(|task| (holder_of(&task.id), task.endpoints().to_vec())));
         for (heir, endpoint) in others.iter().flat_map(|(heir, all)| all.iter().map(move |it| (heir, it))) {
             let Some(network) = self.state.networks.get_mut(&endpoint.network) else { continue };
             let addresses = [endpoint.ipv4.map(Into::into), endpoint.ipv6.map(Into::into)];
