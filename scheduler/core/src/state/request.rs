@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::operation::Answer;
-use crate::rules;
 
 /// How long a request is remembered, milliseconds. Senders retry for a few seconds.
 const REQUEST_LIFETIME_MS: u64 = 60_000;
@@ -51,7 +50,7 @@ struct Done {
 impl State {
     /// The warnings to store for a client that has missed this answer.
     pub(crate) fn warnings_to_keep(&self, answer: &Answer) -> Vec<String> {
-        if self.follows(rules::REQUEST_RESULTS) { answer.warnings.clone() } else { Vec::new() }
+        if self.tracks_requests() { answer.warnings.clone() } else { Vec::new() }
     }
 }
 
