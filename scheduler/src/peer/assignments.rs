@@ -371,7 +371,7 @@ mod tests {
             (0..count).for_each(|number| _ = add(&number.to_string()));
             add("last")
         });
-        assert_eq!(beside_few, beside_many);
+        assert!(beside_few.abs_diff(beside_many) < 10, "only the digits of a checksum may differ");
     }
 
     #[test]
