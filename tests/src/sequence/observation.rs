@@ -106,7 +106,14 @@ impl Container {
         let sent = root.as_ref().filter(|_| table.lines().any(is_sent));
         // Its process may have exited.
         let sent_version = sent.and_then(|root| std::fs::read_to_string(root.join(CONFIGURATION).join("version")).ok());
-        Self { mounts: table.lines().filter_map(mount).collect(), root, sent_version, view }
+        let mut mounts = Vec::from_iter(table.lines().filter_map(mount));
+        // A volume that is a tmpfs keeps no markers, but it must hide none.
+        if table.lines().any(|line| line.contains(" /data ") && line.contains(" - tmpfs ")) {
+            let mut names = view["volumes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let own = names.find(|name| name.ends_with("data") && name.starts_with(text(&view, "stack")));
+            mounts.extend(own.map(|it| Mount { volume: it.to_owned(), folder: "data".to_owned(), is_writable: false }));
+        }
+        Self { mounts, root, sent_version, view }
     }
 
     pub(super) fn get(&self, field: &str) -> &str {
