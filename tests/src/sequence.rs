@@ -47,7 +47,7 @@ pub enum Invariant {
     SecretsStay,
     /// An event comes after the state that it announces.
     EventsFollowState,
-    /// A volume that is listed with a usable replica fails over, and its service runs.
+    /// A volume that is listed with a usable replica fails over, and its service runs. A plan has no changes that only a reader sees.
     ListsAreTrue,
     /// A migration that fails leaves the site serving, and so does a command that is not meant to stop it.
     SiteStaysUp,

@@ -40,6 +40,16 @@ const WAYS_UP: &[&str] = &[
 const WAY_DOWN: &str = "orch <down|down|down -v|rm -f -s $server|rm -f -s|--env-file test.env down -v>";
 const WAY_BACK: &str =
     "orch <undo|undo|snapshot restore s1|snapshot restore --data-only s1|snapshot restore --data-only s1|rollback>";
+/// What people do with a stack that is down, and whose data they want to keep.
+const WHILE_DOWN: &[&str] = &[
+    "orch <||--copy auto> ci -- true",
+    "orch <ci -- true|up -d --ttl 1h>",
+    "orch <run --rm db true|create|snapshot create --force s2>",
+    "orch <system prune -f -a|plan>",
+    WAY_BACK,
+];
+/// What a colleague does who wants the opposite of `up`.
+const CONTRARY: &str = "orch <down|down -t 0|down -v|stop|kill|rm -f -s|pause>";
 /// Only as the last step.
 const LEAVE: &str = "orch cluster leave --force";
 
@@ -294,6 +304,9 @@ pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
             it.begin_with_standalone_container();
         }
         it.run("orch up -d");
+        if folder == "shop" && it.below(2) == 0 {
+            it.run("orch up -d tool");
+        }
         it.run("orch snapshot create s1");
     }
     it.folder = "shop";
@@ -419,7 +432,7 @@ impl Generator {
         }
         self.draw_variables();
         self.is_bound = self.below(3) == 0;
-        match self.below(46) {
+        match self.below(53) {
             0 | 1 => self.steps.extend(self.steps.last().cloned()),
             2 | 3 => self.add_template(UP),
             4 => {
@@ -473,6 +486,21 @@ impl Generator {
                 let step = Step::Throughout(self.fill(template), self.fill(prune));
                 self.steps.push(step);
             }
+            30..33 => self.while_down(),
+            33..36 => {
+                let change = self.pick(&["+slow", "+slow", "version"]);
+                self.edit(change);
+                self.run("orch <down|down|stop|plan>");
+                let (way, delay) = (self.pick(&WAYS_UP[..2]), self.random.below(1500));
+                let step = Step::Both(self.fill(way), delay, self.fill(CONTRARY));
+                self.steps.push(step);
+            }
+            36 | 37 if self.setup == Setup::Three => {
+                self.folder = "shop";
+                ["+replicated", "+own-image"].into_iter().for_each(|change| self.edit(change));
+                self.run("orch up --wait");
+                self.steps.push(Step::Lose);
+            }
             _ => self.add_any(),
         }
         if self.below(3) == 0 {
@@ -489,6 +517,18 @@ impl Generator {
         self.edit(&format!("+{change}"));
         self.run(way);
         self.edit(&format!("-{change}"));
+    }
+
+    /// A stack is down for some commands. Its data has no container that holds it.
+    fn while_down(&mut self) {
+        (self.folder, self.is_bound) = self.pick(&[("shop", false), ("blog", false), ("blog", true)]);
+        self.draw_variables();
+        self.run("orch down");
+        for _ in 0..2 {
+            let template = self.pick(WHILE_DOWN);
+            self.add_template(template);
+        }
+        self.add_template(UP);
     }
 
     /// Any way down, any edit, any way up, and any way back. The other stack may be down meanwhile.

@@ -23,6 +23,9 @@ pub(super) const SETTINGS: &[&str] = &[
     "configured",
     "configured",
     "unnamed",
+    "unnamed",
+    "bad-tool",
+    "own-users",
 ];
 /// Features of a version that fails.
 pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration"];
@@ -65,7 +68,8 @@ impl StackFile {
     }
 
     pub(super) fn has(&self, feature: &str) -> bool {
-        let is_of_shop = ["included", "bound", "scheduled", "migrated", "bad-migration"].contains(&feature);
+        let is_of_shop =
+            ["included", "bound", "scheduled", "migrated", "bad-migration", "own-users"].contains(&feature);
         self.features.contains(feature) && if self.name == "shop" { feature != "unnamed" } else { !is_of_shop }
     }
 
@@ -114,6 +118,10 @@ impl StackFile {
             let (test, retries) = if self.has("unhealthy") { ("false", 2) } else { ("test -e /up", 1000) };
             db["healthcheck"] = json!({"test": test, "interval": "200ms", "retries": retries});
         }
+        // No other service brings this image to a host.
+        if self.has("own-image") {
+            db["image"] = json!("database");
+        }
         if self.has("replicated") {
             db["deploy"]["x-stop-after-disconnect"] = json!("5s");
         }
@@ -133,7 +141,7 @@ impl StackFile {
             web["depends_on"]["migrate"] = json!({"condition": "service_completed_successfully"});
         }
         web["x-ingress"] = json!([{"host": format!("{}.test", self.name), "tls": "none"}]);
-        if self.has("guarded") {
+        if self.has("guarded") || self.has("own-users") {
             web["x-ingress"][0]["basic_auth"] = json!("users");
         }
         if self.has("egress") {
@@ -170,7 +178,9 @@ impl StackFile {
         if !self.has("no-web") {
             file["services"]["web"] = self.web(&anonymous);
         }
-        if self.has("guarded") {
+        if self.has("own-users") {
+            file["secrets"] = json!({"users": {"file": "./users1"}});
+        } else if self.has("guarded") {
             file["secrets"] = json!({"users": {"external": true}});
         }
         if self.has("before_up") {
@@ -194,7 +204,8 @@ impl StackFile {
             let data = format!("{key}:/data");
             file["services"]["seed"] = self.service(&json!(["true"]), std::slice::from_ref(&data));
             file["services"]["seed"]["deploy"] = json!({"mode": "replicated-job"});
-            let command = if self.has("crash") { json!(["false"]) } else { json!(["sleep", "0.1"]) };
+            let command =
+                if self.has("crash") || self.has("bad-tool") { json!(["false"]) } else { json!(["sleep", "0.1"]) };
             file["services"]["tool"] = self.service(&command, &[data]);
             file["services"]["admin"] = self.service(&json!(["sleep", "infinity"]), &["tools:/tools".to_owned()]);
             let profiles = if self.has("profile") { "profile" } else { "profiles" };

@@ -50,7 +50,7 @@ pub(super) enum Step {
     Lose,
     /// `backup`: the operator waits for the next scheduled backup of `shop`.
     Backup,
-    /// `ask`: the operator requests the pages through `port-forward`, and runs `status`.
+    /// `ask`: the operator requests the pages through `port-forward`, and runs `status` and `plan`.
     Ask,
     /// `hint`: the command that the last failure has advised.
     Hint,

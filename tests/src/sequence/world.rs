@@ -98,6 +98,7 @@ impl World {
         first.orch(&["secret", "create", "users", "shop/users1"]).ok();
         if setup != Setup::Single {
             first.orch(&["cluster", "client", "create", "alice", "--stack", "blog"]).ok();
+            first.orch(&["cluster", "client", "create", "reader", "--role", "read"]).ok();
         }
         let files = ["shop", "blog"].map(|name| (name, StackFile::new(name))).into();
         let mut world = Self { hosts, setup, files, watcher, index: 0, hint: None };
@@ -141,6 +142,10 @@ impl World {
         if !images.contains("solo:latest") {
             self.first().orch(&["image", "import", "solo.tar", "solo"]).ok();
         }
+        if self.file("shop").has("own-image") && !images.contains("database:latest") {
+            image::root_archive(&self.first().folder().join("database.tar"), &[("database", "")]);
+            self.first().orch(&["image", "import", "database.tar", "database"]).ok();
+        }
     }
 
     /// Carries out a step; `None` if there is nothing to check.
@@ -162,6 +167,7 @@ impl World {
             }
             Step::Ask => {
                 self.ask()?;
+                self.compare_plans(before)?;
                 Vec::new()
             }
             Step::Backup => {
@@ -239,11 +245,11 @@ impl World {
         let folder = FOLDERS.iter().find(|(name, ..)| *name == command.folder).map_or("", |(_, folder, _)| folder);
         let host = self.hosts.host(command.host);
         let invocation = match command.program.as_str() {
-            "alice" => host.invoke(&[&["--host", &server], words].concat()),
+            "alice" | "reader" => host.invoke(&[&["--host", &server], words].concat()),
             program => host.invoke(words).called(program),
         };
         let invocation = invocation.folder(&work.join(folder)).env("PWD", &work.join(folder).to_string_lossy());
-        let invocation = invocation.env("ORCH_CERT_PATH", &work.join("alice").to_string_lossy());
+        let invocation = invocation.env("ORCH_CERT_PATH", &work.join(&command.program).to_string_lossy());
         let (mut running, begun) = (invocation.env("ORCH_PASSPHRASE", PASSPHRASE).start(), Instant::now());
         let mut kill = kill.map(|(signal, delay)| (signal, Duration::from_millis(delay)));
         let mut is_killed = false;
@@ -390,6 +396,22 @@ impl World {
         }
     }
 
+    /// Fails if the role `read` finds changes in a file in which the administrator finds none.
+    fn compare_plans(&self, before: &Observation) -> Result<(), Finding> {
+        let plan = |program: &str| {
+            self.run(&Command::parse(&format!("shop@1 {program} plan")).expect("it is a command"), before, None)
+        };
+        if self.setup == Setup::Single || before.is_updating() || !plan("orch")?.has_succeeded() {
+            return Ok(());
+        }
+        match plan("reader")? {
+            outcome if outcome.has_succeeded() => Ok(()),
+            outcome => {
+                Err(Invariant::ListsAreTrue.broken(format!("only a reader's plan has changes:\n{}", outcome.output)))
+            }
+        }
+    }
+
     /// Waits for a scheduled backup of `shop` that begins from now on. `None` = it has no schedule, or its status has an error.
     fn await_backup(&self, before: &Observation) -> Result<Option<Awaited>, Finding> {
         let (since, begun) = (jiff::Timestamp::now(), Instant::now());
@@ -421,7 +443,14 @@ impl World {
 
     /// Cuts off the host of `shop_data` if that is listed with a usable replica. Returns whether it did.
     fn lose_host(&self, before: &Observation) -> Result<bool, Finding> {
-        let volumes = get(self.first(), "/v1/volumes").unwrap_or_default();
+        let (read, begun) = (|| get(self.first(), "/v1/volumes").unwrap_or_default(), Instant::now());
+        while self.file("shop").has("replicated")
+            && read().iter().all(|it| it["name"] != "shop_data" || it["replica"].is_null())
+            && begun.elapsed() < 2 * UPDATE_TIME
+        {
+            std::thread::sleep(8 * POLL_INTERVAL);
+        }
+        let volumes = read();
         let is_promised =
             |it: &&Value| it["name"] == "shop_data" && it["replica"].is_object() && it["replica_problem"].is_null();
         let volume = volumes.iter().find(is_promised);
