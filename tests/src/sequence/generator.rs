@@ -20,7 +20,7 @@ const STANDALONE: &str = "orch container <run -d|run -d|create> --name $solo --i
 const PRUNE: &str = "orch <image prune -f -a|volume prune -f -a|system prune -f -a --volumes>";
 /// Requests are quick enough to be repeated many times during one command.
 const QUICK_PRUNES: &[&str] = &[
-    r#"api POST /v1/prune {"volumes":true,"all_volumes":<true|false>} = volume prune <-a|>"#,
+    r#"api POST /v1/prune {"containers":false,"images":false,"all_images":false,"volumes":true,"all_volumes":<true|false>} = volume prune <-a|>"#,
     "socket POST /volumes/prune<|?filters=%7B%22all%22:[%22true%22]%7D> = volume prune <|-a>",
     "socket POST /<containers|networks>/prune = <container|network> prune",
     "socket POST /images/prune?filters=%7B%22dangling%22:[%22false%22]%7D = image prune -a",

@@ -332,6 +332,7 @@ impl World {
             _ if begun.elapsed() >= LIMIT => Err(format!("{answer:?}")),
             Err(error) => Ok((End::Interrupted, error)),
             Ok(answer) => {
+                assert!(!answer.body.contains("Failed to deserialize"), "`{command}` tests nothing: {}", answer.body);
                 let end = match answer.status {
                     200..400 if is_docker && !is_of_swarm => End::Succeeded,
                     200..400 => End::Accepted,
