@@ -327,7 +327,13 @@ impl Bound {
         }
         let foreign = state.foreign_hosts(|other| !self.stacks.contains(other));
         let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect();
-        for revision in records.revisions.values() {
+        // A way back brings no new specification, but a stored one.
+        let deployed = |name| Some(state.stacks.get(stack)?.services.get(name)?.revision);
+        let services = records.stack.iter().flat_map(|it| &it.services).filter(|_| state.follows(rules::ADMISSION));
+        let changed = services.filter(|(name, it)| it.job(name).is_none() && deployed(*name) != Some(it.revision));
+        for revision in
+            records.revisions.values().chain(changed.filter_map(|(_, it)| state.revisions.get(&it.revision)))
+        {
             if let Some(route) =
                 revision.routes.iter().find(|it| foreign(it).is_some() && !present.contains(&it.place()))
             {

@@ -54,5 +54,7 @@ mod turbulence;
 mod updates;
 #[path = "core/volumes.rs"]
 mod volumes;
+#[path = "core/ways_back.rs"]
+mod ways_back;
 #[path = "core/world.rs"]
 mod world;

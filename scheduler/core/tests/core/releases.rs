@@ -26,38 +26,38 @@ volumes: {{data: {{}}}}"
     )
 }
 
-fn fleet() -> Fleet {
+pub(crate) fn fleet() -> Fleet {
     let mut fleet = Fleet::new(2);
     fleet.broken.insert("broken".to_owned(), 1);
     fleet.ends.insert("migrate".to_owned(), 0);
     fleet
 }
 
-fn command(fleet: &Fleet, text: &str, options: UpOptions) -> Command {
+pub(crate) fn command(fleet: &Fleet, text: &str, options: UpOptions) -> Command {
     Command::ApplyStack(fleet.request(&Arc::new(stack("web", text)), options))
 }
 
-fn send(fleet: &mut Fleet, command: Command) -> Result<Answer, Refusal> {
+pub(crate) fn send(fleet: &mut Fleet, command: Command) -> Result<Answer, Refusal> {
     let result = fleet.apply(command).result;
     fleet.settle();
     fleet.pass(30_000);
     result
 }
 
-fn up(fleet: &mut Fleet, text: &str) -> Answer {
+pub(crate) fn up(fleet: &mut Fleet, text: &str) -> Answer {
     send(fleet, command(fleet, text, UpOptions::default())).expect("it is accepted")
 }
 
-fn roll_back(fleet: &mut Fleet, release: Option<u64>) -> Result<Answer, Refusal> {
+pub(crate) fn roll_back(fleet: &mut Fleet, release: Option<u64>) -> Result<Answer, Refusal> {
     send(fleet, Command::RollbackStack { stack: "web".to_owned(), release })
 }
 
-fn down(fleet: &mut Fleet, volumes: bool) {
+pub(crate) fn down(fleet: &mut Fleet, volumes: bool) {
     send(fleet, Command::RemoveStack(Down { stack: "web".to_owned(), volumes, ..Down::default() })).expect("it exists");
 }
 
 /// Takes a snapshot as the leader does before a release.
-fn snapshot(fleet: &mut Fleet, name: &str) {
+pub(crate) fn snapshot(fleet: &mut Fleet, name: &str) {
     let (id, naming) = (name.to_owned(), Naming { name: Some(name.to_owned()), cause: Cause::Up, force: false });
     let begin = DataCommand::Begin { id: id.clone(), stack: "web".to_owned(), naming: Some(naming) };
     let complete = DataCommand::Complete {
@@ -84,12 +84,12 @@ fn results(fleet: &Fleet) -> String {
 }
 
 /// The tasks of a service whose containers run, with their images.
-fn running(fleet: &Fleet, service: &str) -> Vec<(TaskId, String)> {
+pub(crate) fn running(fleet: &Fleet, service: &str) -> Vec<(TaskId, String)> {
     let tasks = fleet.tasks(service).into_iter().filter(|task| task.has_process());
     tasks.map(|task| (task.id.clone(), fleet.state.revision(task.revision).spec.image.clone())).collect()
 }
 
-fn undo(fleet: &Fleet) -> String {
+pub(crate) fn undo(fleet: &Fleet) -> String {
     fleet
         .state
         .undo("web")
