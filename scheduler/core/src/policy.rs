@@ -1,8 +1,8 @@
 //! What goes back when a service returns to a former version, by a rollback or a restore.
 //!
 //! *Content* goes back. *Policy* stays as it is now: the restrictions and own certificates of routes, and the lease of a service with a
-//! replicated volume. A stack's `x-snapshots` and the `x-replicate` of its volumes are policy too; they are no part of a service,
-//! and only `up` writes them.
+//! replicated volume. A stack's `x-snapshots`, and the `x-snapshot` and `x-replicate` of its volumes, are policy too; they are no part of a
+//! service, and only `up` writes them. Policy outlives `down`: the last release has it.
 
 use std::sync::Arc;
 
@@ -10,6 +10,24 @@ use orch_spec::ingress::{Route, Tls};
 
 use crate::ingress::{ServedRoute, guard_above};
 use crate::state::{Release, Revision, State};
+
+impl State {
+    /// The services of a stack's last release that `down` has removed.
+    fn down_services<'s>(&'s self, stack: &'s str) -> impl Iterator<Item = (&'s str, &'s Revision)> {
+        let last = self.releases.get(stack).and_then(|it| it.present().filter(|last| last.number == it.count));
+        let is_down = move |name| self.stacks.get(stack).is_none_or(|it| !it.services.contains_key(name));
+        let down = last.into_iter().flat_map(|it| &it.services).filter(move |(name, _)| is_down(*name));
+        down.map(|(name, it)| (name.as_str(), &**self.revision(it.revision)))
+    }
+
+    /// The routes whose restrictions a way back must keep: those that a stack serves, and those of its services that are down.
+    pub(crate) fn policy_routes<'s>(&'s self, stack: &'s str) -> impl Iterator<Item = ServedRoute<'s>> {
+        let down = self.down_services(stack).flat_map(move |(service, revision)| {
+            revision.routes.iter().map(move |route| ServedRoute { stack, service, revision, route })
+        });
+        self.stack_routes(stack).chain(down)
+    }
+}
 
 /// Gives the former version of a service the policy of the present stack. Returns warnings of that, and of protections that go back.
 ///
@@ -20,7 +38,9 @@ pub(crate) fn carry_policy(
     former: &mut Revision,
     takes_routes: bool,
 ) -> Vec<String> {
-    let present = state.stacks.get(stack).and_then(|it| it.services.get(service)).map(|it| state.revision(it.revision));
+    let deployed = state.stacks.get(stack).and_then(|it| it.services.get(service));
+    let down = || state.down_services(stack).find_map(|(name, revision)| (name == service).then_some(revision));
+    let present = deployed.map(|it| &**state.revision(it.revision)).or_else(down);
     let undoes_failure = only_failures_followed(state, (stack, service), &former.routes);
     let mut warnings = Vec::new();
     if let Some(present) = present {
@@ -43,7 +63,7 @@ pub(crate) fn carry_policy(
             unmounted_secrets: _,
             // Policy as far as a volume needs it: the planner gives that lease to every specification.
             lease_ms: _,
-        } = &**present;
+        } = present;
         let list = |of: &Revision, is_enforced: bool| of.spec.egress().ok().flatten().filter(|_| is_enforced);
         warnings.extend(match (list(present, *limits_egress), list(former, former.limits_egress)) {
             (Some(_), None) => Some("loses `x-egress`, which the former version lacks"),
@@ -60,8 +80,8 @@ pub(crate) fn carry_policy(
             warnings.push("keeps its present certificate");
         }
     }
-    former.take_restrictions(state.stack_routes(stack).filter(|it| takes_routes && it.service != service));
-    if !undoes_failure && former.restrict_returning(&Vec::from_iter(state.stack_routes(stack))) {
+    former.take_restrictions(state.policy_routes(stack).filter(|it| takes_routes && it.service != service));
+    if !undoes_failure && former.restrict_returning(&Vec::from_iter(state.policy_routes(stack))) {
         warnings.push("gets a route back with the restrictions that its requests have now");
     }
     warnings.into_iter().map(|text| format!("service {service} {text}")).collect()

@@ -464,6 +464,9 @@ impl Generator {
                 self.edit(protection);
                 self.edit("version");
                 self.add_template("orch up --wait --snapshot");
+                if self.below(2) == 0 {
+                    self.run("orch down");
+                }
                 self.add_template("orch <undo|rollback|service rollback $stack_web|snapshot restore s1>");
             }
             // A prune of cron comes whenever it comes.

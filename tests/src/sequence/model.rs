@@ -26,6 +26,8 @@ pub(super) struct Model {
     saved: Saved,
     /// The jobs and tools that have ended, by stack.
     ended: BTreeSet<(String, String)>,
+    /// By service, the protections that it had when it was last deployed.
+    protections: BTreeMap<String, BTreeSet<&'static str>>,
 }
 
 /// What was true when a snapshot was taken.
@@ -153,7 +155,8 @@ impl Model {
         super::status::check(after).map_err(|text| Invariant::StatusIsTrue.broken(text))?;
         check_sent_files(after).map_err(|text| Invariant::FilesMatchRelease.broken(text))?;
         self.check_jobs(done, after).map_err(|text| Invariant::JobsRunOnRequest.broken(text))?;
-        check_protections(done, before, after).map_err(|text| Invariant::ProtectionsStay.broken(text))?;
+        self.check_protections(done, before, after).map_err(|text| Invariant::ProtectionsStay.broken(text))?;
+        check_snapshot_before_up(done, before, after).map_err(|text| Invariant::ProtectionsStay.broken(text))?;
         for (outcome, other) in done.with_others() {
             let blame = |invariant: Invariant| move |text| invariant.broken(format!("`{}`: {text}", outcome.command));
             if outcome.command.program == "alice" && SECRET.iter().any(|it| outcome.output.contains(it)) {
@@ -369,6 +372,27 @@ impl Model {
         Ok(())
     }
 
+    fn check_protections(&mut self, done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
+        // `down` keeps them for a way back, but `down -v` does not. A new release may be one without the service.
+        let forgets = done.outcomes.iter().any(|it| it.intent.has("-v") || it.intent.command == "ci");
+        let is_down = |service: &str| after.stacks.iter().all(|it| service != format!("{}_web", text(it, "name")));
+        let known = std::mem::replace(&mut self.protections, after.protections.clone());
+        self.protections.extend(known.clone().into_iter().filter(|(service, _)| !forgets && is_down(service)));
+        for (service, had) in &known {
+            // After one that removes the service, another command at the same time has nothing to keep.
+            let removes =
+                |it: &Outcome| matches!(it.intent.command.as_str(), "down" | "service rm") && done.outcomes.len() > 1;
+            let may_lift = |it: &Outcome, key| it.intent.applies_file() || it.warns_of(key) || removes(it);
+            let mut lost = after.protections.get(service).into_iter().flat_map(|has| had.difference(has));
+            if let Some(key) =
+                lost.find(|key| !done.outcomes.iter().any(|it| may_lift(it, key)) && !before.is_updating())
+            {
+                return Err(format!("service {service} has lost its `{key}` without a warning"));
+            }
+        }
+        Ok(())
+    }
+
     fn check_jobs(&mut self, done: &Done, after: &Observation) -> Result<(), String> {
         for (stack, service) in &self.ended {
             let is_replica = |it: &&Value| it["attributes"]["slot"] != "0";
@@ -449,17 +473,7 @@ fn check_sent_files(after: &Observation) -> Result<(), String> {
     Ok(())
 }
 
-fn check_protections(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
-    for (service, had) in &before.protections {
-        // After one that removes the service, another command at the same time has nothing to keep.
-        let removes =
-            |it: &Outcome| matches!(it.intent.command.as_str(), "down" | "service rm") && done.outcomes.len() > 1;
-        let may_lift = |it: &Outcome, key| it.intent.applies_file() || it.warns_of(key) || removes(it);
-        let mut lost = after.protections.get(service).into_iter().flat_map(|has| had.difference(has));
-        if let Some(key) = lost.find(|key| !done.outcomes.iter().any(|it| may_lift(it, key)) && !before.is_updating()) {
-            return Err(format!("service {service} has lost its `{key}` without a warning"));
-        }
-    }
+fn check_snapshot_before_up(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
     let [outcome] = &done.outcomes[..] else { return Ok(()) };
     let (intent, database) = (&outcome.intent, format!("{}-db-1", outcome.intent.stack));
     let id = |observation: &Observation| observation.container(&database).map(|it| it.get("id").to_owned());

@@ -118,10 +118,10 @@ pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
     };
     let lost = effects
         .state
-        .stack_routes(&stack.name)
+        .policy_routes(&stack.name)
         .filter(|it| it.route.is_restricted() && !stays(it.route) && !is_renamed(it));
     let opened = planned().filter_map(|ServedRoute { route, .. }| {
-        let guard = guard_above(route, effects.state.stack_routes(&stack.name))?.route;
+        let guard = guard_above(route, effects.state.policy_routes(&stack.name))?.route;
         let text =
             format!("{}{} is back, without the restrictions of {}{}", route.host, route.path, guard.host, guard.path);
         (guard.restrictions() != route.restrictions()).then_some(text)

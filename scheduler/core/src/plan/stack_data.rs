@@ -159,7 +159,10 @@ pub(super) fn record_settings(
     }
     draft.stack.data.shares_binds |= options.share_binds;
     let exists = draft.state.stacks.contains_key(&spec.name);
-    for volume in spec.volumes.values() {
+    let released = restored.and_then(|_| draft.state.released_stack(&spec.name));
+    let keeps_exclusions = restored.is_some() && draft.state.has_releases() && (exists || released.is_some());
+    draft.stack.data.excluded.extend(released.into_iter().flat_map(|it| it.data.excluded));
+    for volume in spec.volumes.values().filter(|it| !(keeps_exclusions && draft.state.volumes.contains_key(&it.name))) {
         let excluded = &mut draft.stack.data.excluded;
         let is_changed =
             if volume.is_excluded() { excluded.insert(volume.name.clone()) } else { excluded.remove(&volume.name) };
@@ -174,13 +177,14 @@ pub(super) fn record_settings(
     if draft.state.is_cluster() && managers < 3 && spec.volumes.values().any(|volume| volume.replication().is_some()) {
         draft.warn(format!("services with replicated volumes stop when the cluster has no leader; it has {managers} of the 3 managers that survive the loss of one"));
     }
-    // An older `keep` would remove newer backups, and an older passphrase would fail.
-    let newest = restored.and_then(|_| draft.state.newest_snapshot(&spec.name));
     let is_partial = !options.services.is_empty() && !spec.extensions.contains_key(snapshot::KEY);
     if (restored.is_some() || is_partial) && exists {
         return Ok(());
     }
-    record_policy(draft, newest.map_or(spec, |it| &it.content.spec), exists)?;
+    // An older `keep` would remove newer backups, and an older passphrase would fail.
+    let last = restored.and_then(|_| draft.state.last_of_stack(&spec.name));
+    record_policy(draft, last.as_ref().map_or(spec, |it| &it.content.spec), exists)?;
+    draft.stack.data.has_bound_repo |= last.is_some_and(|it| it.has_bound_repo);
     if restored.is_some() {
         draft.state.hold_restored_schedule(&mut draft.stack, false);
     }

@@ -102,6 +102,12 @@ impl State {
         Stack { name: name.to_owned(), services: services.collect(), data, files, ..Stack::default() }
     }
 
+    /// A stack that is down, as its last release and its last settings have it.
+    pub(crate) fn released_stack(&self, name: &str) -> Option<Stack> {
+        let release = self.releases.get(name).filter(|it| !it.is_reset)?.present()?;
+        (!self.stacks.contains_key(name)).then(|| self.stack_in(name, Some(release)))
+    }
+
     /// A stack that is down and has left volumes, as it was. Its snapshot gives `undo` a version to return to.
     pub(crate) fn stack_before_down(&self, name: &str) -> Option<Stack> {
         let release = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);

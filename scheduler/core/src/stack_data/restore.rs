@@ -179,9 +179,10 @@ impl State {
         let is_whole = target.takes_specification(source);
         let (request, content) = self.restore_request(source, target)?;
         let images = content.as_ref().map(|content| &content.images);
-        // A stack that is down gets the `x-snapshots` of its newest snapshot.
+        // A stack that is down gets its last `x-snapshots`.
         let is_revived = images.is_some() && !self.stacks.contains_key(&request.spec.name);
-        let newest = self.newest_snapshot(&request.spec.name).filter(|_| is_revived);
+        let last = is_revived.then(|| self.last_of_stack(&request.spec.name)).flatten();
+        let newest = last.as_ref();
         if let Some(bound) = bound {
             bound.require_stack(&source.stack)?;
             bound.check_restore(self, &request)?;
@@ -532,8 +533,8 @@ impl State {
             if matches!(request.target, RestoreTarget::Up(_)) { RestoreKind::Fill } else { RestoreKind::Restore };
         let mut kept =
             self.new_snapshot(stack, (kind == RestoreKind::Restore).then_some(Cause::Restore), moment.now_ms);
-        if !self.stacks.contains_key(stack) {
-            // Volumes have outlived their stack.
+        if !self.stacks.contains_key(stack) && self.released_stack(stack).is_none() {
+            // Volumes have outlived their stack and its releases.
             kept = StackSnapshot {
                 stack: source.stack.clone(),
                 copy: source.copy.clone(),

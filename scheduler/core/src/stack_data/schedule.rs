@@ -208,7 +208,7 @@ impl State {
         Some((data, nodes.map(|(id, _)| id.clone()).collect()))
     }
 
-    /// The `x-snapshots` of a stack with their secrets. For a stack that is down they come from its newest snapshot.
+    /// The `x-snapshots` of a stack with their secrets. For a stack that is down they come from its releases, or its newest snapshot.
     pub fn settings_of(&self, stack: &str) -> Option<StackData> {
         let remembered = || {
             let StackSnapshot { content, repository, has_bound_repo, .. } = self.newest_snapshot(stack)?;
@@ -220,7 +220,8 @@ impl State {
                 ..StackData::default()
             })
         };
-        self.stacks.get(stack).map(|it| it.data.clone()).or_else(remembered)
+        let released = || self.released_stack(stack).map(|it| it.data);
+        self.stacks.get(stack).map(|it| it.data.clone()).or_else(released).or_else(remembered)
     }
 }
 

@@ -30,3 +30,49 @@ fn bound_client_cannot_roll_back_to_a_volume_that_was_taken_from_her() {
         assert!(refusal.to_string().contains("books"), "{refusal}");
     }
 }
+
+/// Its snapshot of the replaced data has the ID `replaced`.
+fn restore(fleet: &mut Fleet, source: &str) -> Answer {
+    let (id, name) = ("replaced".to_owned(), "web".to_owned());
+    let reserve = DataCommand::Reserve { id: id.clone(), stack: name.clone(), nodes: Default::default() };
+    fleet.apply(Command::Data(reserve)).result.expect("the ID is free");
+    let target =
+        RestoreTarget::Stack { name, data_only: false, equal_images: BTreeMap::new(), folders: BTreeMap::new() };
+    let restore = RestoreStack { source: source.to_owned(), id, copied: ["data".to_owned()].into(), target };
+    fleet.apply(Command::Data(DataCommand::Restore(Box::new(restore)))).result.expect("it is admitted")
+}
+
+const OPEN: &str =
+    "services: {web: {image: 'web:1', volumes: ['data:/d', 'cache:/c'], x-ingress: {host: a.test, tls: none}}}
+volumes: {data: {}, cache: {x-snapshot: false}}";
+const GUARDED: &str = "x-snapshots: {schedule: '@daily'}
+services:
+  web: {image: 'web:2', volumes: ['data:/d', 'cache:/c'], x-egress: [], x-ingress: {host: a.test, tls: none, allow: [10.0.0.0/8]}}
+volumes: {data: {}, cache: {}}";
+
+fn guarded_fleet() -> Fleet {
+    let mut fleet = fleet();
+    ["n1", "n2"].into_iter().for_each(|node| set_abilities(&mut fleet, node, orch_spec::egress::KEY));
+    up(&mut fleet, OPEN);
+    snapshot(&mut fleet, "open");
+    up(&mut fleet, GUARDED);
+    fleet
+}
+
+#[test]
+fn every_way_back_keeps_the_policy_with_and_without_down() {
+    for case @ (is_down, is_restore) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut fleet = guarded_fleet();
+        if is_down {
+            down(&mut fleet, false);
+        }
+        let answer = if is_restore { restore(&mut fleet, "open") } else { roll_back(&mut fleet, Some(1)).unwrap() };
+        assert!(answer.warnings.iter().any(|it| it.contains("loses `x-egress`")), "{case:?}");
+        assert_eq!(Vec::from_iter(fleet.state.routes().map(|it| it.route.is_restricted())), [true], "{case:?}");
+        let data = &fleet.state.stacks["web"].data;
+        assert!(data.policy.is_some() && data.excluded.is_empty(), "{case:?}: {data:?}");
+        if is_restore {
+            assert_eq!(fleet.state.snapshots["replaced"].content.spec.services["web"].image, "web:2", "{case:?}");
+        }
+    }
+}
