@@ -299,7 +299,10 @@ impl State {
         changes: &mut Changes,
     ) -> Option<String> {
         let mut records = admitted.into_records();
-        records.stack.iter().for_each(|stack| self.note_completed(&stack.name));
+        if let Some(stack) = &records.stack {
+            self.note_completed(&stack.name);
+            self.note_profile_servers(&stack.name);
+        }
         let (index, known) = (self.index, self.task_sequence);
         // Only new specifications can change dependencies; records of existing tasks cannot.
         let may_change_needs = action.is_some() || !records.revisions.is_empty();

@@ -384,6 +384,20 @@ impl State {
         }
     }
 
+    /// Before a change of a stack: notes the services with a profile that run.
+    pub(crate) fn note_profile_servers(&mut self, name: &str) {
+        let Some(stack) = self.stacks.get(name).filter(|it| it.removing.is_none()) else { return };
+        let serves = |(service, record): &(&String, &Service)| {
+            let spec = &self.revision(record.revision).spec;
+            let runs = |task: &Task| task.is_replica() && !task.is_kept_stopped() && task.has_process();
+            !spec.profiles.is_empty() && !spec.deploy.mode.is_job() && self.service_tasks(name, service).any(runs)
+        };
+        let servers = stack.services.iter().filter(serves).map(|(service, _)| service.clone()).collect();
+        if let Some(present) = self.releases.get_mut(name).and_then(|it| it.kept.last_mut()) {
+            present.profile_servers = servers;
+        }
+    }
+
     /// Whether an update has yet to replace a task, and a one-shot had completed for its version. A later migration does not concern it.
     pub(crate) fn is_past_migration(&self, task: &Task, one_shot: &str) -> bool {
         let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));

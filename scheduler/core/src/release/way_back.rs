@@ -161,7 +161,7 @@ impl State {
 
     /// The specification of a release, with the contents of its secrets, and with its included folders where the stack has them now.
     pub fn content_of_release(&self, name: &str, release: &Release) -> SnapshotContent {
-        let mut content = self.content_of(&self.stack_in(name, Some(release)));
+        let mut content = self.content_in(&self.stack_in(name, Some(release)), Some(release));
         let spec = Arc::make_mut(&mut content.spec);
         spec.move_mounts(&self.folder_moves(name));
         let used = release.services.values().flat_map(|it| self.revision(it.revision).networks.keys());

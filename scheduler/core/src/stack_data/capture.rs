@@ -12,7 +12,8 @@ use crate::dependency::namespace_services;
 use crate::error::{DataFault, Refusal};
 use crate::prospect::Prospect;
 use crate::state::{
-    Network, NodeState, Revision, SkipReason, SnapshotContent, SnapshotPart, Stack, State, Task, Volume,
+    Network, NodeState, Release, Releases, Revision, SkipReason, SnapshotContent, SnapshotPart, Stack, State, Task,
+    Volume,
 };
 use crate::volume_data::lineage;
 
@@ -194,16 +195,30 @@ impl State {
         self.file_services(stack).flat_map(|(.., revision)| self.networks_of_service(stack, revision)).collect()
     }
 
-    /// The stack as it is deployed.
+    /// The stack as it is deployed, or as it was before `down`.
     pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
+        let releases = self.releases.get(&stack.name).filter(|_| !self.stacks.contains_key(&stack.name));
+        self.content_in(stack, releases.and_then(Releases::present))
+    }
+
+    /// The content of a stack with the services of a release. The tasks of other versions do not show which of them are tools.
+    pub(crate) fn content_in(&self, stack: &Stack, release: Option<&Release>) -> SnapshotContent {
+        let is_server = |name: &str| {
+            let is_of_release = |task: &Task| {
+                stack.services.get(name).is_some_and(|it| it.revision == task.revision && it.image_id == task.image_id)
+            };
+            release.is_some_and(|it| it.profile_servers.contains(name))
+                && !self.service_tasks(&stack.name, name).any(is_of_release)
+        };
         let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
         let mut spec = StackSpec { name: stack.name.clone(), copy: stack.data.copy.clone(), ..StackSpec::default() };
         spec.extensions.extend(stack.data.policy.clone().map(|policy| (snapshot::KEY.to_owned(), policy)));
         spec.secrets.clone_from(&stack.data.secrets);
         let folders = self.folder_parts(stack);
         let has_folder = |folder: Option<String>| folders.iter().any(|part| Some(&part.name) == folder.as_ref());
-        let is_saved =
-            |name: &str, it: &Revision| !self.is_finished_tool(stack, name, it) && !self.has_lost_its_source(stack, it);
+        let is_saved = |name: &str, it: &Revision| {
+            (is_server(name) || !self.is_finished_tool(stack, name, it)) && !self.has_lost_its_source(stack, it)
+        };
         for (name, service, revision) in self.file_services(stack).filter(|(name, _, it)| is_saved(name, it)) {
             let mut own = (*revision.spec).clone();
             // `up --no-deps` has not deployed them.
@@ -221,7 +236,9 @@ impl State {
             }
             let binds = super::writable_binds(&own).filter(|path| !has_folder(self.folder_with(stack, path)));
             content.skipped.extend(binds.map(|path| (path.clone(), SkipReason::Bind)));
-            content.failed_tools.extend(self.is_failed_tool(stack, name, revision).then(|| name.clone()));
+            content
+                .failed_tools
+                .extend((!is_server(name) && self.is_failed_tool(stack, name, revision)).then(|| name.clone()));
             content.completed_jobs.extend(self.is_completed_job(stack, name, service).then(|| name.clone()));
             content.replicas.insert(name.clone(), service.replicas);
             content.images.insert(name.clone(), service.image_id.clone());

@@ -76,3 +76,31 @@ fn every_way_back_keeps_the_policy_with_and_without_down() {
         }
     }
 }
+
+#[test]
+fn rollback_brings_back_a_server_with_a_profile() {
+    let deploy = |fleet: &mut Fleet, text: &str| {
+        let mut spec = crate::cluster::file(text);
+        if let Some(worker) = std::sync::Arc::make_mut(&mut spec).services.get_mut("worker") {
+            worker.profiles = ["live".to_owned()].into();
+        }
+        let request = fleet.request(&spec, UpOptions { remove_orphans: true, ..UpOptions::default() });
+        send(fleet, Command::ApplyStack(request)).expect("it is accepted");
+    };
+    for case @ (worker, is_down) in
+        [("", false), ("worker: {image: broken, restart: 'no'}", false), ("worker: {image: next}", true)]
+    {
+        let mut fleet = fleet();
+        deploy(&mut fleet, "services: {db: {image: db}, worker: {image: first}}");
+        deploy(&mut fleet, &format!("services: {{db: {{image: db}}, {worker}}}"));
+        if is_down {
+            down(&mut fleet, false);
+        }
+        roll_back(&mut fleet, Some(1)).expect("release 1 was ready");
+        assert_eq!(
+            Vec::from_iter(running(&fleet, "worker").into_iter().map(|(_, image)| image)),
+            ["first"],
+            "{case:?}"
+        );
+    }
+}
