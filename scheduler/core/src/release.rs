@@ -119,6 +119,13 @@ impl Releases {
         self.kept.retain(|release| release.number >= first || needed.contains(&release.number));
     }
 
+    /// Whether `undo` leads out of a release that is not ready. Further attempts must not change its target.
+    fn has_open_way_back(&self) -> bool {
+        let has_target =
+            |it: &Release| it.snapshot.is_some() || self.later_snapshot.is_some() || self.last_ready().is_some();
+        self.present().is_none_or(|present| !present.is_ready() && has_target(present))
+    }
+
     /// Whether a change is a part of the present release.
     fn continues(&self, occasion: &Occasion<'_>, changed: &BTreeSet<String>, now_ms: u64) -> bool {
         let origin = occasion.origin;
@@ -215,10 +222,7 @@ impl State {
                 ..Release::default()
             };
             releases.push(release);
-        } else if snapshot.is_some()
-            && !is_release
-            && (occasion.restore.is_some() || releases.present().is_some_and(Release::is_ready))
-        {
+        } else if snapshot.is_some() && !is_release && (occasion.restore.is_some() || !releases.has_open_way_back()) {
             releases.later_snapshot = snapshot;
         }
         let returns_to = is_release.then(|| self.note_return(&mut releases, &services, occasion.target)).flatten();

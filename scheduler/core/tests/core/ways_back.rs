@@ -104,3 +104,13 @@ fn rollback_brings_back_a_server_with_a_profile() {
         );
     }
 }
+
+#[test]
+fn undo_takes_a_snapshot_from_before_the_first_release_was_ready() {
+    let (mut fleet, text) = (fleet(), "{services: {db: {image: broken, volumes: ['data:/d']}}, volumes: {data: {}}}");
+    up(&mut fleet, text);
+    snapshot(&mut fleet, "early");
+    let again = command(&fleet, text, UpOptions { force_recreate: true, ..UpOptions::default() });
+    send(&mut fleet, again).expect("it is accepted");
+    assert_eq!(undo(&fleet), "early Some(1)");
+}
