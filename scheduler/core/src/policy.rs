@@ -96,6 +96,13 @@ fn only_failures_followed(state: &State, (stack, service): (&str, &str), routes:
 }
 
 impl Revision {
+    /// Whether it has no `x-egress`, or an open route, where `present` has a restriction.
+    pub(crate) fn lacks_protection_of(&self, present: &Self) -> bool {
+        let is_kept = |route: &Route| self.routes.iter().any(|own| own.place() == route.place() && own.is_restricted());
+        present.limits_egress && !self.limits_egress
+            || !present.routes.iter().filter(|it| it.is_restricted()).all(is_kept)
+    }
+
     /// This revision with the former hosts of renamed routes. A host is content, and its restrictions are not.
     ///
     /// A route counts as renamed only if no other one of its path could be: a wrong pair would open a restricted host.

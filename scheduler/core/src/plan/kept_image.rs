@@ -32,7 +32,7 @@ pub(super) fn choose_image(
     if updates.replaced.as_ref() == Some(&named) { present } else { named }
 }
 
-/// The deployed specification and image of a service, if a rollback has taken back the planned ones.
+/// The deployed specification and image of a service, if a rollback has taken back the planned ones, or they lack a protection.
 pub(super) fn deployed_instead(
     draft: &mut Draft<'_>,
     name: &str,
@@ -44,10 +44,14 @@ pub(super) fn deployed_instead(
         |it: &Former| it.image_id == image_id && explain_changes(state.revision(it.revision), planned).is_empty();
     let deployed = state.stacks.get(&draft.stack.name)?.services.get(name)?.version();
     let mut taken_back = state.releases.get(&draft.stack.name)?.kept.iter().filter(|it| it.is_taken_back);
-    let number = taken_back.rfind(|it| it.services.get(name).is_some_and(is_planned) && !is_planned(&deployed))?.number;
-    draft.warn(format!(
-        "service {name} keeps its version: the stack file has that of release {number}, which was taken back"
-    ));
+    let why = match taken_back.rfind(|it| it.services.get(name).is_some_and(is_planned) && !is_planned(&deployed)) {
+        Some(release) => format!("has that of release {}, which was taken back", release.number),
+        None if planned.lacks_protection_of(state.revision(deployed.revision)) => {
+            "lacks its `x-egress` or the restrictions of a route, which only `up` removes".to_owned()
+        }
+        None => return None,
+    };
+    draft.warn(format!("service {name} keeps its version: the stack file {why}"));
     Some((Revision::clone(state.revision(deployed.revision)), deployed.image_id))
 }
 

@@ -114,3 +114,14 @@ fn undo_takes_a_snapshot_from_before_the_first_release_was_ready() {
     send(&mut fleet, again).expect("it is accepted");
     assert_eq!(undo(&fleet), "early Some(1)");
 }
+
+#[test]
+fn run_leaves_a_dependency_its_protections() {
+    let mut fleet = guarded_fleet();
+    let serving = running(&fleet, "web");
+    let incidental = command(&fleet, OPEN, UpOptions { incidental: true, ..UpOptions::default() });
+    let warnings = send(&mut fleet, incidental).expect("it is accepted").warnings;
+    assert!(warnings.iter().any(|it| it.contains("only `up` removes")), "{warnings:?}");
+    assert_eq!(running(&fleet, "web"), serving);
+    assert!(fleet.state.routes().all(|it| it.route.is_restricted()));
+}
