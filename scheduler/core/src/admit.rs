@@ -8,6 +8,8 @@ mod preview;
 mod protection;
 mod routes;
 
+use std::collections::BTreeSet;
+
 use orch_spec::assignment::NetworkName;
 
 pub(crate) use protection::check_inner_ranges;
@@ -98,6 +100,18 @@ impl<'s> Effects<'s> {
         self.records.volumes.values().filter(|volume| !self.state.volumes.contains_key(&volume.name))
     }
 
+    /// Warns of each node that is down, and has running containers that the plan stops, restarts or removes.
+    fn unreachable_nodes(self) -> BTreeSet<String> {
+        let warning = |task: &Task| {
+            let present =
+                self.state.tasks.get(&task.id).filter(|it| it.has_process() && self.state.is_on_down_node(it))?;
+            let host = self.state.hostname(present.node.as_ref()?);
+            ((present.desired, present.desired_generation) != (task.desired, task.desired_generation))
+                .then(|| format!("node {host} is down: its containers may keep running as they are until it returns"))
+        };
+        self.records.tasks.values().filter_map(warning).collect()
+    }
+
     /// Refuses a specification whose networks or volumes have been removed since it was applied.
     fn check_objects(self) -> Result<(), Missing> {
         for (service, revision) in self.changed_services() {
@@ -156,6 +170,9 @@ pub(crate) fn admit(
     }
     if origin == Origin::Specification && checks_effects {
         answer.warnings.extend(data::lost_failovers(effects));
+    }
+    if origin == Origin::Request && checks_effects {
+        answer.warnings.extend(routes::opened_paths(effects).into_iter().chain(effects.unreachable_nodes()));
     }
     Ok((Admitted(records), answer))
 }

@@ -133,3 +133,15 @@ pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
     .chain(opened)
     .collect()
 }
+
+/// For the removal of a service with a restricted route: an open route may get its requests.
+pub(super) fn opened_paths(effects: Effects<'_>) -> Vec<String> {
+    let Some(stack) = &effects.records.stack else { return Vec::new() };
+    let planned = || routes_of(stack, |id| effects.revision(id));
+    let is_lost = |it: &ServedRoute<'_>| it.route.is_restricted() && !stack.services.contains_key(it.service);
+    let warning = |ServedRoute { route, .. }| {
+        let open = planned().find(|it| it.route.covers(route) && guard_above(route, planned()).is_none())?;
+        Some(format!("{}{} loses its restrictions: service {} gets its requests", route.host, route.path, open.service))
+    };
+    effects.state.stack_routes(&stack.name).filter(is_lost).filter_map(warning).collect()
+}

@@ -90,7 +90,13 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
         if uptime_ms > 0 {
             return Verdict::Steadying { ms: uptime_ms };
         }
-        faults.extend(last_faults.into_iter().chain(late_jobs(subject)).chain(kept_volumes(subject)));
+        faults.extend(
+            last_faults
+                .into_iter()
+                .chain(late_jobs(subject))
+                .chain(lost_services(subject))
+                .chain(kept_volumes(subject)),
+        );
     }
     faults.truncate(MAX_FAULTS);
     Verdict::Ended(if faults.is_empty() { RequestResult::REACHED } else { RequestResult::Failed(faults) })
@@ -296,6 +302,16 @@ pub(super) fn start_fault(task: &Task, prospect: Prospect) -> Option<Fault> {
         | Prospect::Finished(_)
         | Prospect::Never(Cause::Unwanted | Cause::Failed) => None,
     }
+}
+
+/// Nothing waits for the task of a global service on a lost node. But without any other task, that service is not ready.
+fn lost_services(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
+    let is_lost = move |name: &&String| {
+        let mut replicas = subject.service_tasks(name).filter(|it| it.is_replica() && !it.is_kept_stopped()).peekable();
+        replicas.peek().is_some() && replicas.all(|it| it.has_process() && subject.state.is_on_down_node(it))
+    };
+    let lost = subject.open.targets.services.iter().filter(move |_| *subject.goal == Goal::Ready).filter(is_lost);
+    lost.map(|name| Fault::of_service(name, format!("service {name} has containers only on nodes that are down")))
 }
 
 /// A job that took too long has stopped tasks, which are no failures by themselves.

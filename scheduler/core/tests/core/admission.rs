@@ -390,3 +390,15 @@ configs: {{c: {{content: {text}}}}}"
     assert_eq!(up(&mut fleet, "web", &reader("one")), 0);
     assert_eq!(up(&mut fleet, "web", &reader("two")), 1);
 }
+
+#[test]
+fn removal_of_a_service_warns_of_the_path_that_it_opens() {
+    let mut fleet = Fleet::new(1);
+    let text = "services:
+  web: {image: web, x-ingress: {host: a.test, tls: none}}
+  admin: {image: web, x-ingress: {host: a.test, path: /admin, tls: none, allow: [10.0.0.0/8]}}";
+    up(&mut fleet, "web", text);
+    let down = Down { stack: "web".into(), services: vec!["admin".into()], ..Down::default() };
+    let warnings = fleet.apply(Command::RemoveStack(down)).result.expect("it exists").warnings;
+    assert_eq!(warnings, ["a.test/admin loses its restrictions: service web gets its requests"]);
+}

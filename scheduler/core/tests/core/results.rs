@@ -465,3 +465,17 @@ fn every_request_ends_and_only_with_a_goal_that_holds() {
     }
     assert_eq!(seen.len(), 2, "requests have succeeded and failed");
 }
+
+#[test]
+fn requests_say_that_a_global_service_is_out_of_reach() {
+    let mut fleet = Fleet::new(2);
+    let text =
+        "services: {web: {image: web, deploy: {mode: global, placement: {constraints: ['node.hostname==host-n2']}}}}";
+    crate::cluster::up(&mut fleet, text);
+    fleet.hosts.get_mut(&"n2".into()).expect("it has joined").linked = false;
+    fleet.observe("n2", orch_core::NodeState::Down);
+    let id = up(&mut fleet, text, Goal::Ready);
+    assert!(result(&fleet, id).contains("only on nodes that are down"), "{}", result(&fleet, id));
+    let answer = fleet.apply(change(Services::All, Effect::Down(DownOptions::default()))).result.expect("it exists");
+    assert_eq!(answer.warnings, ["node host-n2 is down: its containers may keep running as they are until it returns"]);
+}
