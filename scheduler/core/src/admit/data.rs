@@ -49,9 +49,13 @@ pub(super) fn check_copy(effects: Effects<'_>) -> Result<(), DataFault> {
     };
     for (service, revision) in effects.changed_services() {
         let is_foreign = |it: &&Volume| it.stack != stack.name && it.copy.as_ref() != Some(copy);
+        let is_outside =
+            |it: &&Volume| !it.driver_opts.is_empty() && it.driver_opts.get("type").is_none_or(|it| it != "tmpfs");
         let what = if let Some(volume) = revision.written_volumes().filter_map(|it| effects.volume(it)).find(is_foreign)
         {
             format!("write to the volume {} of others", volume.name)
+        } else if let Some(volume) = revision.written_volumes().filter_map(|it| effects.volume(it)).find(is_outside) {
+            format!("write to the file system that the `driver_opts` of volume {} name", volume.name)
         } else if revision.spec.network_mode == NetworkMode::Host {
             "use the network of the host".to_owned()
         } else if revision.spec.ports.iter().any(|it| it.host_ip != Some(copy.address().into())) {

@@ -402,3 +402,12 @@ fn removal_of_a_service_warns_of_the_path_that_it_opens() {
     let warnings = fleet.apply(Command::RemoveStack(down)).result.expect("it exists").warnings;
     assert_eq!(warnings, ["a.test/admin loses its restrictions: service web gets its requests"]);
 }
+
+#[test]
+fn copy_cannot_write_to_a_folder_through_the_options_of_a_volume() {
+    let text = "{services: {db: {image: db, volumes: ['d:/d']}}, volumes: {d: {driver_opts: {type: none, o: bind, device: /srv}}}}";
+    let copy = orch_spec::model::CopyOf { original: "web".into(), name: "fix".into() };
+    let spec = Arc::new(StackSpec { copy: Some(copy), ..stack("web-fix", text) });
+    let refusal = Fleet::new(1).up(&spec).expect_err("the original may have that folder");
+    assert!(refusal.to_string().contains("`driver_opts` of volume web-fix_d"), "{refusal}");
+}
