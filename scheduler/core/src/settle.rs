@@ -621,11 +621,13 @@ impl<'s> Settling<'s> {
             self.volumes.insert(volume);
         }
         if !left {
-            if removing.volumes {
+            let has_failed = self.state.volumes.values().any(|it| it.stack == name && !it.error.is_empty());
+            let keeps_data = !removing.volumes || has_failed && self.state.has_releases();
+            if !keeps_data {
                 self.state.remove_undo_snapshots(self.moment, name);
             }
-            self.state.leave_releases(name, !removing.volumes);
-            self.state.keep_binds(name, !removing.volumes);
+            self.state.leave_releases(name, keeps_data);
+            self.state.keep_binds(name, keeps_data);
             self.finish_stack(name);
         }
     }

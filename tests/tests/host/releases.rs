@@ -179,3 +179,15 @@ fn rollback_after_a_move_of_the_project_mounts_no_empty_folder() {
         "1 cat"
     );
 }
+
+#[test]
+fn releases_stay_with_the_data_that_down_could_not_remove() {
+    let host = Host::with_busybox();
+    host.write("stack.yaml", &SHOP.replace("before_up: true", "before_up: false"));
+    host.orch(&["up", "--wait"]).ok();
+    host.invoke(&["up", "--wait"]).env("V", "2").run().ok();
+    host.orch(&["container", "create", "-v", "shop_data:/data", "busybox", "true"]).ok();
+    host.orch(&["down", "-v"]).code(1);
+    host.orch(&["rollback"]).ok();
+    assert_eq!(host.orch(&["exec", "-T", "db", "sh", "-c", "echo $V"]).ok().text(), "1");
+}
