@@ -415,11 +415,11 @@ impl State {
     /// Whether a task that has exited was meant to. A server exits with success, too, when its host shuts down, and a rollback must start it.
     fn is_one_shot(&self, task: &Task) -> bool {
         let revision = self.revision(task.revision);
-        let serves =
-            !revision.spec.ports.is_empty() || !revision.routes.is_empty() || revision.spec.healthcheck.is_some();
         let run_ms =
             task.status.finished_at.zip(task.status.started_at).map_or(0, |(end, start)| end.saturating_sub(start));
-        revision.spec.deploy.mode.is_job() || self.is_awaited(task) || !serves && run_ms < LONGEST_ONE_SHOT_MS
+        revision.spec.deploy.mode.is_job()
+            || self.is_awaited(task)
+            || !revision.serves() && run_ms < LONGEST_ONE_SHOT_MS
     }
 
     /// Keeps what a way back needs of a stack that goes. Without its volumes, only releases with a snapshot are of use.

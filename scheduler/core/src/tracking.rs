@@ -131,7 +131,7 @@ impl State {
             let Some(result) = self.judge_open(id, &request.goal, open, entry, changes) else { continue };
             if matches!(result, RequestResult::Failed(_)) {
                 let subject = Subject { state: self, id, goal: &request.goal, open };
-                refused.extend(subject.tasks().filter(|task| is_refused_act(task)).map(|task| task.id.clone()));
+                refused.extend(subject.tasks().filter(|task| is_refused_act(self, task)).map(|task| task.id.clone()));
             }
             request.progress = Progress::Ended { at: self.time, result };
         }
@@ -179,8 +179,10 @@ impl State {
     fn withdraw(&mut self, refused: &[TaskId], entry: &Entry, changes: &mut Changes) {
         for id in refused {
             let Some(task) = self.tasks.get_mut(id) else { continue };
-            if task.released {
+            if task.released && task.has_process() {
                 task.desired_generation = task.assigned_generation;
+            } else if task.released || task.was_started() {
+                task.desired = DesiredTask::Stopped;
             } else {
                 task.desired = DesiredTask::Created;
             }
@@ -203,10 +205,14 @@ impl State {
     }
 }
 
-/// Whether a dependency blocks something that is to happen once: the command of `run`, or the restart of a container that runs. That a
-/// service runs is no act but a state, and stays wanted.
-fn is_refused_act(task: &Task) -> bool {
-    let is_act = if task.released { task.has_process() } else { task.one_off };
+/// Whether a dependency blocks something that is to happen once: the command of `run`, the start of a tool, or the restart of a container
+/// that runs. That a service runs is no act but a state, and stays wanted.
+fn is_refused_act(state: &State, task: &Task) -> bool {
+    let revision = state.revision(task.revision);
+    let is_tool = !revision.spec.profiles.is_empty()
+        && !revision.serves()
+        && !state.service_tasks(&task.stack, &task.service).any(Task::has_process);
+    let is_act = is_tool || if task.released { task.has_process() } else { task.one_off };
     is_act && task.desired == DesiredTask::Running && !task.blocked.is_empty()
 }
 

@@ -196,6 +196,10 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
     let restarted: BTreeSet<TaskId> = tasks.iter().cloned().collect();
     for id in in_order(draft, tasks)? {
         let Some(task) = draft.task(&id) else { continue };
+        let has_ended = draft.stack.services.get(&task.service).is_some_and(|it| it.is_former_run(&task.service));
+        if has_ended && !named.contains(&id) && draft.state.tracks_requests() {
+            continue;
+        }
         let ungated = request.no_deps || needs_stopped_task(draft, task, &restarted);
         if !task.is_retiring() && job::needs_successor(draft.state, task) {
             // As with `start`, it runs again only when it is named.

@@ -479,3 +479,35 @@ fn requests_say_that_a_global_service_is_out_of_reach() {
     let answer = fleet.apply(change(Services::All, Effect::Down(DownOptions::default()))).result.expect("it exists");
     assert_eq!(answer.warnings, ["node host-n2 is down: its containers may keep running as they are until it returns"]);
 }
+
+#[test]
+fn tool_whose_start_has_failed_does_not_run_when_its_dependency_recovers() {
+    let (mut fleet, mut spec) = (Fleet::new(1), stack("web", SHOP));
+    spec.services.get_mut("web").expect("the file has it").profiles = ["tools".to_owned()].into();
+    fleet.sick.insert("db".to_owned());
+    let command = Command::ApplyStack(fleet.request(&Arc::new(spec), UpOptions::default()));
+    send(&mut fleet, command.clone(), Goal::Started);
+    rest(&mut fleet);
+    fleet.sick.clear();
+    act(&mut fleet, Action::Restart, named("db"));
+    rest(&mut fleet);
+    assert_eq!(fleet.running("web"), []);
+    send(&mut fleet, command, Goal::Started);
+    rest(&mut fleet);
+    assert_eq!(fleet.running("web").len(), 1);
+}
+
+#[test]
+fn restart_leaves_a_run_that_could_not_start() {
+    let mut fleet = Fleet::new(1);
+    let text = "services: {db: {image: db}, bill: {image: bill, depends_on: [db], deploy: {mode: replicated-job}, x-schedule: '@daily'}}";
+    crate::cluster::up(&mut fleet, text);
+    act(&mut fleet, Action::Stop, Services::All);
+    rest(&mut fleet);
+    let run = orch_core::StartRun { stack: "web".to_owned(), job: "bill".to_owned(), scheduled_at: None };
+    fleet.apply(Command::StartRun(run)).result.expect("it is a job");
+    rest(&mut fleet);
+    act(&mut fleet, Action::Restart, Services::All);
+    rest(&mut fleet);
+    assert_eq!(Vec::from_iter(fleet.state.tasks.values().filter(|it| it.was_started()).map(|it| &it.service)), ["db"]);
+}
