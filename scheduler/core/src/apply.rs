@@ -501,8 +501,7 @@ impl State {
         let Some(network) = self.networks.get(name) else { return Err(Missing::Network(name.0.clone()).into()) };
         let tasks =
             network.all_users().into_iter().filter_map(|id| self.tasks.get(id)).map(|task| task.container_name.clone());
-        let users: Vec<String> =
-            tasks.chain(network.reservations.values().map(|reservation| reservation.name.clone())).collect();
+        let users: Vec<String> = tasks.chain(self.network_holders(network, "")).collect();
         if !users.is_empty() {
             return Err(Refusal::InUse { kind: "network", name: name.0.clone(), users });
         }
@@ -521,8 +520,9 @@ impl State {
     fn remove_volume(&mut self, moment: Moment, name: &str, changes: &mut Changes) -> Result<(), Refusal> {
         let Some(volume) = self.volumes.get(name) else { return Err(Missing::Volume(name.to_owned()).into()) };
         self.check_not_exchanged(name)?;
-        let users: Vec<String> =
-            volume.users.iter().filter_map(|id| self.tasks.get(id)).map(|task| task.container_name.clone()).collect();
+        let tasks = volume.users.iter().filter_map(|id| self.tasks.get(id)).map(|task| task.container_name.clone());
+        let users =
+            Vec::from_iter(tasks.chain(self.scheduled_holders("", |it| it.volumes.values().any(|it| it == name))));
         if !users.is_empty() {
             return Err(Refusal::InUse { kind: "volume", name: name.to_owned(), users });
         }

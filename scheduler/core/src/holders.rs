@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
 use crate::rules;
-use crate::state::{AnonymousVolume, Former, HandOver, NodeState, Service, SnapshotPhase, State, Task, Volume};
+use crate::state::{
+    AnonymousVolume, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase, State, Task, Volume,
+};
 
 /// The last ready releases of a deployed stack that keep their images.
 const RELEASES_WITH_IMAGES: usize = 3;
@@ -198,6 +200,23 @@ impl State {
         let mounts = |it: &Service| self.revision(it.revision).volumes.values().any(|name| *name == volume.name);
         let holders = services.filter(|(.., it)| mounts(it) && self.follows(rules::ADMISSION));
         holders.map(|(stack, name, _)| format!("service {}_{name}", stack.name)).collect()
+    }
+
+    /// The scheduled jobs that need a volume or network for their next run. They have no container that holds it.
+    pub(crate) fn scheduled_holders(&self, but_stack: &str, needs: impl Fn(&Revision) -> bool) -> Vec<String> {
+        let stacks = self.stacks.values().filter(|it| it.name != but_stack && it.removing.is_none());
+        let services = stacks.flat_map(|stack| stack.services.iter().map(move |(name, it)| (stack, name, it)));
+        let holders = services.filter(|(stack, name, it)| {
+            let revision = self.revision(it.revision);
+            self.follows(rules::ADMISSION) && stack.is_of_file(name) && revision.spec.is_scheduled() && needs(revision)
+        });
+        holders.map(|(stack, name, _)| format!("job {}_{name}", stack.name)).collect()
+    }
+
+    /// What needs a network beside tasks: standalone containers, and the scheduled jobs of all stacks but one.
+    pub(crate) fn network_holders(&self, network: &Network, but_stack: &str) -> Vec<String> {
+        let jobs = self.scheduled_holders(but_stack, |it| it.networks.values().any(|name| *name == network.name));
+        network.reservations.values().map(|it| it.name.clone()).chain(jobs).collect()
     }
 
     /// The volumes that are only a record, because no container has mounted them. A prune finds them on no disk.

@@ -588,10 +588,10 @@ impl<'s> Settling<'s> {
         let nodes = self.state.nodes.iter().filter(|(_, node)| node.state != NodeState::Down);
         let answers: BTreeSet<NodeId> = nodes.map(|(id, _)| id.clone()).collect();
         let mut left = false;
-        for network in self.state.networks.values_mut().filter(|network| network.stack == name) {
-            if !network.all_users().is_empty() || !network.reservations.is_empty() {
-                continue;
-            }
+        let own = self.state.networks.values().filter(|it| it.stack == name);
+        let free = own.filter(|it| it.all_users().is_empty() && self.state.network_holders(it, name).is_empty());
+        let free = BTreeSet::from_iter(free.map(|it| it.name.clone()));
+        for network in self.state.networks.values_mut().filter(|network| free.contains(&network.name)) {
             left = true;
             if network.phase != NetworkPhase::Removing {
                 network.phase = NetworkPhase::Removing;

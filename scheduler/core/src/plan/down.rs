@@ -172,7 +172,7 @@ fn remove_networks(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]) {
         let staying =
             network.all_users().into_iter().filter_map(|id| draft.task(id)).filter(|task| !task.is_retiring());
         let mut users: Vec<String> = staying.map(|task| task.container_name.clone()).collect();
-        users.extend(network.reservations.values().map(|reservation| reservation.name.clone()));
+        users.extend(draft.state.network_holders(network, &draft.stack.name));
         if !users.is_empty() {
             draft.warn(format!("network {name} is kept: it is still used by {}", users.join(", ")));
             continue;

@@ -411,3 +411,23 @@ fn copy_cannot_write_to_a_folder_through_the_options_of_a_volume() {
     let refusal = Fleet::new(1).up(&spec).expect_err("the original may have that folder");
     assert!(refusal.to_string().contains("`driver_opts` of volume web-fix_d"), "{refusal}");
 }
+
+#[test]
+fn scheduled_job_holds_its_volume_and_its_network() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "shop", "services: {db: {image: db}}");
+    let text =
+        "services: {dump: {image: dump, volumes: ['d:/d'], deploy: {mode: replicated-job}, x-schedule: '@daily'}}
+volumes: {d: {}}
+networks: {default: {external: true, name: shop_default}}";
+    up(&mut fleet, "web", text);
+    let down = fleet.apply(Command::RemoveStack(Down { stack: "shop".into(), ..Down::default() }));
+    assert_eq!(down.result.unwrap().warnings, ["network shop_default is kept: it is still used by job web_dump"]);
+    fleet.settle();
+    for command in
+        [Command::RemoveVolume { name: "web_d".into() }, Command::RemoveNetwork { name: "shop_default".into() }]
+    {
+        let refusal = fleet.apply(command).result.expect_err("the next run needs it");
+        assert!(refusal.to_string().contains("job web_dump"), "{refusal}");
+    }
+}
