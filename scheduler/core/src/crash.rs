@@ -1,6 +1,6 @@
 //! Records the exits of a task that no user has asked for. A status has only the last one, and only until the next start.
 
-use orch_spec::assignment::{DesiredTask, TaskId, TaskStatus};
+use orch_spec::assignment::{DesiredTask, TaskId, TaskState, TaskStatus};
 
 use crate::rules;
 use crate::state::{Crash, State, Task};
@@ -27,8 +27,9 @@ impl Task {
         let started_at = new.started_at.filter(|_| new.started_at <= new.finished_at).or(old.started_at);
         let is_short =
             new.finished_at.zip(started_at).is_some_and(|(end, start)| end.saturating_sub(start) < SHORTEST_RUN_MS);
-        let is_failure =
-            new.oom_killed || new.exit_code.is_some_and(|code| code != 0) || is_short && self.has_process();
+        // A quick one-shot may exit while its node still reports its start.
+        let is_restarted = self.has_process() && (new.state != TaskState::Starting || new.restarts > old.restarts);
+        let is_failure = new.oom_killed || new.exit_code.is_some_and(|code| code != 0) || is_short && is_restarted;
         // The first report of a run may already be that of its exit.
         let is_first_report = new.restart_generation >= self.desired_generation && !self.has_run_since(old);
         has_exited && is_failure && (is_unasked || is_first_report && self.desired == DesiredTask::Running)

@@ -1,5 +1,7 @@
 //! The problems of releases.
 
+use orch_spec::assignment::DesiredTask;
+
 use super::{Now, Problem, ProblemKind, service, why};
 use crate::state::{Crash, Release, ReleaseResult, RolloutState, Stack, State, Task};
 
@@ -45,7 +47,8 @@ fn is_behind(state: &State, (stack, release): (&Stack, &Release), name: &str, no
     if state.revision(record.revision).spec.deploy.mode.is_job() && stack.runs(name).any(|(_, run)| !run.is_active()) {
         return service::failed_run(stack, name).is_some();
     }
-    let mut tasks = state.service_tasks(&stack.name, name).filter(|it| it.is_replica() && !it.is_kept_stopped());
+    let mut tasks =
+        state.service_tasks(&stack.name, name).filter(|it| it.is_replica() && it.desired == DesiredTask::Running);
     let update = record.rollout.as_ref().map(|rollout| rollout.state);
     let is_paused = matches!(update, Some(RolloutState::Paused | RolloutState::RollbackPaused));
     // Trouble that begins later is a problem of the service.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_core::{Command, Now, StartRun};
-use orch_spec::assignment::{NodeFacts, NodeReport};
+use orch_spec::assignment::{NodeFacts, NodeReport, TaskState};
 
 use crate::cluster::up;
 use crate::fleet::Fleet;
@@ -55,4 +55,16 @@ fn node_whose_mtu_is_too_small_for_its_ipv6_network_is_a_problem() {
         ["network web_default has IPv6, which needs an MTU of 1280, but node host-n2 gives it only 1279"]
     );
     assert_eq!(with_mtu(1330), [""; 0]);
+}
+
+#[test]
+fn quick_exit_with_success_is_a_crash_only_if_a_restart_follows() {
+    for (state, crashes) in [(TaskState::Starting, 0), (TaskState::Exited, 0), (TaskState::Restarting, 1)] {
+        let mut fleet = Fleet::new(1);
+        up(&mut fleet, "services: {migrate: {image: migrate}}");
+        let mut status = fleet.tasks("migrate")[0].status.clone();
+        (status.state, status.exit_code, status.started_at, status.finished_at) = (state, Some(0), Some(1), Some(2));
+        fleet.report(&"n1".into(), NodeReport::Tasks(vec![status]));
+        assert_eq!(fleet.tasks("migrate")[0].crashes.len(), crashes, "{state:?}");
+    }
 }
