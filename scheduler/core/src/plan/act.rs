@@ -299,7 +299,8 @@ fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
             }
             Action::Start | Action::Restart => {}
         }
-        let operation = draft.task_operation(verb, id, "");
+        let takes_data = verb == Verb::Remove && task.remove_volumes && !task.status.anonymous_volumes.is_empty();
+        let operation = draft.task_operation(verb, id, if takes_data { "with its anonymous volumes" } else { "" });
         if matches!(request.action, Action::Stop | Action::Remove) {
             downs.push((id.clone(), operation));
         }

@@ -44,6 +44,12 @@ pub(crate) fn plan_up_or_restore(
     }
     (draft.timeout, draft.ignores_orphans) = (request.options.timeout, request.options.ignore_orphans);
     check_options(&spec, &request.options)?;
+    if request.options.rollback && request.options.renew_anonymous_volumes {
+        draft.warn(
+            "a rollback does not bring back the anonymous volumes that -V replaces; `undo` after `--snapshot` does"
+                .to_owned(),
+        );
+    }
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
     // A renamed service takes over the name, the addresses and the ports of its former container.
     let frees_ports = state.follows(rules::MOVED_PORTS)

@@ -270,15 +270,7 @@ impl State {
         self.check_has_target(source, &request.spec, exchanges.is_empty() && !is_whole)?;
         if !is_fill {
             answer.warnings.extend(self.check_kept_volumes(source, &records, &exchanges, is_whole)?);
-        }
-        let present = self.stacks.get(&request.spec.name).filter(|_| !is_fill).map(|stack| self.parts_of(stack));
-        for part in present.iter().flatten().filter(|part| !former.iter().any(|it| it.key == part.key)) {
-            if part
-                .anonymous()
-                .is_some_and(|(service, slot, _)| request.options.scale.get(service).is_none_or(|count| slot > *count))
-            {
-                answer.warnings.push(format!("the anonymous volume {} loses its container and is in no new snapshot; it stays until `volume prune`", part.key));
-            }
+            answer.warnings.extend(self.left_anonymous_volumes(&request, &former));
         }
         let name = |service: &String| request.spec.services.get(service).map(|it| it.image.clone()).unwrap_or_default();
         let used = images
@@ -288,6 +280,21 @@ impl State {
         let images: BTreeMap<_, _> = used.map(|(service, id)| (id.clone(), name(service))).collect();
         let (admitted, answer) = admit(self, Origin::Restore, bound, Planned { answer, records })?;
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, admitted, former, returns })
+    }
+
+    /// Warns of the anonymous volumes whose data a restore does not replace.
+    fn left_anonymous_volumes(&self, request: &ApplyStack, replaced: &[SnapshotPart]) -> Vec<String> {
+        let released = self.released_stack(&request.spec.name);
+        let present = self.stacks.get(&request.spec.name).or(released.as_ref()).map(|stack| self.parts_of(stack));
+        let warning = |part: &SnapshotPart| {
+            let (service, slot, _) = part.anonymous().filter(|_| replaced.iter().all(|it| it.key != part.key))?;
+            let fate = match request.options.scale.get(service) {
+                Some(count) if slot <= *count => "keeps its present data: the snapshot does not have it",
+                _ => "loses its container and is in no new snapshot; it stays until `volume prune`",
+            };
+            Some(format!("the anonymous volume {} {fate}", part.key))
+        };
+        present.iter().flatten().filter_map(warning).collect()
     }
 
     /// Warns of the volumes with data that the planned stack writes to, and that a snapshot neither has nor has skipped. Refuses a
@@ -310,8 +317,8 @@ impl State {
                 && exchanges.iter().all(|it| it.volume != volume.name)
         };
         let kept = Vec::from_iter(written.into_iter().filter_map(|name| self.volumes.get(name)).filter(is_kept));
-        let is_unmounted =
-            |it: &Exchange| self.volumes.contains_key(&it.volume) && !self.declared_volumes().contains_key(&it.volume);
+        let declared = self.declared_volumes();
+        let is_unmounted = |it: &Exchange| self.volumes.contains_key(&it.volume) && !declared.contains_key(&it.volume);
         let misses_all = !kept.is_empty() && !exchanges.is_empty() && exchanges.iter().all(is_unmounted);
         if misses_all && !is_whole && self.follows(rules::OWN_DATA) {
             return Err(DataFault::NoTarget {
