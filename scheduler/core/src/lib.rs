@@ -108,8 +108,8 @@ pub use state::{
 };
 pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use state::{
-    BackupRecord, Exchange, Failover, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind, Restoring,
-    ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
+    BackupRecord, Exchange, Failover, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind, RestoreSummary,
+    Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
 pub use state::{Crash, Message, Notification, NotificationCommand, NotificationSettings};
 pub use state::{Encryption, EncryptionCommand, KeyStep};

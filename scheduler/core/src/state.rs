@@ -68,8 +68,8 @@ pub use rollout::{Former, Rollout, RolloutRules, RolloutState, SlotReplacement};
 pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{MeshPort, Removing, Service, Stack};
 pub use stack_data::{
-    BackupRecord, Exchange, KnownBackup, KnownFolder, PausedSchedule, RestoreKind, Restoring, ScheduleHold, SkipReason,
-    SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
+    BackupRecord, Exchange, KnownBackup, KnownFolder, PausedSchedule, RestoreKind, RestoreSummary, Restoring,
+    ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
 pub use task::{Crash, Draining, HandOver, Serving, Task, state_word};
 pub(crate) use task::{holder_of, reservation_holder, vip_holder};

@@ -7,9 +7,11 @@ use futures_util::future::try_join_all;
 use orch_api::clock::now_ms;
 use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::Step;
-use orch_core::{Command, DataCommand, Exchange, RestoreStack, RestoreTarget, SnapshotPhase, StackSnapshot, State};
+use orch_api::snapshot::{SnapshotView, WorkResult};
+use orch_core::{
+    Command, DataCommand, Exchange, RestoreStack, RestoreSummary, RestoreTarget, SnapshotPhase, StackSnapshot, State,
+};
 use orch_spec::assignment::NodeId;
 
 use super::job::{Job, interrupted};
@@ -82,6 +84,17 @@ fn check_has_data(state: &State, stack: &str, filled: &BTreeMap<String, String>)
     ))
 }
 
+/// A snapshot with the parts that a restore has `filled`, and the mounts that it has left as they were.
+fn restored_view(mut source: StackSnapshot, filled: Option<&BTreeMap<String, String>>) -> SnapshotView {
+    let is_restored = |name: &String| {
+        source.parts.iter().any(|it| it.name == *name)
+            || source.left_folders.iter().any(|it| format!("{}@{}", it.name, it.hostname) == *name)
+    };
+    std::sync::Arc::make_mut(&mut source.content).skipped.retain(|name, _| !is_restored(name));
+    source.parts.retain(|part| filled.is_none_or(|filled| filled.contains_key(&part.key)));
+    snapshot_view::snapshot(&source)
+}
+
 impl Data {
     /// `snapshot restore`, `undo` and `up --from`.
     pub(crate) async fn restore(
@@ -130,23 +143,26 @@ impl Data {
             let command = DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }));
             self.control().propose_with(Command::Data(command), goal).await.map_err(refused)?
         };
-        if !dry_run {
-            result.replaced = self.await_exchange(job).await?;
-            if replaced.is_some() {
-                self.read(|state| check_has_data(state, &stack, &result.filled))?;
-            }
-            answer.warnings.extend(self.read(|state| snapshot_view::backup_problems(state, &stack)));
-        }
         result.applied = Some(crate::plan_view::response(index, answer));
-        let is_restored = |name: &String| {
-            source.parts.iter().any(|it| it.name == *name)
-                || source.left_folders.iter().any(|it| format!("{}@{}", it.name, it.hostname) == *name)
-        };
-        let skipped = source.content.skipped.iter().filter(|(name, _)| !is_restored(name));
-        let skipped = skipped.map(|(name, why)| (name.clone(), *why)).collect();
-        std::sync::Arc::make_mut(&mut source.content).skipped = skipped;
-        source.parts.retain(|part| replaced.is_none() || result.filled.contains_key(&part.key));
-        Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&source)], ..result })
+        result.snapshots = vec![restored_view(source, replaced.map(|_| &result.filled))];
+        if dry_run { Ok(result) } else { self.finish_restore(job, &stack, replaced.is_some(), result).await }
+    }
+
+    /// Waits for a committed restore, and completes its result. `replaces`: it does not only fill new volumes.
+    async fn finish_restore(
+        &self,
+        job: &Job,
+        stack: &str,
+        replaces: bool,
+        mut result: WorkResult,
+    ) -> Result<WorkResult, ErrorDetail> {
+        result.replaced = self.await_exchange(job).await?;
+        if replaces {
+            self.read(|state| check_has_data(state, stack, &result.filled))?;
+        }
+        let problems = self.read(|state| snapshot_view::backup_problems(state, stack));
+        result.applied.get_or_insert_default().warnings.extend(problems);
+        Ok(result)
     }
 
     /// Asks the nodes whether the volumes can be exchanged. Unless the data of a stack is `replaced`, those that have files are left out.
@@ -188,10 +204,7 @@ impl Data {
     ///
     /// # Errors
     /// When a volume has not got its data.
-    pub(super) async fn await_exchange(
-        &self,
-        job: &Job,
-    ) -> Result<Option<orch_api::snapshot::SnapshotView>, ErrorDetail> {
+    pub(super) async fn await_exchange(&self, job: &Job) -> Result<Option<SnapshotView>, ErrorDetail> {
         let exchanges =
             self.read(|state| state.restores.get(&job.id).map(|it| it.exchanges.clone())).unwrap_or_default();
         let is_fill =
@@ -235,9 +248,19 @@ impl Data {
         match (snapshot.phase, snapshot.cause) {
             (SnapshotPhase::Exchanging | SnapshotPhase::Collecting, _)
             | (SnapshotPhase::Ready, orch_spec::snapshot::Cause::Restore) => {
-                let replaced = self.await_exchange(job).await?;
-                let applied = ApplyResponse { warnings: snapshot.warnings, ..ApplyResponse::default() };
-                Ok(WorkResult { replaced, applied: Some(applied), ..WorkResult::default() })
+                let stack = snapshot.taker();
+                let replaces = snapshot.restored.is_some() && snapshot.cause == orch_spec::snapshot::Cause::Restore;
+                let RestoreSummary { source, filled, warnings } = snapshot.restored.unwrap_or_default();
+                let snapshots =
+                    Vec::from_iter(self.record(&source).map(|it| restored_view(it, replaces.then_some(&filled))));
+                let applied = Some(ApplyResponse { warnings, ..ApplyResponse::default() });
+                self.finish_restore(
+                    job,
+                    &stack,
+                    replaces,
+                    WorkResult { snapshots, filled, applied, ..WorkResult::default() },
+                )
+                .await
             }
             (SnapshotPhase::Ready, _) => {
                 Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() })

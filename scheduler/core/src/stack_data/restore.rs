@@ -18,8 +18,8 @@ use crate::rights::Bound;
 use crate::rules;
 use crate::settle::Settling;
 use crate::state::{
-    Exchange, Initiator, RestoreKind, Restoring, Revision, ScheduleHold, Service, SnapshotContent, SnapshotPart,
-    SnapshotPhase, Stack, StackSnapshot, State, Task, Volume,
+    Exchange, Initiator, RestoreKind, RestoreSummary, Restoring, Revision, ScheduleHold, Service, SnapshotContent,
+    SnapshotPart, SnapshotPhase, Stack, StackSnapshot, State, Task, Volume,
 };
 use crate::volume_data::{lineage, successor_id};
 
@@ -559,7 +559,11 @@ impl State {
         for SnapshotPart { name, hostname, .. } in &kept.left_folders {
             plan.answer.warnings.push(format!("the former files of folder {name} stay on {hostname}"));
         }
-        kept.warnings = self.warnings_to_keep(&plan.answer);
+        kept.restored = self.tracks_requests().then(|| RestoreSummary {
+            source: source_id.clone(),
+            filled: plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect(),
+            warnings: plan.answer.warnings.clone(),
+        });
         self.snapshots.insert(id.clone(), kept);
         self.restores.insert(id.clone(), Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges });
         if !source_name.is_empty() {

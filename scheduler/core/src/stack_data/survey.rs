@@ -17,7 +17,7 @@ impl StackSnapshot {
         (self.is_listed() && !parts.is_empty()).then(|| Self {
             parts,
             content: Arc::default(),
-            warnings: Vec::new(),
+            restored: None,
             ..self.clone()
         })
     }

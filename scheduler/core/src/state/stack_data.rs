@@ -157,9 +157,9 @@ pub struct StackSnapshot {
     /// For the snapshot of a restore: the included folders whose former files have stayed on another node, and are still there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub left_folders: Vec<SnapshotPart>,
-    /// For the snapshot of a restore: the warnings of that restore. Another leader may be the one that answers its client.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
+    /// For the snapshot of a restore: what its client is to learn. Another leader may be the one that answers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored: Option<RestoreSummary>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
     /// It comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
@@ -174,6 +174,18 @@ pub struct StackSnapshot {
     /// [`StackData::has_bound_repo`], for the `x-snapshots` in `content`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_bound_repo: bool,
+}
+
+/// What a restore has begun.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreSummary {
+    /// The ID of the snapshot that has the data.
+    pub source: String,
+    /// The volumes that get data, by key.
+    pub filled: BTreeMap<String, String>,
+    /// The warnings of its plan.
+    pub warnings: Vec<String>,
 }
 
 /// The phase of a [`StackSnapshot`].
