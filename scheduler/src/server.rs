@@ -173,6 +173,7 @@ async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Ref
 
 async fn propose_with(server: &Server, command: Command, goal: Option<Goal>) -> Result<(u64, Answer), Refused> {
     encryption::check_managers(&server.control, &command).await?;
+    before_up::check_service_rollback(server, &command).await?;
     let warnings = before_up::take_snapshots(server, &command).await?;
     let starts = matches!(goal, Some(Goal::Started | Goal::Ready));
     let (index, mut answer) = server.control.propose_with(command, goal).await?;

@@ -2,7 +2,7 @@
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
-use orch_core::plan::{Plan, Verb};
+use orch_core::plan::Verb;
 use orch_core::{ApplyStack, Command, PutService};
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::snapshot::Policy;
@@ -32,8 +32,29 @@ pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result
     if missing.is_empty() { Ok(()) } else { host_paths::check(&command.spec, &missing, &replaced(server, command)) }
 }
 
-/// Refuses a rollback whose new containers lack a path of the host. The release had each, so its files are elsewhere now.
-pub(super) async fn check_former_paths(server: &Server, spec: &StackSpec, plan: &Plan) -> Result<(), ErrorDetail> {
+/// Refuses the rollback of a service whose former version lacks a path of the host.
+pub(super) async fn check_service_rollback(server: &Server, command: &Command) -> Result<(), ErrorDetail> {
+    let former = server.control.read(|state| match command {
+        Command::RollbackService { stack, service }
+        | Command::PutService(PutService { stack, service, is_rollback: true, .. }) => {
+            let former = state.stacks.get(stack)?.services.get(service)?.history.last()?;
+            let services = [(service.clone(), (*state.revision(former.revision).spec).clone())].into();
+            let mut spec = StackSpec { services, ..StackSpec::default() };
+            spec.move_mounts(&state.folder_moves(stack));
+            Some(spec)
+        }
+        _ => None,
+    });
+    let Some(spec) = former else { return Ok(()) };
+    check_former_paths(server, &spec, spec.services.keys().collect()).await
+}
+
+/// Refuses a rollback if the `created` services lack a path of the host. The release had each, so its files are elsewhere now.
+pub(super) async fn check_former_paths(
+    server: &Server,
+    spec: &StackSpec,
+    created: Vec<&String>,
+) -> Result<(), ErrorDetail> {
     let Some(data) = server.data.as_ref().filter(|_| !server.control.read(|state| state.security.is_open())) else {
         return Ok(());
     };
@@ -44,8 +65,7 @@ pub(super) async fn check_former_paths(server: &Server, spec: &StackSpec, plan: 
         }
     }
     let missing = data.missing_paths(host_paths::required(&spec)).await;
-    let created = plan.unordered().filter(|it| matches!(it.verb, Verb::Create | Verb::Recreate));
-    host_paths::check(&spec, &missing, created.map(|it| &it.service))
+    host_paths::check(&spec, &missing, created)
         .map_err(|error| error.with_hint("bring it back, or deploy that version with `orch up`"))
 }
 

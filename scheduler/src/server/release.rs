@@ -5,6 +5,7 @@ use axum::extract::{Path, State as Inject};
 use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::release::{ReleaseDetail, ReleaseList, ReleaseState, ReleaseView, RollbackRequest, UndoView};
+use orch_core::plan::Verb;
 use orch_core::{Command, Release, ReleaseOrigin, ReleaseResult, State, Undo};
 use orch_spec::snapshot::Cause;
 
@@ -108,7 +109,9 @@ pub(super) async fn rollback(
     })?;
     crate::shared_binds::check_binds(&server.control, &content.spec)?;
     check_images(&server, number, &content).await?;
-    super::before_up::check_former_paths(&server, &content.spec, &planned.plan).await?;
+    let created = planned.plan.unordered().filter(|it| matches!(it.verb, Verb::Create | Verb::Recreate));
+    let created = Vec::from_iter(created.map(|it| &it.service));
+    super::before_up::check_former_paths(&server, &content.spec, created).await?;
     if dry_run {
         return Ok(Json(response(index, planned)));
     }

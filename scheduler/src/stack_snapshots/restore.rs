@@ -116,8 +116,10 @@ impl Data {
             let plan = state.plan_restore(request::initiator().as_ref(), &source, &target).map_err(refused)?;
             Ok::<_, ErrorDetail>((source, plan))
         })?;
+        let mut lost_folders = Vec::new();
         if target.takes_specification(&source) {
             crate::shared_binds::check_binds(self.control(), &source.content.spec)?;
+            lost_folders = self.lost_folders(&source).await;
         }
         if let RestoreTarget::Stack { equal_images, .. } = &mut target {
             *equal_images = self.equal_images(&source.content, &plan.images, rebuilt).await?;
@@ -143,9 +145,21 @@ impl Data {
             let command = DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }));
             self.control().propose_with(Command::Data(command), goal).await.map_err(refused)?
         };
+        answer.warnings.extend(lost_folders);
         result.applied = Some(crate::plan_view::response(index, answer));
         result.snapshots = vec![restored_view(source, replaced.map(|_| &result.filled))];
         if dry_run { Ok(result) } else { self.finish_restore(job, &stack, replaced.is_some(), result).await }
+    }
+
+    /// Warns of the writable bind mounts that neither a snapshot nor a single host has. On a new host that is no reason to refuse.
+    async fn lost_folders(&self, source: &StackSnapshot) -> Vec<String> {
+        let binds = source.content.skipped.iter().filter(|(_, why)| **why == orch_core::SkipReason::Bind);
+        let paths = Vec::from_iter(binds.map(|(path, _)| path.clone()));
+        if paths.is_empty() || self.read(|state| state.security.is_open()) {
+            return Vec::new();
+        }
+        let missing = self.missing_paths(paths).await;
+        missing.iter().map(|path| format!("{path} no longer exists: its service gets an empty folder")).collect()
     }
 
     /// Waits for a committed restore, and completes its result. `replaces`: it does not only fill new volumes.

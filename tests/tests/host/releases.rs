@@ -191,3 +191,15 @@ fn releases_stay_with_the_data_that_down_could_not_remove() {
     host.orch(&["rollback"]).ok();
     assert_eq!(host.orch(&["exec", "-T", "db", "sh", "-c", "echo $V"]).ok().text(), "1");
 }
+
+#[test]
+fn no_way_back_is_silent_about_a_folder_that_has_moved() {
+    let host = Host::with_busybox();
+    let file = SHOP.replace("'data:/data'", "'data:/data', './v${V:-1}:/files'");
+    host.write("stack.yaml", &file);
+    host.orch(&["up", "--wait"]).ok();
+    host.bash("mv v1 v2").run().ok();
+    host.invoke(&["up", "--wait"]).env("V", "2").run().ok();
+    host.orch(&["service", "rollback", "shop_db"]).code(1).says(&["/v1 does not exist on this host"]);
+    host.orch(&["undo"]).ok().says(&["/v1 no longer exists"]);
+}

@@ -20,6 +20,9 @@ pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, former: &For
         service.history.pop_if(|last| last == former);
     }
     let revision = draft.revision(id).clone();
+    if revision.spec.deploy.mode.is_job() && !revision.spec.is_scheduled() {
+        draft.warn(format!("job {name} runs again, in its former version"));
+    }
     // A rollback must not get stuck.
     if state.follows(rules::ROLLED_BACK_PORTS)
         && let Err(refusal) = publish::ensure(&mut draft, name, &revision)

@@ -152,7 +152,7 @@ impl State {
     }
 
     /// The former and the present path of each included folder that has moved since a release.
-    pub(crate) fn folder_moves(&self, stack: &str) -> Vec<(String, String)> {
+    pub fn folder_moves(&self, stack: &str) -> Vec<(String, String)> {
         let present = self.present_folders(stack, &BTreeMap::new());
         let former = self.releases.get(stack).into_iter().flat_map(|it| &it.kept).flat_map(|it| &it.folders);
         let moved = former.filter(|(_, path)| !present.values().any(|it| it == *path));
