@@ -553,7 +553,7 @@ pub(crate) async fn change_task(
     change_task_if(shared, id, |_| Ok(()), change).await
 }
 
-/// The same after a check. No other request comes between the two.
+/// Changes a standalone task if a check allows it. No other request comes between the two.
 pub(crate) async fn change_task_if(
     shared: &Arc<Shared>,
     id: &TaskId,

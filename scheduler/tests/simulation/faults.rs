@@ -117,7 +117,7 @@ impl World {
     pub(super) fn end_faults(&mut self) {
         self.trouble = false;
         self.calm_fleet();
-        // They would end a later fault early.
+        // Pending recoveries would end a later fault early.
         self.queue.retain(|due| !matches!(due.0, (_, _, Event::RecoverAgent(_))));
         self.network.heal();
         self.network.weather = Weather::FAIR;

@@ -25,7 +25,7 @@ struct DerivedNetwork {
     /// Those of its settings and its standalone containers.
     rows: Rows,
     nodes: BTreeSet<NodeId>,
-    /// The smallest of `nodes`.
+    /// The smallest MTU among `nodes`.
     mtu: Option<u32>,
     /// Those that follow from `nodes` and `mtu`.
     node_rows: Rows,
