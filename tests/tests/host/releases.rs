@@ -203,3 +203,12 @@ fn no_way_back_is_silent_about_a_folder_that_has_moved() {
     host.orch(&["service", "rollback", "shop_db"]).code(1).says(&["/v1 does not exist on this host"]);
     host.orch(&["undo"]).ok().says(&["/v1 no longer exists"]);
 }
+
+#[test]
+fn automatic_rollback_warns_of_the_protection_that_it_takes_back() {
+    let host = Host::with_busybox();
+    host.write("stack.yaml", "{name: shop, services: {db: {image: busybox, init: true, command: sleep infinity}}}");
+    host.orch(&["up", "--wait"]).ok();
+    host.write("stack.yaml", "{name: shop, services: {db: {image: busybox, command: 'false', x-egress: []}}}");
+    host.orch(&["up", "--rollback"]).code(1).says(&["service db loses `x-egress`", "is back at release 1"]);
+}

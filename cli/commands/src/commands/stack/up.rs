@@ -7,6 +7,7 @@ use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, Goal, PlanView, ScaleRequest, UpOptions};
 use orch_api::error::ErrorCode;
+use orch_api::query::ClusterEventQuery;
 use orch_api::release::{ReleaseState, ReleaseView};
 use orch_api::routes;
 use orch_spec::assignment::{DesiredTask, Health, TaskState};
@@ -257,6 +258,7 @@ async fn await_rollback(
     let exit = settings.report(&error);
     let target = back.returns_to.map_or("the last ready release".to_owned(), |number| format!("release {number}"));
     printer::message(&format!("release {} has failed: rolling back to {target}", own.number));
+    printer::warnings(&warnings_of(client, stack, back.index).await?);
     let applied = ApplyResponse { index: back.index, ..ApplyResponse::default() };
     follow(client, settings, &Follow { timeout: failed.timeout, ..Follow::new(stack, None, Goal::Ready, applied) })
         .await?;
@@ -264,6 +266,17 @@ async fn await_rollback(
         own.snapshot.as_ref().map(|_| "; `orch undo` returns to the data from before this attempt").unwrap_or_default();
     printer::message(&format!("stack {stack} is back at {target}{undo}"));
     Ok(exit)
+}
+
+/// The warnings of a change that the leader has made by itself. They are events of its log entry.
+async fn warnings_of(client: &Client, stack: &str, index: u64) -> Result<Vec<String>> {
+    let query = ClusterEventQuery { since_index: Some(index - 1), follow: false, stack: Some(stack.to_owned()) };
+    let (mut events, mut warnings) = (client.call(&routes::EVENTS, [], &query).await?, Vec::new());
+    while let Some(mut event) = events.next().await? {
+        warnings
+            .extend(event.attributes.remove("message").filter(|_| event.action == "warning" && event.index == index));
+    }
+    Ok(warnings)
 }
 
 /// An `up` ends at its first failure. Services that fail within this time get their annotations, too.
