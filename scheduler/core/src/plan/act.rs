@@ -39,6 +39,9 @@ pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment
         let is_selected = services.contains(&next.service) && !is_retry;
         is_selected || request.tasks.contains(&former.id) || request.tasks.contains(&next.id) && !is_retry
     });
+    if matches!(request.action, Action::Stop | Action::Kill) {
+        draft.take_back_unready_updates(&services);
+    }
     let tasks = selected(&draft, request, &services)?;
     if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
         check_freezers(&draft, request, &tasks)?;

@@ -3,23 +3,30 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
 use super::draft::Draft;
 use super::{Moment, Planned};
 use crate::gate;
 use crate::state::{HandOver, RolloutState, State, Task};
 
+/// The replacement of an update that a serving task waits for: it has started beside the task and is not ready, or cannot be created.
+fn awaited_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+    let next = state.slot_replica(task).filter(|next| task.generation < next.generation)?;
+    let is_awaited = match task.hand_over? {
+        HandOver::Ready => !next.is_ready(),
+        HandOver::Prepared => next.status.state == TaskState::Failed,
+    };
+    (is_awaited && task.still_serves() && !task.lost && task.hand_over_by.is_none()).then_some(next)
+}
+
 /// The replacement that a serving task waits for in vain, and the reason.
 fn failed_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
     // With `start-first` the replacement has started beside the task, and has failed by itself.
     let started_beside = || {
-        let serves = task.hand_over == Some(HandOver::Ready) && task.still_serves();
         let update = state.stacks.get(&task.stack)?.services.get(&task.service)?.rollout.as_ref()?;
-        let next = state.slot_replica(task)?;
-        let has_failed = update.state == RolloutState::Paused && task.generation < next.generation && !next.is_ready();
-        let is_kept = !task.lost && task.hand_over_by.is_none();
-        (serves && has_failed && is_kept).then(|| (next, update.message.clone()))
+        let has_failed = task.hand_over == Some(HandOver::Ready) && update.state == RolloutState::Paused;
+        awaited_successor(state, task).filter(|_| has_failed).map(|next| (next, update.message.clone()))
     };
     (task.is_retiring() && state.has_releases())
         .then(|| gate::blocked_successor(state, task).or_else(started_beside))?
@@ -51,6 +58,16 @@ impl Draft<'_> {
         self.take_back(pairs(state, &stack, |former| {
             let found = failed_successor(state, former).or_else(|| gate::migrating_successor(state, former));
             found.filter(|(next, _)| is_meant(next, former))
+        }));
+    }
+
+    /// Before a stop of services: a stopped replacement never gets ready, so the task that waits for it would keep running.
+    pub(super) fn take_back_unready_updates(&mut self, services: &[String]) {
+        let (state, stack) = (self.state, self.stack.name.clone());
+        self.take_back(pairs(state, &stack, |former| {
+            let is_meant = state.has_releases() && former.is_retiring() && services.contains(&former.service);
+            let next = is_meant.then(|| awaited_successor(state, former))??;
+            Some((next, format!("it was stopped before {} was ready", next.container_name)))
         }));
     }
 

@@ -402,6 +402,7 @@ fn every_request_ends_and_only_with_a_goal_that_holds() {
         SHOP.replace("\nvolumes", job),
         SHOP.replace("\nvolumes", joined),
         SHOP.replace("web:1", "broken"),
+        SHOP.replace("'web:1'", "'web:2', deploy: {update_config: {order: start-first}}"),
     ];
     let mut seen = BTreeSet::new();
     for seed in 0..60 {
@@ -510,4 +511,21 @@ fn restart_leaves_a_run_that_could_not_start() {
     act(&mut fleet, Action::Restart, Services::All);
     rest(&mut fleet);
     assert_eq!(Vec::from_iter(fleet.state.tasks.values().filter(|it| it.was_started()).map(|it| &it.service)), ["db"]);
+}
+
+#[test]
+fn stop_ends_at_any_moment_of_an_update() {
+    for (order, action) in [("start-first", Action::Stop), ("start-first", Action::Kill), ("stop-first", Action::Stop)]
+    {
+        for steps in 0..8 {
+            let mut fleet = running_shop();
+            let web = format!("'web:2', deploy: {{update_config: {{order: {order}}}}}");
+            up(&mut fleet, &SHOP.replace("'web:1'", &web).replace("image: db", "image: 'db:2'"), Goal::Ready);
+            (0..steps).for_each(|_| _ = fleet.step());
+            let id = act(&mut fleet, action, Services::All);
+            rest(&mut fleet);
+            assert_eq!(fleet.state.tracked[&id].result(), Some(&RequestResult::REACHED), "{order} {action:?} {steps}");
+            assert!(fleet.state.tasks.values().all(|it| !it.has_process()), "{order} {action:?} {steps}");
+        }
+    }
 }
