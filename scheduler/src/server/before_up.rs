@@ -26,10 +26,23 @@ pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result
     let is_alone = || !server.control.read(|state| state.security.is_open());
     if is_alone() {
         check_included_folders(server, command)?;
+        check_automatic_rollback(server, command).await?;
     }
     let Some(data) = server.data.as_ref().filter(|_| !paths.is_empty() && is_alone()) else { return Ok(()) };
     let missing = data.missing_paths(paths).await;
     if missing.is_empty() { Ok(()) } else { host_paths::check(&command.spec, &missing, &replaced(server, command)) }
+}
+
+/// Refuses `up --rollback` if its way back lacks a path of the host. The state machine begins that rollback, and sees no paths.
+async fn check_automatic_rollback(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
+    let former = server.control.read(|state| {
+        let releases = state.releases.get(&command.spec.name).filter(|_| command.options.rollback)?;
+        let ready = releases.kept.iter().rfind(|it| it.is_ready() && !it.is_taken_back)?;
+        Some(state.content_of_release(&command.spec.name, ready).spec)
+    });
+    let Some(former) = former else { return Ok(()) };
+    let checked = check_former_paths(server, &former, replaced(server, command).iter().collect()).await;
+    checked.map_err(|error| error.with_hint("a rollback would need it: bring it back, or leave out --rollback"))
 }
 
 /// Refuses the rollback of a service whose former version lacks a path of the host.

@@ -199,6 +199,11 @@ fn no_way_back_is_silent_about_a_folder_that_has_moved() {
     host.write("stack.yaml", &file);
     host.orch(&["up", "--wait"]).ok();
     host.bash("mv v1 v2").run().ok();
+    host.invoke(&["up", "--rollback"])
+        .env("V", "2")
+        .run()
+        .code(1)
+        .says(&["/v1 does not exist", "leave out --rollback"]);
     host.invoke(&["up", "--wait"]).env("V", "2").run().ok();
     host.orch(&["service", "rollback", "shop_db"]).code(1).says(&["/v1 does not exist on this host"]);
     host.orch(&["undo"]).ok().says(&["/v1 no longer exists"]);
