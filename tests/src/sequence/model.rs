@@ -263,7 +263,7 @@ impl Model {
             let mut volumes = markers.iter().filter_map(|marker| before.in_volumes.get(marker)).flatten();
             let volume = volumes.rfind(is_own).map_or("", String::as_str);
             let fates = done.with_others().map(|(outcome, other)| {
-                Case { store, volume, before, other: other.map(|it| &it.intent) }.fate(outcome)
+                Case { store, volume, before, after, other: other.map(|it| &it.intent) }.fate(outcome)
             });
             // An update that is still in progress replaces containers by itself. The command that began it has warned of `start-first`.
             let is_replaced = (store.kind == Kind::Layer || store.service == "web") && before.is_updating();

@@ -44,6 +44,7 @@ pub(super) struct Case<'c> {
     /// The name of its volume.
     pub(super) volume: &'c str,
     pub(super) before: &'c Observation,
+    pub(super) after: &'c Observation,
     /// The other command of the step.
     pub(super) other: Option<&'c Intent>,
 }
@@ -71,7 +72,15 @@ fn releases(intent: &Intent, store: &Store) -> bool {
 
 impl Case<'_> {
     fn is_released(&self) -> bool {
-        self.other.is_some_and(|other| releases(other, self.store))
+        self.other
+            .is_some_and(|other| releases(other, self.store) || is_of_stack(other, self.store) && self.is_dropped())
+    }
+
+    /// Whether it is an anonymous volume, and its service has got a version without one.
+    fn is_dropped(&self) -> bool {
+        let mut replicas = self.after.replicas(&self.store.stack, &self.store.service);
+        self.store.kind == Kind::Anonymous
+            && replicas.any(|it| it.runs() && it.mounts.iter().all(|it| it.folder != "anonymous"))
     }
 
     fn is_stopped(&self) -> bool {
