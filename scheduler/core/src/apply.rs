@@ -30,9 +30,13 @@ impl State {
             self.record_releases(entry, answer, &changes);
             let tracked = entry.goal.as_ref().zip(answer.targets.as_ref()).filter(|_| self.tracks_requests());
             answer.tracked = tracked.map(|(goal, targets)| self.track(goal, targets));
-            self.judge_requests(entry, &mut changes);
-            while self.judge_releases(entry, &mut changes) {
-                self.judge_requests(entry, &mut changes);
+            loop {
+                let refused = self.judge_requests(entry, &mut changes);
+                // Releases first: they would take a withdrawn start for the stop of another command.
+                let has_rolled_back = self.judge_releases(entry, &mut changes);
+                if !self.withdraw(refused, entry, &mut changes) && !has_rolled_back {
+                    break;
+                }
             }
             self.record_versions(entry, &changes);
         }

@@ -122,8 +122,8 @@ impl State {
         }
     }
 
-    /// Judges the open requests that an entry may have ended.
-    pub(crate) fn judge_requests(&mut self, entry: &Entry, changes: &mut Changes) {
+    /// Judges the open requests that an entry may have ended. Returns the tasks whose acts have failed with them.
+    pub(crate) fn judge_requests(&mut self, entry: &Entry, changes: &mut Changes) -> Vec<TaskId> {
         let mut tracked = std::mem::take(&mut self.tracked);
         let mut refused = Vec::new();
         for (&id, request) in &mut tracked {
@@ -136,10 +136,7 @@ impl State {
             request.progress = Progress::Ended { at: self.time, result };
         }
         self.tracked = tracked;
-        if !refused.is_empty() {
-            self.withdraw(&refused, entry, changes);
-            self.judge_requests(entry, changes);
-        }
+        refused
     }
 
     /// The result of an open request, if an entry has ended it.
@@ -176,8 +173,13 @@ impl State {
     }
 
     /// Takes back acts whose requests have failed, so that they do not happen at some later time, when their dependencies recover.
-    fn withdraw(&mut self, refused: &[TaskId], entry: &Entry, changes: &mut Changes) {
-        for id in refused {
+    /// Returns whether there was one.
+    pub(crate) fn withdraw(&mut self, mut refused: Vec<TaskId>, entry: &Entry, changes: &mut Changes) -> bool {
+        refused.retain(|id| self.tasks.get(id).is_some_and(|task| is_refused_act(self, task)));
+        if refused.is_empty() {
+            return false;
+        }
+        for id in &refused {
             let Some(task) = self.tasks.get_mut(id) else { continue };
             if task.released && task.has_process() {
                 task.desired_generation = task.assigned_generation;
@@ -191,6 +193,7 @@ impl State {
         let mut settling = Settling::new(self, entry.moment(), changes);
         refused.iter().for_each(|id| settling.mark_task(id));
         settling.run();
+        true
     }
 
     /// Open requests that should have a result. Always empty, unless an entry was wrongly taken not to affect one; for tests.

@@ -489,6 +489,7 @@ fn tool_whose_start_has_failed_does_not_run_when_its_dependency_recovers() {
     let command = Command::ApplyStack(fleet.request(&Arc::new(spec), UpOptions::default()));
     send(&mut fleet, command.clone(), Goal::Started);
     rest(&mut fleet);
+    assert!(matches!(fleet.state.releases["web"].kept[0].result, orch_core::ReleaseResult::Failed(_)));
     fleet.sick.clear();
     act(&mut fleet, Action::Restart, named("db"));
     rest(&mut fleet);
