@@ -426,7 +426,7 @@ impl State {
     pub(crate) fn leave_releases(&mut self, name: &str, has_volumes: bool) {
         let (Some(stack), Some(releases)) = (self.stacks.get(name), self.releases.get_mut(name)) else { return };
         if !stack.services.is_empty() {
-            releases.data = stack.data.clone();
+            (releases.data, releases.files) = (stack.data.clone(), stack.files.clone());
         }
         releases.is_reset |= !has_volumes;
         releases.drop_useless();

@@ -98,7 +98,8 @@ impl State {
         });
         let data =
             present.map(|it| &it.data).or(self.releases.get(name).map(|it| &it.data)).cloned().unwrap_or_default();
-        let files = present.map(|it| it.files.clone()).unwrap_or_default();
+        let files =
+            present.map(|it| &it.files).or(self.releases.get(name).map(|it| &it.files)).cloned().unwrap_or_default();
         Stack { name: name.to_owned(), services: services.collect(), data, files, ..Stack::default() }
     }
 

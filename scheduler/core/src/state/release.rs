@@ -26,6 +26,9 @@ pub struct Releases {
     pub last_undo: Option<String>,
     /// What the stack had beside its services at its last `down`.
     pub data: StackData,
+    /// The paths of its stack files at that time.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
     /// `down -v` has removed its data, and no release has followed.
     pub is_reset: bool,
     /// The last writes of Swarm's clients.
