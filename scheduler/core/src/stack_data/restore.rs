@@ -319,10 +319,10 @@ impl State {
         let kept = Vec::from_iter(written.into_iter().filter_map(|name| self.volumes.get(name)).filter(is_kept));
         let declared = self.declared_volumes();
         let is_unmounted = |it: &Exchange| self.volumes.contains_key(&it.volume) && !declared.contains_key(&it.volume);
-        let misses_all = !kept.is_empty() && !exchanges.is_empty() && exchanges.iter().all(is_unmounted);
+        let misses_all = !kept.is_empty() && !source.parts.is_empty() && exchanges.iter().all(is_unmounted);
         if misses_all && !is_whole && self.follows(rules::OWN_DATA) {
             return Err(DataFault::NoTarget {
-                has: Vec::from_iter(exchanges.iter().map(|it| it.key.as_str())).join(", "),
+                has: Vec::from_iter(source.parts.iter().map(|it| it.key.as_str())).join(", "),
                 stack: stack.name.clone(),
                 wants: Vec::from_iter(kept.iter().map(|it| it.key.as_str())).join(", "),
             });
