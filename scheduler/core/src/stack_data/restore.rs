@@ -317,8 +317,8 @@ impl State {
                 && exchanges.iter().all(|it| it.volume != volume.name)
         };
         let kept = Vec::from_iter(written.into_iter().filter_map(|name| self.volumes.get(name)).filter(is_kept));
-        let declared = self.declared_volumes();
-        let is_unmounted = |it: &Exchange| self.volumes.contains_key(&it.volume) && !declared.contains_key(&it.volume);
+        let mounted = BTreeSet::from_iter(stack.services.values().flat_map(|it| revision(it).volumes.values()));
+        let is_unmounted = |it: &Exchange| self.volumes.contains_key(&it.volume) && !mounted.contains(&it.volume);
         let misses_all = !kept.is_empty() && !source.parts.is_empty() && exchanges.iter().all(is_unmounted);
         if misses_all && !is_whole && self.follows(rules::OWN_DATA) {
             return Err(DataFault::NoTarget {
