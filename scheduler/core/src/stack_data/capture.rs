@@ -157,7 +157,11 @@ impl State {
         self.follows(crate::rules::OWN_DATA)
             && !revision.spec.profiles.is_empty()
             && tasks().next().is_some()
-            && tasks().all(|task| task.desired == DesiredTask::Running && task.status.state == TaskState::Exited)
+            && tasks().all(|task| match task.desired {
+                DesiredTask::Running => task.status.state == TaskState::Exited,
+                // An earlier restore has left it so.
+                desired => desired == DesiredTask::Created,
+            })
             && !is_needed()
     }
 
