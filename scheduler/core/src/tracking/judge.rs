@@ -161,10 +161,11 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
 /// dependency would end this sooner.
 fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Judgement {
     let is_new = task.is_replica() && subject.service(&task.service).is_some_and(|it| it.revision == task.revision);
+    let is_paused = |it: &Task| it.desired == DesiredTask::Paused && !it.is_ready();
     let mut needed = subject.state.revision(task.revision).spec.depends_on.keys();
     let may_recover = |name: &String| {
         subject.service(name).is_some_and(|it| it.is_rolling())
-            && !subject.service_tasks(name).any(|it| subject.state.needs_closed_node(it))
+            && !subject.service_tasks(name).any(|it| subject.state.needs_closed_node(it) || is_paused(it))
     };
     let is_stuck = is_new
         && matches!(prospect, Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::ClosedNode))
