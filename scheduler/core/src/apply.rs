@@ -32,7 +32,7 @@ impl State {
             answer.tracked = tracked.map(|(goal, targets)| self.track(goal, targets));
             loop {
                 let refused = self.judge_requests(entry, &mut changes);
-                // Releases first: they would take a withdrawn start for the stop of another command.
+                // Releases first: they would take a cancelled start for the stop of another command.
                 let has_rolled_back = self.judge_releases(entry, &mut changes);
                 if !self.withdraw(refused, entry, &mut changes) && !has_rolled_back {
                     break;
