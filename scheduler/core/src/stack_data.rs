@@ -318,13 +318,13 @@ impl State {
         self.plan_snapshot(&snapshot.taker(), Some(&naming), 0).is_ok_and(is_same)
     }
 
-    /// A record without volumes. With a cause it has a free name.
     /// What is known of a stack that is down, in the form of a snapshot: its last release, or else its newest snapshot.
     pub(crate) fn last_of_stack(&self, name: &str) -> Option<StackSnapshot> {
         let released = self.released_stack(name).map(|stack| self.snapshot_of(Some(&stack), name, None, 0));
         released.or_else(|| self.newest_snapshot(name).cloned())
     }
 
+    /// A record without volumes. With a cause it has a free name.
     fn new_snapshot(&self, taker: &str, cause: Option<Cause>, now_ms: u64) -> StackSnapshot {
         self.snapshot_of(self.stacks.get(taker).or(self.released_stack(taker).as_ref()), taker, cause, now_ms)
     }
