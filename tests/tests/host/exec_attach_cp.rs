@@ -117,7 +117,10 @@ fn container_run_returns_dockers_exit_codes() {
     run(&["busybox", "true"]).code(0);
     run(&["busybox", "sh", "-c", "exit 9"]).code(9);
     run(&["busybox", "no-such-command"]).code(127).says(&["no-such-command"]);
-    run(&["busybox", "/etc/passwd"]).code(126);
+    // The container of a failed run is gone when the command ends, so its name is free.
+    for _ in 0..10 {
+        run(&["--name", "again", "busybox", "/etc/passwd"]).code(126);
+    }
     // Process 1 of a pid namespace ignores signals without a handler, see pid_namespaces(7).
     run(&["--init", "busybox", "sh", "-c", "kill -15 $$; sleep 5"]).code(143);
     run(&["--user", "no-such-user", "busybox", "true"]).code(125).says(&["no-such-user"]);

@@ -20,7 +20,7 @@ use orch_engine::container::merge::parse_signal;
 use orch_engine::copy::CopyIn;
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 
-use super::session::{attach as attach_session, exit_code, pump_attach, switching, upgrade};
+use super::session::{attach as attach_session, exit_code, pump_attach, switching, upgrade, wait_until_removed};
 use super::{Answer, Refusal, blocking, find};
 use crate::archive::uncompressed;
 use crate::body::{body_reader, written_body};
@@ -79,6 +79,7 @@ async fn wait_for_new(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(TaskSt
     if result.is_err() {
         shared.lock().locals.get_mut(id).into_iter().for_each(|local| local.task.desired = DesiredTask::Removed);
         shared.touch();
+        wait_until_removed(shared, &ContainerId(id.to_string())).await;
     }
     result
 }
@@ -220,7 +221,7 @@ async fn change(
     };
     let has_run = shared.engine.inspect(&container).is_ok_and(|info| info.state.started_at.is_some());
     if has_run && shared.lock().locals.get(&task).is_some_and(is_leaving) {
-        removal(&shared, &container).await;
+        wait_until_removed(&shared, &container).await;
     }
     Ok(Json(()))
 }

@@ -17,7 +17,7 @@ use orch_api::stream::{Frame, Kind, PROTOCOL, read_frame, write_frame};
 use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::engine::{AttachEvent, AttachOptions, AttachSession, ExecOptions, ExecSession};
 use orch_engine::logs::Stream;
-use orch_spec::assignment::TaskId;
+use orch_spec::assignment::{DesiredTask, TaskId};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -349,13 +349,14 @@ pub(super) async fn exit_code(shared: &Arc<Shared>, container: &ContainerId) -> 
     }
 }
 
-/// Waits until a container of `run --rm` is removed, so that the client's next command finds its name, ports and volumes free.
-async fn wait_until_removed(shared: &Shared, container: &ContainerId) {
+/// Waits until a container that ends with its run is removed, so that the client's next command finds its name, ports and volumes free.
+pub(super) async fn wait_until_removed(shared: &Shared, container: &ContainerId) {
     /// Ends the wait for a removal that fails or never begins. One that is at work gets more time: a container can have millions of files.
     const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
     let task = TaskId::from(container.0.as_str());
     let mut version = shared.version.subscribe();
-    let exists = || shared.lock().locals.get(&task).is_some_and(|local| local.auto_remove);
+    let exists =
+        || shared.lock().locals.get(&task).is_some_and(|it| it.auto_remove || it.task.desired == DesiredTask::Removed);
     let is_at_work =
         || shared.lock().observed.tasks.get(&task).is_some_and(|it| it.activity == Some(Activity::Removing));
     loop {
