@@ -305,7 +305,7 @@ impl State {
         let mut records = admitted.into_records();
         if let Some(stack) = &records.stack {
             self.note_completed(&stack.name);
-            self.note_profile_servers(&stack.name);
+            self.note_running_profiles(&stack.name, moment.now_ms);
         }
         let (index, known) = (self.index, self.task_sequence);
         // Only new specifications can change dependencies; records of existing tasks cannot.

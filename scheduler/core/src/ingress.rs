@@ -47,11 +47,6 @@ impl ServedRoute<'_> {
 }
 
 impl Revision {
-    /// Whether it has what only a server has: ports, routes or a health check.
-    pub(crate) fn serves(&self) -> bool {
-        !self.spec.ports.is_empty() || !self.routes.is_empty() || self.spec.healthcheck.is_some()
-    }
-
     /// Whether its containers are on the network of their host.
     pub(crate) fn is_on_host(&self) -> bool {
         self.spec.network_mode == NetworkMode::Host

@@ -46,6 +46,7 @@ pub mod lease;
 mod mtu;
 mod node;
 mod notification;
+mod one_shot;
 mod operation;
 mod place;
 pub mod plan;

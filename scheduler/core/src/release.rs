@@ -26,8 +26,6 @@ const KEPT_RELEASES: usize = 20;
 const KEPT_DOWN_STACKS: usize = 100;
 /// Automatic updates of different services within this time are one release, milliseconds: their pulls end at different times.
 const AUTO_UPDATE_SPAN_MS: u64 = 300_000;
-/// A container that has run longer counts as a server, unless its file says otherwise; milliseconds.
-const LONGEST_ONE_SHOT_MS: u64 = 600_000;
 /// A commit has at most 64 digits, and a mark for changes.
 const MAX_SOURCE_CHARACTERS: usize = 65;
 
@@ -388,20 +386,6 @@ impl State {
         }
     }
 
-    /// Before a change of a stack: notes the services with a profile that run.
-    pub(crate) fn note_profile_servers(&mut self, name: &str) {
-        let Some(stack) = self.stacks.get(name).filter(|it| it.removing.is_none()) else { return };
-        let serves = |(service, record): &(&String, &Service)| {
-            let spec = &self.revision(record.revision).spec;
-            let runs = |task: &Task| task.is_replica() && !task.is_kept_stopped() && task.has_process();
-            !spec.profiles.is_empty() && !spec.deploy.mode.is_job() && self.service_tasks(name, service).any(runs)
-        };
-        let servers = stack.services.iter().filter(serves).map(|(service, _)| service.clone()).collect();
-        if let Some(present) = self.releases.get_mut(name).and_then(|it| it.kept.last_mut()) {
-            present.profile_servers = servers;
-        }
-    }
-
     /// Whether an update has yet to replace a task, and a one-shot had completed for its version. A later migration does not concern it.
     pub(crate) fn is_past_migration(&self, task: &Task, one_shot: &str) -> bool {
         let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
@@ -410,16 +394,6 @@ impl State {
         task.is_replica()
             && service.is_some_and(|it| task.generation < it.generation)
             && kept.any(|it| has_task(it) && it.completed.contains(one_shot))
-    }
-
-    /// Whether a task that has exited was meant to. A server exits with success, too, when its host shuts down, and a rollback must start it.
-    fn is_one_shot(&self, task: &Task) -> bool {
-        let revision = self.revision(task.revision);
-        let run_ms =
-            task.status.finished_at.zip(task.status.started_at).map_or(0, |(end, start)| end.saturating_sub(start));
-        revision.spec.deploy.mode.is_job()
-            || self.is_awaited(task)
-            || !revision.serves() && run_ms < LONGEST_ONE_SHOT_MS
     }
 
     /// Keeps what a way back needs of a stack that goes. Without its volumes, only releases with a snapshot are of use.

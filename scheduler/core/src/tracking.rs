@@ -211,12 +211,12 @@ impl State {
 /// Whether a dependency blocks something that is to happen once: the command of `run`, the start of a tool, or the restart of a container
 /// that runs. That a service runs is no act but a state, and stays wanted.
 fn is_refused_act(state: &State, task: &Task) -> bool {
-    let revision = state.revision(task.revision);
-    let is_tool = !revision.spec.profiles.is_empty()
-        && !revision.serves()
-        && !state.service_tasks(&task.stack, &task.service).any(Task::has_process);
-    let is_act = is_tool || if task.released { task.has_process() } else { task.one_off };
-    is_act && task.desired == DesiredTask::Running && !task.blocked.is_empty()
+    let is_tool = || {
+        state.revision(task.revision).may_be_tool()
+            && !state.service_tasks(&task.stack, &task.service).any(Task::has_process)
+    };
+    let is_act = if task.released { task.has_process() } else { task.one_off };
+    task.desired == DesiredTask::Running && !task.blocked.is_empty() && (is_act || is_tool())
 }
 
 /// What a request has left a service as, if that has anything to create or run.

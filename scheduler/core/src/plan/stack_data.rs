@@ -80,7 +80,9 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     (draft.restored_images, draft.unstarted) = (Some(restored.images.clone()), restored.unstarted.clone());
     let has_failed = |name: &&String| !state.service_tasks(&spec.name, name).any(Task::is_kept_stopped);
     for name in restored.unstarted.iter().filter(has_failed) {
-        draft.warn(format!("service {name} had failed, and is not started; `orch start {name}` runs it"));
+        draft.warn(format!(
+            "service {name} had failed or was interrupted, and is not started; `orch start {name}` runs it"
+        ));
     }
     // Others need a container of it for their mounts. It runs again, as with each `up`.
     let sources = BTreeSet::from_iter(spec.services.values().flat_map(|it| &it.volumes_from).map(|from| &from.source));

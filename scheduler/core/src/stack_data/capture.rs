@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, NodeId, TaskState, anonymous_volume};
+use orch_spec::assignment::{NodeId, anonymous_volume};
 use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, VolumeSpec};
 use orch_spec::{replicate, snapshot, swarm};
 use orch_stamp::Claim;
@@ -77,7 +77,7 @@ fn volume_spec(stack: &Stack, volume: &Volume) -> VolumeSpec {
 
 impl State {
     /// The services of a stack that its file has, or had: orphans first, so that the keys of the others count.
-    pub(super) fn file_services<'s>(
+    pub(crate) fn file_services<'s>(
         &'s self,
         stack: &'s Stack,
     ) -> impl Iterator<Item = (&'s String, &'s crate::Service, &'s Revision)> {
@@ -114,15 +114,6 @@ impl State {
         (self.node_state(node) == NodeState::Down || self.volume_problem(volume).is_some()) && !is_needed()
     }
 
-    /// Whether a service of a profile has run to its end. A plain `up` would not run it again, so a restore must not: it may reset data.
-    fn is_finished_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
-        let is_needed = || {
-            self.file_services(stack)
-                .any(|(other, _, it)| it.spec.depends_on.contains_key(name) && !self.has_ended(stack, other, it))
-        };
-        self.has_ended(stack, name, revision) && !is_needed()
-    }
-
     /// Whether a service shares the namespaces or volumes of one that was removed. No restore could create its containers.
     fn has_lost_its_source(&self, stack: &Stack, revision: &Revision) -> bool {
         let (mut unseen, mut seen) = (vec![revision], BTreeSet::new());
@@ -134,35 +125,6 @@ impl State {
             }
         }
         false
-    }
-
-    fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
-        let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
-        let has_ended = |task: &Task| {
-            task.desired == DesiredTask::Running
-                && task.status.state == TaskState::Exited
-                && task.status.exit_code == Some(0)
-        };
-        let is_scaled_down = stack.services.get(name).is_some_and(|service| service.replicas == 0);
-        !is_scaled_down
-            && !revision.spec.profiles.is_empty()
-            && revision.spec.schedule().is_none()
-            && tasks.all(has_ended)
-    }
-
-    /// Whether a service of a profile has failed. A restore gives it its data, and does not start it: it may be a tool that resets data.
-    fn is_failed_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
-        let tasks = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
-        let is_needed = || self.file_services(stack).any(|(.., it)| it.spec.depends_on.contains_key(name));
-        self.follows(crate::rules::OWN_DATA)
-            && !revision.spec.profiles.is_empty()
-            && tasks().next().is_some()
-            && tasks().all(|task| match task.desired {
-                DesiredTask::Running => task.status.state == TaskState::Exited,
-                // An earlier restore has left it so.
-                desired => desired == DesiredTask::Created,
-            })
-            && !is_needed()
     }
 
     /// Whether a job has completed, and snapshots have all that it mounts for writing.
@@ -207,13 +169,7 @@ impl State {
 
     /// The content of a stack with the services of a release. The tasks of other versions do not show which of them are tools.
     pub(crate) fn content_in(&self, stack: &Stack, release: Option<&Release>) -> SnapshotContent {
-        let is_server = |name: &str| {
-            let is_of_release = |task: &Task| {
-                stack.services.get(name).is_some_and(|it| it.revision == task.revision && it.image_id == task.image_id)
-            };
-            release.is_some_and(|it| it.profile_servers.contains(name))
-                && !self.service_tasks(&stack.name, name).any(is_of_release)
-        };
+        let starts_again = |name: &str| self.starts_again(stack, name, release?);
         let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
         let mut spec = StackSpec { name: stack.name.clone(), copy: stack.data.copy.clone(), ..StackSpec::default() };
         spec.extensions.extend(stack.data.policy.clone().map(|policy| (snapshot::KEY.to_owned(), policy)));
@@ -221,7 +177,8 @@ impl State {
         let folders = self.folder_parts(stack);
         let has_folder = |folder: Option<String>| folders.iter().any(|part| Some(&part.name) == folder.as_ref());
         let is_saved = |name: &str, it: &Revision| {
-            (is_server(name) || !self.is_finished_tool(stack, name, it)) && !self.has_lost_its_source(stack, it)
+            (starts_again(name).is_some() || !self.is_finished_tool(stack, name, it))
+                && !self.has_lost_its_source(stack, it)
         };
         for (name, service, revision) in self.file_services(stack).filter(|(name, _, it)| is_saved(name, it)) {
             let mut own = (*revision.spec).clone();
@@ -240,9 +197,8 @@ impl State {
             }
             let binds = super::writable_binds(&own).filter(|path| !has_folder(self.folder_with(stack, path)));
             content.skipped.extend(binds.map(|path| (path.clone(), SkipReason::Bind)));
-            content
-                .failed_tools
-                .extend((!is_server(name) && self.is_failed_tool(stack, name, revision)).then(|| name.clone()));
+            let is_started = starts_again(name).unwrap_or_else(|| !self.is_failed_tool(stack, name, revision));
+            content.failed_tools.extend((!is_started).then(|| name.clone()));
             content.completed_jobs.extend(self.is_completed_job(stack, name, service).then(|| name.clone()));
             content.replicas.insert(name.clone(), service.replicas);
             content.images.insert(name.clone(), service.image_id.clone());

@@ -83,9 +83,9 @@ pub struct Release {
     pub unproved: BTreeSet<String>,
     /// The services that have run to completion in it.
     pub completed: BTreeSet<String>,
-    /// The services with a profile that still ran when it was left. They are no tools, so a way back starts them.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub profile_servers: BTreeSet<String>,
+    /// The services with a profile that still ran when it was left, each with whether it is known to be a server.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub running_profiles: BTreeMap<String, bool>,
     /// The former release whose version it has brought back.
     pub returns_to: Option<u64>,
     /// For a rollback: the release from which its version has come back by rollbacks alone.

@@ -78,7 +78,7 @@ fn every_way_back_keeps_the_policy_with_and_without_down() {
 }
 
 #[test]
-fn rollback_brings_back_a_server_with_a_profile() {
+fn rollback_starts_a_server_with_a_profile_and_no_interrupted_tool() {
     let deploy = |fleet: &mut Fleet, text: &str| {
         let mut spec = crate::cluster::file(text);
         if let Some(worker) = std::sync::Arc::make_mut(&mut spec).services.get_mut("worker") {
@@ -87,21 +87,22 @@ fn rollback_brings_back_a_server_with_a_profile() {
         let request = fleet.request(&spec, UpOptions { remove_orphans: true, ..UpOptions::default() });
         send(fleet, Command::ApplyStack(request)).expect("it is accepted");
     };
-    for case @ (worker, is_down) in
-        [("", false), ("worker: {image: broken, restart: 'no'}", false), ("worker: {image: next}", true)]
+    let firsts = [("restart: always", 0, true), ("restart: 'no'", 600_000, true), ("restart: 'no'", 0, false)];
+    let nexts = [("", false), ("worker: {image: broken, restart: 'no'}", false), ("worker: {image: next}", true)];
+    for case @ ((restart, run_ms, is_server), (worker, is_down)) in
+        firsts.map(|it| nexts.map(|next| (it, next))).concat()
     {
         let mut fleet = fleet();
-        deploy(&mut fleet, "services: {db: {image: db}, worker: {image: first}}");
+        deploy(&mut fleet, &format!("services: {{db: {{image: db}}, worker: {{image: first, {restart}}}}}"));
+        fleet.pass(run_ms);
         deploy(&mut fleet, &format!("services: {{db: {{image: db}}, {worker}}}"));
         if is_down {
             down(&mut fleet, false);
         }
-        roll_back(&mut fleet, Some(1)).expect("release 1 was ready");
-        assert_eq!(
-            Vec::from_iter(running(&fleet, "worker").into_iter().map(|(_, image)| image)),
-            ["first"],
-            "{case:?}"
-        );
+        let warnings = roll_back(&mut fleet, Some(1)).expect("release 1 was ready").warnings;
+        assert_eq!(crate::cluster::images(&fleet, "worker"), ["first"], "{case:?}");
+        assert_eq!(running(&fleet, "worker").len(), usize::from(is_server), "{case:?}");
+        assert_eq!(warnings.iter().any(|it| it.contains("`orch start worker`")), !is_server, "{case:?}");
     }
 }
 
