@@ -57,21 +57,14 @@ pub(crate) fn carry_policy(
             needs_devices: _,
             sends_logs: _,
             // Content, with a warning.
-            limits_egress,
+            limits_egress: _,
             // Policy: they need no new container.
             routes: _,
             unmounted_secrets: _,
             // Policy as far as a volume needs it: the planner gives that lease to every specification.
             lease_ms: _,
         } = present;
-        let list = |of: &Revision, is_enforced: bool| of.spec.egress().ok().flatten().filter(|_| is_enforced);
-        warnings.extend(match (list(present, *limits_egress), list(former, former.limits_egress)) {
-            (Some(_), None) => Some("loses `x-egress`, which the former version lacks"),
-            (Some(now), Some(then)) if then.iter().any(|it| !now.contains(it)) => {
-                Some("gets its former `x-egress`, which allows other destinations")
-            }
-            _ => None,
-        });
+        warnings.extend(former.wider_egress(present));
         let renamed = state.has_releases().then(|| present.with_hosts_of(former));
         if former.keep_restrictions(renamed.as_ref().unwrap_or(present)) {
             warnings.push("keeps its present routes, with their `allow`, `basic_auth` and `forward_auth`");
@@ -96,11 +89,20 @@ fn only_failures_followed(state: &State, (stack, service): (&str, &str), routes:
 }
 
 impl Revision {
-    /// Whether it has no `x-egress`, or an open route, where `present` has a restriction.
+    /// Whether it allows a destination or a client that `present` may refuse.
     pub(crate) fn lacks_protection_of(&self, present: &Self) -> bool {
-        let is_kept = |route: &Route| self.routes.iter().any(|own| own.place() == route.place() && own.is_restricted());
-        present.limits_egress && !self.limits_egress
-            || !present.routes.iter().filter(|it| it.is_restricted()).all(is_kept)
+        let is_kept = |route: &Route| {
+            self.routes.iter().any(|own| own.place() == route.place() && own.restrictions() == route.restrictions())
+        };
+        self.wider_egress(present).is_some() || !present.routes.iter().filter(|it| it.is_restricted()).all(is_kept)
+    }
+
+    /// The warning for a return from `present` to this revision, if that allows further destinations.
+    fn wider_egress(&self, present: &Self) -> Option<&'static str> {
+        let list = |of: &Self| of.spec.egress().ok().flatten().filter(|_| of.limits_egress);
+        let now = list(present)?;
+        let Some(then) = list(self) else { return Some("loses `x-egress`, which the former version lacks") };
+        then.iter().any(|it| !now.contains(it)).then_some("gets its former `x-egress`, which allows other destinations")
     }
 
     /// This revision with the former hosts of renamed routes. A host is content, and its restrictions are not.

@@ -382,7 +382,9 @@ impl Model {
             // After one that removes the service, another command at the same time has nothing to keep.
             let removes =
                 |it: &Outcome| matches!(it.intent.command.as_str(), "down" | "service rm") && done.outcomes.len() > 1;
-            let may_lift = |it: &Outcome, key| it.intent.applies_file() || it.warns_of(key) || removes(it);
+            let may_lift = |it: &Outcome, key| {
+                it.intent.applies_file() && it.intent.command != "run" || it.warns_of(key) || removes(it)
+            };
             let mut lost = after.protections.get(service).into_iter().flat_map(|has| had.difference(has));
             if let Some(key) =
                 lost.find(|key| !done.outcomes.iter().any(|it| may_lift(it, key)) && !before.is_updating())

@@ -155,6 +155,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     client.check_volumes_for_released_agent(&loaded.spec, &UpOptions::default()).await?;
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
+    let mut printed = Vec::new();
     if !args.no_deps && !dependencies.is_empty() {
         let options = UpOptions {
             services: dependencies.clone(),
@@ -169,6 +170,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
             })
             .await?;
         printer::warnings(&applied.warnings);
+        printed.clone_from(&applied.warnings);
         let what = Follow::new(&stack, Some(dependencies.into_iter().collect()), Goal::Ready, applied);
         follow::follow(&client, settings, &what).await?;
     }
@@ -199,7 +201,7 @@ pub(super) async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::versions::require_agent_for(&client, &loaded.spec).await?;
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
-    printer::warnings(&made.warnings);
+    printer::warnings(&Vec::from_iter(made.warnings.iter().filter(|it| !printed.contains(it)).cloned()));
     let mut terminate = signal(SignalKind::terminate())?;
     let one_off = OneOff { settings, client: &client, stack: &stack, made: &made };
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -47,7 +47,7 @@ pub(super) fn deployed_instead(
     let why = match taken_back.rfind(|it| it.services.get(name).is_some_and(is_planned) && !is_planned(&deployed)) {
         Some(release) => format!("has that of release {}, which was taken back", release.number),
         None if planned.lacks_protection_of(state.revision(deployed.revision)) => {
-            "lacks its `x-egress` or the restrictions of a route, which only `up` removes".to_owned()
+            "has a wider `x-egress` or other restrictions of a route, which only `up` applies".to_owned()
         }
         None => return None,
     };

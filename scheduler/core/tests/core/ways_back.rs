@@ -118,11 +118,14 @@ fn undo_takes_a_snapshot_from_before_the_first_release_was_ready() {
 
 #[test]
 fn run_leaves_a_dependency_its_protections() {
-    let mut fleet = guarded_fleet();
-    let serving = running(&fleet, "web");
-    let incidental = command(&fleet, OPEN, UpOptions { incidental: true, ..UpOptions::default() });
-    let warnings = send(&mut fleet, incidental).expect("it is accepted").warnings;
-    assert!(warnings.iter().any(|it| it.contains("only `up` removes")), "{warnings:?}");
-    assert_eq!(running(&fleet, "web"), serving);
-    assert!(fleet.state.routes().all(|it| it.route.is_restricted()));
+    for file in [OPEN, &GUARDED.replace("10.0.0.0/8", "0.0.0.0/0"), &GUARDED.replace("egress: []", "egress: [a.test]")]
+    {
+        let mut fleet = guarded_fleet();
+        let deployed = |fleet: &Fleet| (running(fleet, "web"), fleet.state.stacks["web"].services["web"].revision);
+        let before = deployed(&fleet);
+        let incidental = command(&fleet, file, UpOptions { incidental: true, ..UpOptions::default() });
+        let warnings = send(&mut fleet, incidental).expect("it is accepted").warnings;
+        assert!(warnings.iter().any(|it| it.contains("only `up` applies")), "{warnings:?}");
+        assert_eq!(deployed(&fleet), before);
+    }
 }
