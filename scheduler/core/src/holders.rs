@@ -10,7 +10,7 @@ use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
 use crate::rules;
 use crate::state::{
-    AnonymousVolume, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase, State, Task, Volume,
+    AnonymousVolume, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase, Stack, State, Task, Volume,
 };
 
 /// The last ready releases of a deployed stack that keep their images.
@@ -193,23 +193,30 @@ impl State {
         declared
     }
 
+    /// The services of all stacks but one and those that go, each with its stack.
+    fn staying_services<'s>(
+        &'s self,
+        but_stack: &'s str,
+    ) -> impl Iterator<Item = (&'s Stack, &'s String, &'s Revision)> {
+        let stays = move |it: &&Stack| it.name != but_stack && it.removing.is_none() && self.follows(rules::ADMISSION);
+        let stacks = self.stacks.values().filter(stays);
+        stacks.flat_map(move |stack| {
+            stack.services.iter().map(move |(name, it)| (stack, name, &**self.revision(it.revision)))
+        })
+    }
+
     /// The services of other stacks that keep a volume through the `down -v` of its own, also without tasks.
     pub(crate) fn foreign_holders(&self, volume: &Volume) -> Vec<String> {
-        let others = self.stacks.values().filter(|it| it.name != volume.stack && it.removing.is_none());
-        let services = others.flat_map(|stack| stack.services.iter().map(move |(name, it)| (stack, name, it)));
-        let mounts = |it: &Service| self.revision(it.revision).volumes.values().any(|name| *name == volume.name);
-        let holders = services.filter(|(.., it)| mounts(it) && self.follows(rules::ADMISSION));
+        let others = self.staying_services(&volume.stack);
+        let holders = others.filter(|(.., it)| it.volumes.values().any(|name| *name == volume.name));
         holders.map(|(stack, name, _)| format!("service {}_{name}", stack.name)).collect()
     }
 
     /// The scheduled jobs that need a volume or network for their next run. They have no container that holds it.
     pub(crate) fn scheduled_holders(&self, but_stack: &str, needs: impl Fn(&Revision) -> bool) -> Vec<String> {
-        let stacks = self.stacks.values().filter(|it| it.name != but_stack && it.removing.is_none());
-        let services = stacks.flat_map(|stack| stack.services.iter().map(move |(name, it)| (stack, name, it)));
-        let holders = services.filter(|(stack, name, it)| {
-            let revision = self.revision(it.revision);
-            self.follows(rules::ADMISSION) && stack.is_of_file(name) && revision.spec.is_scheduled() && needs(revision)
-        });
+        let services = self.staying_services(but_stack);
+        let holders =
+            services.filter(|(stack, name, it)| stack.is_of_file(name) && it.spec.is_scheduled() && needs(it));
         holders.map(|(stack, name, _)| format!("job {}_{name}", stack.name)).collect()
     }
 
