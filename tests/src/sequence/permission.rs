@@ -114,6 +114,7 @@ impl Case<'_> {
         let (intent, store) = (&outcome.intent, self.store);
         let is_own = is_of_stack(intent, store);
         let is_deleted = match intent.command.as_str() {
+            "undo" | "snapshot restore" if is_own => return Fate::Replaced,
             _ if outcome.warns_of("anonymous") && outcome.end != End::Interrupted => return Fate::Abandoned,
             "up" | "create" if is_own && intent.has("-V") => return Fate::Abandoned,
             // The API has no place for the warnings of these.
@@ -127,7 +128,6 @@ impl Case<'_> {
             {
                 return Fate::Abandoned;
             }
-            "undo" | "snapshot restore" if is_own => return Fate::Replaced,
             "down" | "rm" => is_own && intent.has("-v") && !intent.file.as_ref().is_some_and(|it| it.has_typo()),
             "container rm" => intent.has("-v") && intent.names(&store.container),
             "volume prune" => self.is_unused(),
