@@ -230,7 +230,11 @@ fn tasks_are_created_for_a_reason(before: &State, state: &State, command: &Comma
     let fresh: Vec<&Task> = state.tasks.values().filter(|task| !before.tasks.contains_key(&task.id)).collect();
     let slots: BTreeSet<_> = fresh.iter().map(|task| (&task.stack, &task.service, task.slot)).collect();
     let one_offs = fresh.iter().any(|task| task.one_off);
-    assert!(one_offs || slots.len() == fresh.len(), "O7: one entry creates two tasks in one slot");
+    // The automatic rollback of a stack is a second plan in the entry that has failed its release.
+    let mut releases = state.releases.values().filter_map(|it| it.present());
+    let is_rolled_back = !matches!(command, Command::RollbackStack { .. } | Command::RollbackService { .. })
+        && releases.any(|it| it.index == state.index && it.origin == orch_core::ReleaseOrigin::Rollback);
+    assert!(one_offs || is_rolled_back || slots.len() == fresh.len(), "O7: one entry creates two tasks in one slot");
     let is_about_tasks = |report: &NodeReport| matches!(report, NodeReport::Tasks(_) | NodeReport::Applied { .. });
     if command.reports().next().is_none() || !command.reports().all(is_about_tasks) {
         return;
