@@ -351,7 +351,10 @@ impl<'s> Settling<'s> {
         } else if task.draining.is_some() {
             // A task that is being restarted returns only after its restart.
             let restarts = task.assigned_generation > task.status.restart_generation;
-            if matches!(task.desired, DesiredTask::Running | DesiredTask::Paused | DesiredTask::Created) && !restarts {
+            // Its replacement was ready only for a moment.
+            let stays = self.state.has_releases() && task.waiting.iter().any(|wait| wait.is_for_successor());
+            let is_wanted = matches!(task.desired, DesiredTask::Running | DesiredTask::Paused | DesiredTask::Created);
+            if (is_wanted || stays) && !restarts {
                 self.state.tasks.get_mut(id).into_iter().for_each(|task| task.draining = None);
             }
             self.state.draining_tasks.remove(id);

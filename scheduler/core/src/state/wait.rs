@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 const TURN: &str = "turn";
+const SUCCESSOR: &str = "successor";
 const SIBLING: &str = "sibling";
 
 /// Something that a task waits for.
@@ -30,6 +31,11 @@ impl Wait {
     /// Whether it waits until other replicas of its service are available.
     pub(crate) fn is_for_siblings(&self) -> bool {
         self.kind == SIBLING
+    }
+
+    /// Whether it stays until its replacement can take over.
+    pub(crate) fn is_for_successor(&self) -> bool {
+        self.kind == SUCCESSOR
     }
 
     /// A service in its `depends_on`.
@@ -97,7 +103,7 @@ impl Wait {
 
     /// Its replacement. `event`: `be created` or `be ready`.
     pub(crate) fn successor(container: &str, event: &str) -> Self {
-        Self::new("successor", container, format!("its replacement {container} to {event}"))
+        Self::new(SUCCESSOR, container, format!("its replacement {container} to {event}"))
     }
 
     /// Other tasks of its job.
