@@ -39,8 +39,8 @@ pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment
         let is_selected = services.contains(&next.service) && !is_retry;
         is_selected || request.tasks.contains(&former.id) || request.tasks.contains(&next.id) && !is_retry
     });
-    if matches!(request.action, Action::Stop | Action::Kill) {
-        draft.take_back_unready_updates(&services);
+    if matches!(request.action, Action::Stop | Action::Kill) || request.action == Action::Remove && request.stop {
+        draft.end_hand_overs(|task| services.contains(&task.service) || request.tasks.contains(&task.id));
     }
     let tasks = selected(&draft, request, &services)?;
     if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
@@ -367,6 +367,9 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
     draft.take_back_failed_updates(|next, former| {
         former.id == *id || next.id == *id && request.desired != DesiredTask::Running
     });
+    if matches!(request.desired, DesiredTask::Stopped | DesiredTask::Removed) {
+        draft.end_hand_overs(|task| task.id == *id);
+    }
     let task = &draft.task(id).ok_or_else(missing)?.clone();
     if task.is_retiring() && request.desired != DesiredTask::Removed {
         return if named.is_retiring() { Err(missing().into()) } else { Ok(draft.finish()) };

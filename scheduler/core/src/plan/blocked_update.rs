@@ -61,14 +61,25 @@ impl Draft<'_> {
         }));
     }
 
-    /// Before a stop of services: a stopped replacement never gets ready, so the task that waits for it would keep running.
-    pub(super) fn take_back_unready_updates(&mut self, services: &[String]) {
+    /// Before a stop of the `is_meant` tasks. A stopped replacement never gets ready, so no task may keep waiting for it: an update is
+    /// taken back, and any other task that is meant goes.
+    pub(super) fn end_hand_overs(&mut self, is_meant: impl Fn(&Task) -> bool) {
         let (state, stack) = (self.state, self.stack.name.clone());
+        if !state.has_releases() {
+            return;
+        }
         self.take_back(pairs(state, &stack, |former| {
-            let is_meant = state.has_releases() && former.is_retiring() && services.contains(&former.service);
-            let next = is_meant.then(|| awaited_successor(state, former))??;
-            Some((next, format!("it was stopped before {} was ready", next.container_name)))
+            let next = former.is_retiring().then(|| awaited_successor(state, former))??;
+            (is_meant(former) || is_meant(next))
+                .then(|| (next, format!("it was stopped before {} was ready", next.container_name)))
         }));
+        for former in state.stack_tasks(&stack).filter(|it| it.is_retiring() && !it.lost && is_meant(it)) {
+            if self.task(&former.id).is_some_and(Task::is_retiring) {
+                self.task_mut(&former.id).hand_over = None;
+                let next = state.slot_replica(former).filter(|it| it.spares_former);
+                next.into_iter().for_each(|next| self.task_mut(&next.id).spares_former = false);
+            }
+        }
     }
 
     fn take_back(&mut self, pairs: Pairs) {

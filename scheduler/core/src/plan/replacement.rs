@@ -73,6 +73,9 @@ pub(crate) fn plan_slots(
     for slot in slots {
         let former = draft.slot_tasks(service, *slot).rfind(|task| task.is_replica());
         let Some(former) = former.cloned() else { continue };
+        // A paused task serves nothing, and no command could unpause it while it waits.
+        let is_paused = former.desired == DesiredTask::Paused && state.has_releases();
+        let succession = if is_paused && succession == Succession::Beside { Succession::TakesOver } else { succession };
         draft.retire(&former.id);
         let retired = draft.task_mut(&former.id);
         retired.hand_over = match succession {

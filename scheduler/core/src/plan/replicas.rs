@@ -132,7 +132,7 @@ fn keep_serving_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>, wante
     for next in
         state.service_tasks(&stack, desired.service).filter(|it| it.is_replica() && !it.is_ready() && !is_wanted(it))
     {
-        let serves = |it: &&Task| it.still_serves() && !it.lost;
+        let serves = |it: &&Task| it.still_serves() && !it.lost && (it.hand_over.is_some() || next.spares_former);
         let Some(former) = state.slot_tasks(&next.stack, &next.service, next.slot).filter(serves).rfind(is_wanted)
         else {
             continue;
