@@ -7,7 +7,7 @@ use orch_spec::request::{Fault, Goal, RequestResult};
 
 use super::Subject;
 use crate::prospect::{Awaited, Cause, Prospect};
-use crate::state::{AnonymousVolume, HandOver, NodeState, Rollout, RolloutState, State, Task, Volume, Wait};
+use crate::state::{AnonymousVolume, NodeState, Rollout, RolloutState, State, Task, Volume, Wait};
 
 /// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
 const READY_UPTIME_MS: u64 = 300;
@@ -57,9 +57,10 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
         let judgement = match subject.goal {
             _ if updating.contains(task.service.as_str()) => judge_in_update(subject, task, prospect),
             Goal::Created | Goal::Started | Goal::Ready if task.is_retiring() && !task.remove_ended => {
-                good_if(outlives_replacement(state, task))
+                // Its replacement is judged.
+                good_if(task.waiting.iter().any(Wait::is_for_successor))
             }
-            Goal::Created => judge_creation(task, prospect),
+            Goal::Created => judge_creation(state, task, prospect),
             Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
             Goal::Started | Goal::Ready if let Some(fault) = blocking_fault(subject, task, prospect) => {
                 Judgement::Bad(fault)
@@ -100,16 +101,6 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
     }
     faults.truncate(MAX_FAULTS);
     Verdict::Ended(if faults.is_empty() { RequestResult::REACHED } else { RequestResult::Failed(faults) })
-}
-
-/// Whether a task stays because the one that was started beside it has ended. That one is judged.
-fn outlives_replacement(state: &State, task: &Task) -> bool {
-    let next = state.slot_replica(task);
-    let has_failed = |next: &Task| !next.is_ready() && state.prospect(next).has_ended();
-    task.hand_over == Some(HandOver::Ready)
-        && task.hand_over_by.is_none()
-        && task.has_process()
-        && next.is_some_and(has_failed)
 }
 
 fn out_of_reach(state: &State, task: &Task) -> Judgement {
@@ -160,21 +151,40 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
 /// An update handles the failures of its tasks. But it waits for a failed dependency until its deadline, and only an update of that
 /// dependency would end this sooner.
 fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Judgement {
-    let is_new = task.is_replica() && subject.service(&task.service).is_some_and(|it| it.revision == task.revision);
-    let is_paused = |it: &Task| it.desired == DesiredTask::Paused && !it.is_ready();
-    let mut needed = subject.state.revision(task.revision).spec.depends_on.keys();
-    let may_recover = |name: &String| {
-        subject.service(name).is_some_and(|it| it.is_rolling())
-            && !subject.service_tasks(name).any(|it| subject.state.needs_closed_node(it) || is_paused(it))
-    };
-    let is_stuck = is_new
-        && matches!(prospect, Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::ClosedNode))
-        && !needed.any(may_recover);
-    start_fault(task, prospect).filter(|_| is_stuck).map_or(Judgement::Good, Judgement::Bad)
+    match prospect {
+        _ if !is_stuck(subject, task) => Judgement::Good,
+        _ if task.desired == DesiredTask::Paused => Judgement::Bad(paused(task)),
+        _ if needs_advancing_update(subject, task) => Judgement::Good,
+        _ => start_fault(task, prospect).map_or(Judgement::Good, Judgement::Bad),
+    }
+}
+
+/// Whether a new task of an update neither gets ready nor fails by itself.
+fn is_stuck(subject: Subject<'_>, task: &Task) -> bool {
+    let is_new = task.is_replica() && subject.service(&task.service).is_some_and(|it| it.generation <= task.generation);
+    let prospect = subject.state.prospect(task);
+    let is_blocked = matches!(prospect, Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::ClosedNode));
+    is_new && (is_blocked || task.desired == DesiredTask::Paused && !task.is_ready())
+}
+
+/// Whether a task depends, also by way of others, on a service whose update is not stuck.
+fn needs_advancing_update(subject: Subject<'_>, task: &Task) -> bool {
+    let (mut unseen, mut seen) = (vec![task.revision], BTreeSet::new());
+    while let Some(revision) = unseen.pop() {
+        for name in subject.state.revision(revision).spec.depends_on.keys().filter(|name| seen.insert(*name)) {
+            let Some(service) = subject.service(name) else { continue };
+            if service.is_rolling() && !subject.service_tasks(name).any(|it| is_stuck(subject, it)) {
+                return true;
+            }
+            unseen.push(service.revision);
+        }
+    }
+    false
 }
 
 /// `create` wants a container, whatever became of an earlier start.
-fn judge_creation(task: &Task, prospect: Prospect) -> Judgement {
+fn judge_creation(state: &State, task: &Task, prospect: Prospect) -> Judgement {
+    let prospect = if state.needs_closed_node(task) { Prospect::Never(Cause::ClosedNode) } else { prospect };
     match prospect {
         _ if !task.status.container.is_empty() => Judgement::Good,
         Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
@@ -214,11 +224,9 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
     if let Some(fault) = start_fault(task, prospect) {
         return Judgement::Bad(fault);
     }
-    let (status, name) = (&task.status, &task.container_name);
+    let status = &task.status;
     match (prospect, status.health) {
-        (Prospect::Runs, _) if task.desired == DesiredTask::Paused => {
-            Judgement::Bad(fault(task, format!("container {name} is paused")))
-        }
+        (Prospect::Runs, _) if task.desired == DesiredTask::Paused => Judgement::Bad(paused(task)),
         (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
         (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(unhealthy(task)),
         // A migration may still fail, also when the services behind it run already.
@@ -270,6 +278,10 @@ fn blocking_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Opti
     };
     let waits = |other: &Task| other.awaits_restart() && other.waiting.iter().any(Wait::is_for_siblings);
     fault.filter(|_| subject.state.has_releases() && subject.service_tasks(&task.service).any(waits))
+}
+
+fn paused(task: &Task) -> Fault {
+    fault(task, format!("container {} is paused", task.container_name))
 }
 
 fn unhealthy(task: &Task) -> Fault {
