@@ -24,6 +24,8 @@ mod fleet;
 mod leases;
 #[path = "core/oracle.rs"]
 mod oracle;
+#[path = "core/overlaps.rs"]
+mod overlaps;
 #[path = "core/ports.rs"]
 mod ports;
 #[path = "core/problems.rs"]

@@ -40,7 +40,7 @@ pub(crate) struct Fleet {
     pub(crate) ends: BTreeMap<String, i32>,
     /// Images whose containers exit at once with this code.
     pub(crate) broken: BTreeMap<String, i32>,
-    /// Services with failing health checks.
+    /// Services and images with failing health checks.
     pub(crate) sick: BTreeSet<String>,
     /// Nodes that do not confirm applied endpoints.
     pub(crate) mute: BTreeSet<NodeId>,
@@ -59,6 +59,15 @@ impl Fleet {
 
     /// The same with the rules of an older version.
     pub(crate) fn with_rules(nodes: usize, newest: u32) -> Self {
+        Self::create(nodes, newest, Some(ClusterSettings::default()))
+    }
+
+    /// The node `n1`, which is in no cluster.
+    pub(crate) fn single_host() -> Self {
+        Self::create(1, NEWEST, None)
+    }
+
+    fn create(nodes: usize, newest: u32, cluster: Option<ClusterSettings>) -> Self {
         let state = State::new("test-cluster");
         let mut fleet = Self {
             assignments: Assignments::new(&state),
@@ -74,7 +83,9 @@ impl Fleet {
             batches: false,
             batch: None,
         };
-        let _ = fleet.apply(Command::FormCluster(ClusterSettings::default()));
+        if let Some(settings) = cluster {
+            let _ = fleet.apply(Command::FormCluster(settings));
+        }
         let _ = fleet.apply(Command::Member(MemberChange::Rules { newest }));
         for number in 1..=nodes {
             fleet.join(&format!("n{number}"), &BTreeMap::new());
@@ -147,7 +158,9 @@ impl Fleet {
         for (id, request) in before.tracked.iter().filter(|(_, request)| request.result().is_some()) {
             assert!(self.state.tracked.get(id).is_none_or(|now| now == request), "a result has changed");
         }
-        drained_tasks_receive_no_connections(&before, self);
+        if self.state.is_cluster() {
+            drained_tasks_receive_no_connections(&before, self);
+        }
         let fresh = Assignments::new(&self.state);
         for node in self.state.nodes.keys() {
             assert_eq!(
@@ -352,7 +365,7 @@ impl Fleet {
                 next.finished_at = Some(self.clock);
             }
             DesiredTask::Running if lives && now.health == Health::Starting => {
-                let sick = self.sick.contains(&task.service);
+                let sick = self.sick.contains(&task.service) || self.sick.contains(&task.spec.image);
                 next.health = if sick { Health::Unhealthy } else { Health::Healthy };
             }
             DesiredTask::Paused if now.state == TaskState::Running => next.state = TaskState::Paused,

@@ -1,0 +1,186 @@
+//! Commands that overlap, on simulated nodes. The test of sequences does the same to the real executable, where it rarely hits one moment of an update.
+//!
+//! 1. Every request ends without a deadline of an update.
+//! 2. If the last command has succeeded, its goal holds when all work is over.
+//! 3. Whatever has happened, `up --wait` of a good file succeeds, and `down` removes the stack.
+//! 4. No container stays drained.
+
+#[path = "overlaps/operator.rs"]
+mod operator;
+
+use std::collections::BTreeMap;
+
+use orch_core::Task;
+use orch_spec::assignment::{DesiredTask, TaskState};
+use orch_spec::request::RequestResult;
+
+use self::operator::{FAULTS, StackFile, draw, operand, request};
+use crate::fleet::Fleet;
+
+/// Far longer than all updates of the stack take, and shorter than their deadline of ten minutes; milliseconds.
+const PATIENCE_MS: u64 = 120_000;
+
+struct Game {
+    fleet: Fleet,
+    file: StackFile,
+    /// The file at the last command.
+    sent_file: StackFile,
+    /// The commands since the last rest, with the IDs of their requests.
+    sent: Vec<(String, Option<u64>)>,
+}
+
+impl Game {
+    fn new(is_cluster: bool) -> Self {
+        let mut fleet = if is_cluster { Fleet::new(2) } else { Fleet::single_host() };
+        for node in Vec::from_iter(fleet.hosts.keys().cloned()) {
+            crate::protection::set_abilities(&mut fleet, node.as_str(), orch_spec::ingress::KEY);
+        }
+        fleet.broken.insert("broken".to_owned(), 1);
+        fleet.sick.insert("sick".to_owned());
+        fleet.ends.extend([("migrate".to_owned(), 0), ("seed".to_owned(), 0)]);
+        Self { fleet, file: StackFile::default(), sent_file: StackFile::default(), sent: Vec::new() }
+    }
+
+    fn step(&mut self, step: &str) -> Result<(), String> {
+        match (step, step.split_at(1)) {
+            ("cluster", _) => {}
+            ("rest", _) => return self.rest(),
+            ("version", _) => self.file.version += 1,
+            ("web-version", _) => self.file.web_version += 1,
+            ("repair", _) => self.file.features.retain(|it| !FAULTS.contains(&it.as_str())),
+            (_, ("+", feature)) => drop(self.file.features.insert(feature.to_owned())),
+            (_, ("-", feature)) => drop(self.file.features.remove(feature)),
+            _ if let Ok(count) = step.parse::<u8>() => (0..count).for_each(|_| _ = self.fleet.advance()),
+            _ => {
+                let Some((command, goal)) = request(&self.fleet, &self.file, step) else { return Ok(()) };
+                if let Ok(answer) = self.fleet.apply_with(command, goal).result {
+                    self.sent.push((step.to_owned(), answer.tracked));
+                    self.sent_file = self.file.clone();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets all work end, and checks the invariants.
+    fn rest(&mut self) -> Result<(), String> {
+        self.fleet.settle();
+        self.fleet.pass(PATIENCE_MS);
+        let (sent, state) = (std::mem::take(&mut self.sent), &self.fleet.state);
+        let record = |id: &Option<u64>| state.tracked.get(id.as_ref()?);
+        if let Some((step, _)) = sent.iter().find(|(_, id)| record(id).is_some_and(|it| it.result().is_none())) {
+            return Err(format!("a request does not end: `{step}`"));
+        }
+        if let Some(task) = state
+            .tasks
+            .values()
+            .find(|it| it.has_process() && it.draining.is_some_and(|it| it.deadline < self.fleet.clock))
+        {
+            return Err(format!("a container stays drained: {}", task.container_name));
+        }
+        let Some((step, result)) = sent.last().and_then(|(step, id)| Some((step, record(id)?.result()?))) else {
+            return Ok(());
+        };
+        let can_work = !FAULTS.iter().any(|it| self.sent_file.has(it))
+            && state.nodes.values().all(|it| it.takes_tasks())
+            && state.tasks.values().all(|it| it.desired != DesiredTask::Paused);
+        match result {
+            RequestResult::Reached { .. } if self.holds(step) => Ok(()),
+            RequestResult::Reached { .. } => Err(format!("a goal does not hold: `{step}`")),
+            _ if step == "up --wait" && can_work => Err(format!("a good file fails: {result:?}")),
+            _ => Ok(()),
+        }
+    }
+
+    /// What a user expects after a command has succeeded.
+    fn holds(&self, step: &str) -> bool {
+        let (state, file) = (&self.fleet.state, &self.sent_file);
+        let mut servers = ["db", "web"].into_iter().filter(|name| operand(step).is_none_or(|it| it == *name));
+        let mut tasks = servers.clone().flat_map(|name| self.fleet.tasks(name));
+        let has_started = |task: &Task| task.has_process() || task.status.exit_code == Some(1);
+        let is_of_file = |task: &Task| {
+            task.is_ready() && state.revision(task.revision).spec.labels["version"] == file.version.to_string()
+        };
+        match step.split(' ').next().unwrap_or_default() {
+            "stop" | "kill" => !tasks.any(Task::has_process),
+            "down" => tasks.next().is_none() && (step != "down" || state.stacks.is_empty()),
+            "rm" if step.contains("-s") => tasks.next().is_none(),
+            "start" | "restart" => tasks.all(has_started),
+            "rollback" => {
+                tasks.all(|it| it.is_ready() || matches!(it.desired, DesiredTask::Created | DesiredTask::Stopped))
+            }
+            "unpause" => tasks.all(|it| it.status.state != TaskState::Paused),
+            "up" if step == "up --wait" => {
+                tasks.clone().count() == 2 + usize::from(file.has("two-webs")) && tasks.all(is_of_file)
+            }
+            "up" => servers.all(|name| self.fleet.tasks(name).into_iter().any(has_started)),
+            _ => true,
+        }
+    }
+
+    fn play(&mut self, steps: &[String]) -> Result<(), String> {
+        let recovery = ["rest", "repair", "activate n1", "unpause", "rest", "up --wait", "rest"];
+        steps.iter().map(String::as_str).chain(recovery).try_for_each(|step| self.step(step))?;
+        if !self.holds("up --wait") {
+            return Err("the stack does not recover: `up --wait`".to_owned());
+        }
+        ["down", "rest"].into_iter().try_for_each(|step| self.step(step))
+    }
+
+    fn describe(&self) -> String {
+        let state = &self.fleet.state;
+        let tasks = state.tasks.values().map(|it| {
+            let waits = Vec::from_iter(it.waiting.iter().map(|it| &it.text));
+            let facts = (it.generation, it.desired, it.hand_over, it.status.state, state.prospect(it));
+            format!("\n  {} {facts:?} {waits:?}", it.container_name)
+        });
+        let services = state.stacks.values().flat_map(|it| &it.services);
+        let updates = services.filter_map(|(name, it)| Some((name, it.rollout.as_ref()?)));
+        tasks.chain(updates.map(|(name, it)| format!("\n  {name}: {:?} {}", it.state, it.message))).collect()
+    }
+}
+
+/// What a sequence finds, with the state at that point. The text before the first colon names the invariant.
+fn finding(steps: &[String]) -> Option<String> {
+    let play = || {
+        let mut game = Game::new(steps.iter().any(|it| it == "cluster"));
+        game.play(steps).err().map(|text| text + &game.describe())
+    };
+    std::panic::catch_unwind(play)
+        .unwrap_or_else(|panic| Some(format!("a panic {:?}:", panic.downcast_ref::<String>())))
+}
+
+/// Drops each step without which the same invariant is broken.
+fn shrink(mut steps: Vec<String>, mut found: String) -> (String, String) {
+    loop {
+        let count = steps.len();
+        for place in (0..count).rev() {
+            let fewer = [&steps[..place], &steps[place + 1..]].concat();
+            if let Some(text) = finding(&fewer).filter(|it| it.split(':').next() == found.split(':').next()) {
+                (steps, found) = (fewer, text);
+            }
+        }
+        if steps.len() == count {
+            return (steps.join("; "), found);
+        }
+    }
+}
+
+fn report(findings: impl Iterator<Item = (String, String)>) {
+    let texts = Vec::from_iter(BTreeMap::from_iter(findings).iter().map(|(steps, text)| format!("> {steps}\n{text}")));
+    assert!(texts.is_empty(), "\n{}", texts.join("\n"));
+}
+
+#[test]
+fn overlapping_commands_end_and_leave_a_stack_that_up_repairs() {
+    let seeds = std::env::var("ORCH_OVERLAPS").unwrap_or_else(|_| "0+200".to_owned());
+    let (first, count) = seeds.split_once('+').expect("FIRST+COUNT");
+    let sequences = (first.parse().expect("a number")..).take(count.parse().expect("a number")).map(draw);
+    report(sequences.filter_map(|steps| finding(&steps).map(|found| shrink(steps, found))).take(40));
+}
+
+#[test]
+fn former_overlaps_stay_repaired() {
+    let play = |line: &str| Some((line.to_owned(), finding(&Vec::from_iter(line.split("; ").map(str::to_owned)))?));
+    report(include_str!("overlaps/findings.txt").lines().filter_map(play));
+}
