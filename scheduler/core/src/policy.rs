@@ -13,7 +13,7 @@ use crate::state::{Release, Revision, State};
 
 impl State {
     /// The services of a stack's last release that `down` has removed.
-    fn down_services<'s>(&'s self, stack: &'s str) -> impl Iterator<Item = (&'s str, &'s Revision)> {
+    pub(crate) fn down_services<'s>(&'s self, stack: &'s str) -> impl Iterator<Item = (&'s str, &'s Revision)> {
         let last = self.releases.get(stack).and_then(|it| it.present().filter(|last| last.number == it.count));
         let is_down = move |name| self.stacks.get(stack).is_none_or(|it| !it.services.contains_key(name));
         let down = last.into_iter().flat_map(|it| &it.services).filter(move |(name, _)| is_down(*name));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
 use crate::rules;
-use crate::state::State;
+use crate::state::{Stack, State};
 
 /// The sources of the writable bind mounts of a service.
 pub fn writable_binds(service: &ServiceSpec) -> impl Iterator<Item = &String> {
@@ -16,6 +16,12 @@ pub fn writable_binds(service: &ServiceSpec) -> impl Iterator<Item = &String> {
 }
 
 impl State {
+    /// The writable bind mounts of a stack, also of the services that `down` has removed beside others.
+    fn binds_of<'s>(&'s self, stack: &'s Stack) -> impl Iterator<Item = &'s String> {
+        let deployed = stack.services.values().map(|it| &**self.revision(it.revision));
+        deployed.chain(self.down_services(&stack.name).map(|(_, it)| it)).flat_map(|it| writable_binds(&it.spec))
+    }
+
     /// The writable bind mounts of a stack's original and copies that it may not share, each with its stack.
     pub fn reserved_binds(&self, spec: &StackSpec) -> BTreeSet<(String, String)> {
         if self.stacks.get(&spec.name).is_some_and(|stack| stack.data.shares_binds) {
@@ -23,10 +29,9 @@ impl State {
         }
         let original = spec.copy.as_ref().map_or(&spec.name, |copy| &copy.original);
         let others = self.stacks.values().filter(|it| it.name != spec.name && self.original_of(&it.name) == original);
-        let binds = others.filter(|other| spec.copy.is_some() || !other.data.shares_binds).flat_map(|other| {
-            let paths = other.services.values().flat_map(|it| writable_binds(&self.revision(it.revision).spec));
-            paths.map(|path| (path.clone(), other.name.clone()))
-        });
+        let binds = others
+            .filter(|other| spec.copy.is_some() || !other.data.shares_binds)
+            .flat_map(|other| self.binds_of(other).map(|path| (path.clone(), other.name.clone())));
         let kept = self.kept_binds.get(original).filter(|_| spec.copy.is_some() && !self.stacks.contains_key(original));
         binds.chain(kept.into_iter().flatten().map(|path| (path.clone(), original.clone()))).collect()
     }
@@ -37,8 +42,7 @@ impl State {
         else {
             return;
         };
-        let paths = stack.services.values().flat_map(|it| writable_binds(&self.revision(it.revision).spec));
-        let paths: BTreeSet<String> = paths.cloned().collect();
+        let paths: BTreeSet<String> = self.binds_of(stack).cloned().collect();
         if !keeps_data {
             self.kept_binds.remove(name);
         } else if !paths.is_empty() {
