@@ -3,8 +3,9 @@
 //! A *tool* is such a service with a profile. It may reset data, so only a user's request runs it.
 
 use orch_spec::assignment::{DesiredTask, TaskState};
-use orch_spec::model::RestartCondition;
+use orch_spec::model::{RestartCondition, StackSpec};
 
+use crate::prospect::Prospect;
 use crate::state::{Release, Revision, Service, Stack, State, Task};
 
 /// A container that has run longer counts as a server, unless its file says otherwise; milliseconds.
@@ -24,8 +25,15 @@ impl Revision {
 }
 
 impl State {
+    /// Whether a task was meant to exit, and has done so by itself, with success.
+    pub(crate) fn has_completed(&self, task: &Task) -> bool {
+        task.desired == DesiredTask::Running
+            && self.prospect(task) == Prospect::Finished(Some(0))
+            && self.is_one_shot(task)
+    }
+
     /// Whether a task that has exited was meant to. A server exits with success, too, when its host shuts down, and a rollback must start it.
-    pub(crate) fn is_one_shot(&self, task: &Task) -> bool {
+    fn is_one_shot(&self, task: &Task) -> bool {
         let revision = self.revision(task.revision);
         let run_ms =
             task.status.finished_at.zip(task.status.started_at).map_or(0, |(end, start)| end.saturating_sub(start));
@@ -72,9 +80,25 @@ impl State {
             && !is_needed()
     }
 
+    /// The services of a snapshot that have since shown themselves to be tools. They still ran when it was taken.
+    pub(crate) fn later_known_tools(&self, stack: &str, spec: &StackSpec) -> Vec<String> {
+        let Some(releases) = self.releases.get(stack) else { return Vec::new() };
+        let is_tool = |name: &&String| {
+            let has_completed = |it: &Task| it.is_replica() && self.has_completed(it);
+            !spec.services[*name].profiles.is_empty()
+                && spec.services.values().all(|it| !it.depends_on.contains_key(*name))
+                && (self.service_tasks(stack, name).any(has_completed)
+                    || releases.kept.iter().any(|it| it.completed.contains(*name)))
+        };
+        spec.services.keys().filter(is_tool).cloned().collect()
+    }
+
     /// Before a change of a stack: notes the services with a profile that run.
     pub(crate) fn note_running_profiles(&mut self, name: &str, now_ms: u64) {
-        let Some(stack) = self.stacks.get(name).filter(|it| it.removing.is_none()) else { return };
+        // A second plan of this entry would find the services of the next release.
+        let Some(stack) = self.stacks.get(name).filter(|it| it.removing.is_none() && it.changed < self.index) else {
+            return;
+        };
         let is_server = |(service, record): (&String, &Service)| {
             let revision = Some(self.revision(record.revision))
                 .filter(|it| !it.spec.profiles.is_empty() && !it.spec.deploy.mode.is_job())?;

@@ -10,13 +10,11 @@ mod way_back;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::DesiredTask;
 use orch_spec::request::{Action, Effect, Goal, RequestResult};
 
 pub use self::way_back::Undo;
 use crate::command::{ApplyStack, Command, DataCommand, Entry, PutService, RestoreStack, RestoreTarget, UpOptions};
 use crate::operation::{Answer, Changes, Moment, Targets};
-use crate::prospect::Prospect;
 use crate::rules;
 use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Service, Stack, State, Task, Timer};
 
@@ -372,12 +370,8 @@ impl State {
     /// Before a change of a stack: notes the one-shots of its present release that have completed.
     pub(crate) fn note_completed(&mut self, name: &str) {
         let is_completed = |(service, record): &(&String, &Service)| {
-            let has_completed = |task: &Task| {
-                (task.desired, task.revision) == (DesiredTask::Running, record.revision)
-                    && self.prospect(task) == Prospect::Finished(Some(0))
-            };
             let mut tasks = self.service_tasks(name, service).filter(|task| task.is_replica()).peekable();
-            tasks.peek().is_some() && tasks.all(|task| has_completed(task) && self.is_one_shot(task))
+            tasks.peek().is_some() && tasks.all(|task| task.revision == record.revision && self.has_completed(task))
         };
         let services = self.stacks.get(name).into_iter().flat_map(|stack| &stack.services);
         let completed = Vec::from_iter(services.filter(is_completed).map(|(service, _)| service.clone()));

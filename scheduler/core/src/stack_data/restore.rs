@@ -131,7 +131,11 @@ impl State {
             RestoreTarget::Up(request) => ((**request).clone(), None),
             RestoreTarget::Stack { name, equal_images, folders, .. } => {
                 let mut content = match self.stacks.get(name) {
-                    _ if target.takes_specification(source) => (*source.content).clone(),
+                    _ if target.takes_specification(source) => {
+                        let mut content = (*source.content).clone();
+                        content.failed_tools.extend(self.later_known_tools(name, &content.spec));
+                        content
+                    }
                     Some(stack) => {
                         let mut content = self.serving_content(stack);
                         // Tools that have ended are not run again, and stay services of the stack.

@@ -129,3 +129,24 @@ fn run_leaves_a_dependency_its_protections() {
         assert_eq!(deployed(&fleet), before);
     }
 }
+
+#[test]
+fn restore_does_not_run_a_tool_that_ran_during_its_snapshot() {
+    for case @ (has_exited, is_down) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut fleet = fleet();
+        let mut spec =
+            crate::world::stack("web", "{services: {tool: {image: a, volumes: ['data:/d']}}, volumes: {data: {}}}");
+        spec.services.values_mut().for_each(|it| it.profiles = ["tools".to_owned()].into());
+        fleet.up(&spec.into()).expect("it is accepted");
+        fleet.settle();
+        snapshot(&mut fleet, "during");
+        fleet.ends.extend(has_exited.then(|| ("tool".to_owned(), 0)));
+        fleet.settle();
+        if is_down {
+            down(&mut fleet, false);
+        }
+        restore(&mut fleet, "during");
+        let starts = fleet.tasks("tool").iter().any(|it| it.desired == orch_spec::assignment::DesiredTask::Running);
+        assert_eq!(starts, !has_exited, "{case:?}");
+    }
+}
