@@ -183,9 +183,15 @@ impl<'s> Draft<'s> {
     pub(crate) fn finish_unattended(mut self) -> Planned {
         let removed = self.records.tasks.values().filter(|task| task.is_retiring());
         let removed = removed.filter_map(|task| self.state.tasks.get(&task.id)).filter(|task| task.is_replica());
-        let passed_over = removed.filter(|task| self.state.serving_predecessor(task).is_some());
-        for id in passed_over.map(|task| task.id.clone()).collect::<Vec<_>>() {
-            self.task_mut(&id).is_passed_over = true;
+        for task in Vec::from_iter(removed) {
+            if self.state.serving_predecessor(task).is_some() {
+                self.task_mut(&task.id).is_passed_over = true;
+            }
+            if self.state.has_releases() && !self.slot_tasks(&task.service, task.slot).any(Task::is_replica) {
+                // They must not wait for the task that a later plan gives their slot.
+                let slot = self.state.slot_tasks(&task.stack, &task.service, task.slot);
+                slot.filter(|it| it.hand_over.is_some()).for_each(|it| self.task_mut(&it.id).hand_over = None);
+            }
         }
         self.records.stack = Some(self.stack);
         self.plan.break_circles();

@@ -73,9 +73,21 @@ pub(crate) fn plan_slots(
     for slot in slots {
         let former = draft.slot_tasks(service, *slot).rfind(|task| task.is_replica());
         let Some(former) = former.cloned() else { continue };
-        // A paused task serves nothing, and no command could unpause it while it waits.
-        let is_paused = former.desired == DesiredTask::Paused && state.has_releases();
-        let succession = if is_paused && succession == Succession::Beside { Succession::TakesOver } else { succession };
+        let leftovers = || state.slot_tasks(stack, service, *slot).filter(|it| it.hand_over.is_some());
+        let is_paused =
+            former.desired == DesiredTask::Paused || leftovers().any(|it| it.assigned == Some(DesiredTask::Paused));
+        let succession = match succession {
+            _ if !state.has_releases() => succession,
+            // Its stop must not wait for a replacement.
+            _ if former.is_kept_stopped() => Succession::After,
+            // It serves nothing, and no command could unpause it while it waits.
+            Succession::Beside if is_paused => Succession::TakesOver,
+            _ => succession,
+        };
+        if succession == Succession::Beside && state.has_releases() {
+            // An interrupted update with `stop-first` has left them.
+            leftovers().for_each(|it| draft.task_mut(&it.id).hand_over = Some(HandOver::Ready));
+        }
         draft.retire(&former.id);
         let retired = draft.task_mut(&former.id);
         retired.hand_over = match succession {
@@ -99,6 +111,8 @@ pub(crate) fn plan_slots(
                 // A paused container would never become ready.
                 desired: match former.desired {
                     DesiredTask::Paused if state.follows(rules::REQUEST_RESULTS) => DesiredTask::Running,
+                    // A task that is stopped from its beginning would get no container.
+                    DesiredTask::Stopped if state.has_releases() => DesiredTask::Created,
                     desired => desired,
                 },
                 ungated: former.ungated,
