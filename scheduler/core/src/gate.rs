@@ -620,6 +620,12 @@ fn readiness(
                 found = Readiness::Failed(format!("{DEPENDENCY_FAILURE}container {why}"));
                 break;
             }
+            Readiness::Waiting(_)
+                if !is_outdated && !task.blocked.is_empty() && state.follows(rules::REQUEST_RESULTS) =>
+            {
+                found = Readiness::Failed(task.blocked.clone());
+                break;
+            }
             Readiness::Waiting(_) if state.needs_closed_node(task) && state.follows(rules::REQUEST_RESULTS) => {
                 found = Readiness::Failed(format!(
                     "{DEPENDENCY_FAILURE}container {} has {}",

@@ -74,7 +74,8 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
             Goal::Paused => good_if(task.status.state == TaskState::Paused || prospect.has_ended()),
             Goal::Unpaused => good_if(task.status.state != TaskState::Paused),
             Goal::Stopped | Goal::Exited(_) => good_if(prospect.has_ended()),
-            Goal::Removed => good_if(!task.is_retiring()),
+            // One that has a replacement belongs to a later update.
+            Goal::Removed => good_if(!task.is_retiring() || task.waiting.iter().any(Wait::is_for_successor)),
         };
         match judgement {
             Judgement::Good => {}
@@ -226,7 +227,7 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
     }
     let status = &task.status;
     match (prospect, status.health) {
-        (Prospect::Runs, _) if task.desired == DesiredTask::Paused => Judgement::Bad(paused(task)),
+        (Prospect::Runs | Prospect::MayRun, _) if task.desired == DesiredTask::Paused => Judgement::Bad(paused(task)),
         (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
         (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(unhealthy(task)),
         // A migration may still fail, also when the services behind it run already.
