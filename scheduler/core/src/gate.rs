@@ -340,6 +340,10 @@ fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
     if task.assigned.is_none() {
         gate.waiting = check_creation(state, task);
         if !gate.waiting.is_empty() {
+            let mut owners = dependency::namespace_services(&state.revision(task.revision).spec);
+            if state.tracks_requests() && owners.any(|name| state.service_tasks(&task.stack, name).next().is_none()) {
+                gate.blocked = lost_owner(None).unwrap_or_default();
+            }
             return gate;
         }
     }

@@ -141,6 +141,8 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
             RolloutState::Completed | RolloutState::RolledBack => continue,
             RolloutState::Updating | RolloutState::RollingBack => {
                 updating.insert(name.as_str());
+                let new = rollout.replacements.values().filter_map(|it| subject.state.tasks.get(&it.task));
+                faults.extend(new.filter(|it| it.desired == DesiredTask::Paused && !it.is_ready()).map(paused));
                 continue;
             }
         };
@@ -152,12 +154,9 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
 /// An update handles the failures of its tasks. But it waits for a failed dependency until its deadline, and only an update of that
 /// dependency would end this sooner.
 fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Judgement {
-    match prospect {
-        _ if !is_stuck(subject, task) => Judgement::Good,
-        _ if task.desired == DesiredTask::Paused => Judgement::Bad(paused(task)),
-        _ if needs_advancing_update(subject, task) => Judgement::Good,
-        _ => start_fault(task, prospect).map_or(Judgement::Good, Judgement::Bad),
-    }
+    let fault =
+        start_fault(task, prospect).filter(|_| is_stuck(subject, task) && !needs_advancing_update(subject, task));
+    fault.map_or(Judgement::Good, Judgement::Bad)
 }
 
 /// Whether a new task of an update neither gets ready nor fails by itself.
@@ -185,7 +184,11 @@ fn needs_advancing_update(subject: Subject<'_>, task: &Task) -> bool {
 
 /// `create` wants a container, whatever became of an earlier start.
 fn judge_creation(state: &State, task: &Task, prospect: Prospect) -> Judgement {
-    let prospect = if state.needs_closed_node(task) { Prospect::Never(Cause::ClosedNode) } else { prospect };
+    let prospect = match prospect {
+        _ if state.needs_closed_node(task) => Prospect::Never(Cause::ClosedNode),
+        _ if task.assigned.is_none() && !task.blocked.is_empty() => Prospect::Never(Cause::Blocked),
+        _ => prospect,
+    };
     match prospect {
         _ if !task.status.container.is_empty() => Judgement::Good,
         Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
@@ -331,7 +334,13 @@ fn lost_services(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
 /// A job that took too long has stopped tasks, which are no failures by themselves.
 fn late_jobs(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
     let services = subject.open.targets.services.iter().filter(move |_| *subject.goal == Goal::Ready);
-    let runs = services.filter_map(move |name| subject.service(name)?.run.as_ref());
+    // A way back may have given it completed tasks since its last run.
+    let has_completed = move |name: &&String| {
+        let mut replicas = subject.service_tasks(name).filter(|it| it.is_replica()).peekable();
+        replicas.peek().is_some() && replicas.all(|it| subject.state.has_completed(it))
+    };
+    let runs =
+        services.filter(move |name| !has_completed(name)).filter_map(move |name| subject.service(name)?.run.as_ref());
     runs.filter(|run| !run.error.is_empty()).map(|run| Fault::new(format!("job {} {}", run.job, run.error)))
 }
 
