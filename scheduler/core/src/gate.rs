@@ -436,7 +436,9 @@ fn must_wait_for_replicas(state: &State, task: &Task, cache: &mut Cache, gate: &
         return false;
     }
     let mut unavailable = doubtful.unavailable(state, stack, service);
-    unavailable.tolerate(state, &rollout.failed);
+    if rollout.state.is_active() || !state.has_releases() {
+        unavailable.tolerate(state, &rollout.failed);
+    }
     let Some(other) = unavailable.slots.values().next().filter(|_| unavailable.slots.len() >= width) else {
         return false;
     };

@@ -68,6 +68,10 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
         state.set_timer(at, Timer::Rollout { stack: stack.to_owned(), service: name.to_owned() });
     }
     if rollout != before {
+        // The gate asks which failures an update tolerates.
+        acted |= state.has_releases()
+            && !rollout.failed.is_empty()
+            && (&rollout.failed, rollout.state) != (&before.failed, before.state);
         let has_turned_back = before.former.is_some() && rollout.former.is_none();
         enter(state, moment, stack, name, rollout, changes);
         if has_turned_back && state.follows(rules::ADMISSION) {
@@ -173,6 +177,8 @@ fn failure(state: &State, task: &Task) -> Option<String> {
     match status.state {
         TaskState::Failed if status.error.is_empty() => Some("failed to start".to_owned()),
         TaskState::Failed => Some(format!("failed to start: {}", status.error)),
+        // A user has stopped it, and starts it again.
+        TaskState::Exited if state.has_releases() && task.awaits_restart() => None,
         TaskState::Exited if completes_by_exit && status.exit_code == Some(0) => None,
         TaskState::Exited => Some(format!("exited{code}")),
         TaskState::Restarting => Some(format!("exited{code} and is restarting")),
