@@ -1,6 +1,6 @@
 //! Commands that overlap, on simulated nodes. The test of sequences does the same to the real executable, where it rarely hits one moment of an update.
 //!
-//! 1. Every request ends without a deadline of an update.
+//! 1. Every request ends without a deadline of an update, once all nodes are up.
 //! 2. If the last command has succeeded, its goal holds when all work is over.
 //! 3. Whatever has happened, `up --wait` of a good file succeeds, and `down` removes the stack.
 //! 4. No container stays drained.
@@ -10,7 +10,7 @@ mod operator;
 
 use std::collections::BTreeMap;
 
-use orch_core::Task;
+use orch_core::{NodeState, Task};
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::request::RequestResult;
 
@@ -45,6 +45,8 @@ impl Game {
         match (step, step.split_at(1)) {
             ("cluster", _) => {}
             ("rest", _) => return self.rest(),
+            ("lose n2", _) => self.link(NodeState::Down),
+            ("return n2", _) => self.link(NodeState::Ready),
             ("version", _) => self.file.version += 1,
             ("web-version", _) => self.file.web_version += 1,
             ("repair", _) => self.file.features.retain(|it| !FAULTS.contains(&it.as_str())),
@@ -62,10 +64,21 @@ impl Game {
         Ok(())
     }
 
+    /// Disconnects or connects the second node. The last command then no longer answers for the state.
+    fn link(&mut self, state: NodeState) {
+        let Some(host) = self.fleet.hosts.get_mut(&"n2".into()) else { return };
+        host.linked = state == NodeState::Ready;
+        self.fleet.observe("n2", state);
+        self.sent.push((String::new(), None));
+    }
+
     /// Lets all work end, and checks the invariants.
     fn rest(&mut self) -> Result<(), String> {
         self.fleet.settle();
         self.fleet.pass(PATIENCE_MS);
+        if self.fleet.state.nodes.values().any(|it| it.state != NodeState::Ready) {
+            return Ok(());
+        }
         let (sent, state) = (std::mem::take(&mut self.sent), &self.fleet.state);
         let record = |id: &Option<u64>| state.tracked.get(id.as_ref()?);
         if let Some((step, _)) = sent.iter().find(|(_, id)| record(id).is_some_and(|it| it.result().is_none())) {
@@ -119,7 +132,7 @@ impl Game {
     }
 
     fn play(&mut self, steps: &[String]) -> Result<(), String> {
-        let recovery = ["rest", "repair", "activate n1", "unpause", "rest", "up --wait", "rest"];
+        let recovery = ["return n2", "rest", "repair", "activate n1", "unpause", "rest", "up --wait", "rest"];
         steps.iter().map(String::as_str).chain(recovery).try_for_each(|step| self.step(step))?;
         if !self.holds("up --wait") {
             return Err("the stack does not recover: `up --wait`".to_owned());

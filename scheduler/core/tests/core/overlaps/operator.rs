@@ -45,6 +45,8 @@ const COMMANDS: &[&str] = &[
     "service-rollback S",
     "drain n1",
     "activate n1",
+    "lose n2",
+    "return n2",
     "version; create",
     "scale 1",
 ];
