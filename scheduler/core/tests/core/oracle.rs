@@ -477,7 +477,11 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
         // A task that was ready and is being replaced in the same entry still exists.
         let made = |task: &Task| task.status.state >= TaskState::Created && task.status.state < TaskState::Exited;
         let unwanted = !others.iter().any(|task| task.is_replica());
-        let fit = unwanted || others.iter().any(|task| task.is_ready() || made(task));
+        // Its replacement was created, and is lost with it.
+        let is_lost_with_it = |task: &Task| is_down && task.is_replica() && task.node == former.node && made(task);
+        let fit = unwanted
+            || before.slot_tasks(&former.stack, &former.service, former.slot).any(is_lost_with_it)
+            || others.iter().any(|task| task.is_ready() || made(task));
         assert!(fit, "{} was stopped before its replacement was ready", former.container_name);
     }
 }
