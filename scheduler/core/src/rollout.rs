@@ -17,7 +17,7 @@ use crate::pre_update;
 use crate::rights::Bound;
 use crate::rules;
 use crate::state::{
-    Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer,
+    Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer, Wait,
 };
 
 /// An update of so many slots at a time starts further ones in groups: each start plans and places with a look at all
@@ -336,8 +336,13 @@ fn outdated_slots(state: &State, stack: &str, name: &str) -> Vec<u32> {
         state.service_tasks(stack, name).filter(|task| task.is_replica() && task.generation < service.generation);
     let is_retried =
         |task: &Task| state.has_releases() && task.revision == service.revision && task.image_id == service.image_id;
-    let mut slots: Vec<_> =
-        out_of_date.map(|task| (availability::is_available(state, task), !is_retried(task), task.slot)).collect();
+    // A task that an earlier update has yet to replace may serve in its place.
+    let is_served = |task: &Task| {
+        let is_available = |it| availability::is_available(state, it);
+        availability::is_available(state, task)
+            || state.has_releases() && state.slot_tasks(stack, name, task.slot).any(is_available)
+    };
+    let mut slots: Vec<_> = out_of_date.map(|task| (is_served(task), !is_retried(task), task.slot)).collect();
     slots.sort();
     slots.into_iter().map(|(.., slot)| slot).collect()
 }
@@ -350,6 +355,9 @@ fn select_slots(state: &State, stack: &str, name: &str, rollout: &mut Rollout, c
     }
     let width = rollout.rules.parallelism as usize;
     let free = width.saturating_sub(rollout.replacements.len() + rollout.pauses.len());
+    if width > 0 && free == 0 && state.has_releases() {
+        return blocking_slots(state, stack, name, rollout);
+    }
     let is_wide = width >= MIN_GROUPED_PARALLELISM && state.has_batches();
     // Free slots wait for a larger number that are about to follow them.
     let new_tasks = rollout.replacements.values().filter_map(|it| state.tasks.get(&it.task));
@@ -388,6 +396,21 @@ fn select_slots(state: &State, stack: &str, name: &str, rollout: &mut Rollout, c
         }
     }
     chosen
+}
+
+/// The outdated slots whose replicas have failed, if all replacements in progress wait for them. Only this update can repair them.
+fn blocking_slots(state: &State, stack: &str, name: &str, rollout: &Rollout) -> Vec<u32> {
+    let is_held = |replacement: &SlotReplacement| {
+        let former = state.tasks.get(&replacement.task).and_then(|task| crate::place::replaced(state, task));
+        former.is_some_and(|it| it.waiting.iter().any(Wait::is_for_siblings))
+    };
+    if rollout.replacements.is_empty() || !rollout.replacements.values().all(is_held) {
+        return Vec::new();
+    }
+    let has_failed = |slot: &u32| {
+        state.slot_tasks(stack, name, *slot).all(|task| !task.is_ready() && failure(state, task).is_some())
+    };
+    outdated_slots(state, stack, name).into_iter().filter(has_failed).take(rollout.rules.parallelism as usize).collect()
 }
 
 /// Replaces all tasks of a job at once. With `max_concurrent` the new tasks wait for the old ones, so these must not wait for them.
