@@ -268,6 +268,10 @@ fn missing_replacement(state: &State, task: &Task) -> Option<Wait> {
     }
     // Without a next task, the slot is no longer wanted.
     let next = state.slot_replica(task)?;
+    // Its node has returned after a user's stop.
+    if task.lost && next.is_kept_stopped() && !state.is_on_down_node(task) && state.has_releases() {
+        return None;
+    }
     let (is_done, event) = match hand_over {
         HandOver::Prepared => (is_prepared(next), "be created"),
         HandOver::Ready => (next.is_ready(), "be ready"),

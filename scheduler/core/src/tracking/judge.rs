@@ -192,6 +192,9 @@ fn judge_creation(state: &State, task: &Task, prospect: Prospect) -> Judgement {
     match prospect {
         _ if !task.status.container.is_empty() => Judgement::Good,
         Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
+        Prospect::Never(Cause::Unwanted) if task.desired == DesiredTask::Stopped => {
+            Judgement::Bad(fault(task, format!("container {} was stopped before it was created", task.container_name)))
+        }
         _ => start_fault(task, prospect).map_or(Judgement::Waiting, Judgement::Bad),
     }
 }
