@@ -294,7 +294,9 @@ fn begin_rollout(
     let total = u32::try_from(rolled.len()).unwrap_or(u32::MAX);
     record.rollout = Some(Rollout { started_at, begun, rules, total, former, ..Rollout::default() });
     let in_turn: BTreeSet<&TaskId> = rolled.iter().map(|(id, _)| id).collect();
-    for (id, _) in present.iter().filter(|(id, _)| !in_turn.contains(id)) {
+    // Also those that this plan has just recreated.
+    let planned = if draft.state.has_releases() { draft.replicas_of(desired.service) } else { Vec::new() };
+    for id in present.iter().map(|(id, _)| id).chain(&planned).filter(|id| !in_turn.contains(id)) {
         if draft.task(id).is_some_and(Task::is_replica) {
             draft.task_mut(id).generation = generation;
         }
