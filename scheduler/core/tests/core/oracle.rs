@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use orch_core::{Availability, Command, Explanation, HandOver, NodeState, State, Task, Usage};
 use orch_spec::assignment::{DesiredTask, NodeId, NodeReport, TaskId, TaskState};
+use orch_spec::request::{Action, Effect};
 use serde::Serialize;
 
 /// Maximum number of former specifications of a service.
@@ -457,7 +458,9 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
         let removed = former.node.as_ref().is_none_or(|node| !state.nodes.contains_key(node));
         let late = former.hand_over_by.is_some_and(|by| by <= state.time);
         // A command that removes everything at once was given.
-        let called_off = state.tasks.get(&former.id).is_some_and(|task| task.hand_over.is_none());
+        let is_killed =
+            matches!(command, Command::Change { change, .. } if matches!(change.effect, Effect::Act(Action::Kill, _)));
+        let called_off = state.tasks.get(&former.id).map_or(is_killed, |task| task.hand_over.is_none());
         // The rollout of a service that has become a job replaces all tasks at once: the job's tasks may have to wait for their end.
         let is_job = |state: &State, revision| state.revision(revision).spec.deploy.mode.is_job();
         let [old, new] = [before, state].map(|state| state.stacks.get(&former.stack)?.services.get(&former.service));
