@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::assignment::{DesiredTask, Health, TaskId, TaskState};
 
-use crate::state::{NodeState, State, Task, state_word};
+use crate::state::{NodeState, State, Task, Wait, state_word};
 
 /// How long an unavailable replica delays restarts and updates of others, milliseconds: as long as the replacement of a slot may take. It
 /// guarantees that every restart and update ends.
@@ -117,6 +117,12 @@ fn unavailable_reason(state: &State, task: &Task) -> String {
 }
 
 impl State {
+    /// Whether the task that this one takes over from may not stop, because other replicas are unavailable.
+    pub(crate) fn waits_for_replicas(&self, task: &Task) -> bool {
+        let former = task.takes_over.as_ref().and_then(|id| self.tasks.get(id));
+        former.is_some_and(|it| it.waiting.iter().any(Wait::is_for_siblings))
+    }
+
     /// Records since when a task has been unavailable. Must run on every change, before other tasks are evaluated.
     pub(crate) fn refresh_availability(&mut self, id: &TaskId) {
         let time = self.time;

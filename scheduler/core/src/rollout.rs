@@ -17,7 +17,7 @@ use crate::pre_update;
 use crate::rights::Bound;
 use crate::rules;
 use crate::state::{
-    Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer, Wait,
+    Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer,
 };
 
 /// An update of so many slots at a time starts further ones in groups: each start plans and places with a look at all
@@ -400,10 +400,7 @@ fn select_slots(state: &State, stack: &str, name: &str, rollout: &mut Rollout, c
 
 /// The outdated slots whose replicas have failed, if all replacements in progress wait for them. Only this update can repair them.
 fn blocking_slots(state: &State, stack: &str, name: &str, rollout: &Rollout) -> Vec<u32> {
-    let is_held = |replacement: &SlotReplacement| {
-        let former = state.tasks.get(&replacement.task).and_then(|task| crate::place::replaced(state, task));
-        former.is_some_and(|it| it.waiting.iter().any(Wait::is_for_siblings))
-    };
+    let is_held = |it: &SlotReplacement| state.tasks.get(&it.task).is_some_and(|task| state.waits_for_replicas(task));
     if rollout.replacements.is_empty() || !rollout.replacements.values().all(is_held) {
         return Vec::new();
     }

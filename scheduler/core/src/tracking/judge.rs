@@ -141,14 +141,28 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
             RolloutState::Completed | RolloutState::RolledBack => continue,
             RolloutState::Updating | RolloutState::RollingBack => {
                 updating.insert(name.as_str());
-                let new = rollout.replacements.values().filter_map(|it| subject.state.tasks.get(&it.task));
-                faults.extend(new.filter(|it| it.desired == DesiredTask::Paused && !it.is_ready()).map(paused));
+                faults.extend(holding_faults(subject, name, rollout));
                 continue;
             }
         };
         faults.push(Fault::of_service(name, text));
     }
     (updating, faults)
+}
+
+/// The faults of the replicas that hold an update up without failing it: paused ones, and failed ones that it has not created itself.
+fn holding_faults(subject: Subject<'_>, name: &str, rollout: &Rollout) -> Vec<Fault> {
+    let state = subject.state;
+    let mut new = rollout.replacements.values().filter_map(|it| state.tasks.get(&it.task));
+    let is_paused = |it: &&Task| it.desired == DesiredTask::Paused && !it.is_ready();
+    let mut faults = Vec::from_iter(new.clone().filter(is_paused).map(paused));
+    if rollout.monitored.is_empty() && rollout.pauses.is_empty() && new.all(|it| state.waits_for_replicas(it)) {
+        let generation = subject.service(name).map_or(0, |it| it.generation);
+        let is_untolerated = |it: &&Task| it.generation >= generation && !rollout.failed.contains(&it.id);
+        let wanted = subject.service_tasks(name).filter(|it| it.is_replica() && it.desired == DesiredTask::Running);
+        faults.extend(wanted.filter(is_untolerated).filter_map(|it| lasting_fault(subject, it, state.prospect(it))));
+    }
+    faults
 }
 
 /// An update handles the failures of its tasks. But it waits for a failed dependency until its deadline, and only an update of that
@@ -276,13 +290,19 @@ fn crash_loop(subject: Subject<'_>, task: &Task) -> Option<Fault> {
     })
 }
 
-/// The fault of a task that stays unavailable while other replicas wait for their turn in a restart.
-fn blocking_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
-    let fault = match (prospect, task.status.health) {
+/// The fault of a task that has started, and stays unavailable.
+fn lasting_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
+    match (prospect, task.status.health) {
         (Prospect::Retries, _) => crash_loop(subject, task),
         (Prospect::Runs, Health::Unhealthy) => Some(unhealthy(task)),
+        (Prospect::Finished(code), _) if let Judgement::Bad(fault) = judge_exit(task, code, "") => Some(fault),
         _ => None,
-    };
+    }
+}
+
+/// The fault of a task that stays unavailable while other replicas wait for their turn in a restart.
+fn blocking_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
+    let fault = lasting_fault(subject, task, prospect);
     let waits = |other: &Task| other.awaits_restart() && other.waiting.iter().any(Wait::is_for_siblings);
     fault.filter(|_| subject.state.has_releases() && subject.service_tasks(&task.service).any(waits))
 }
