@@ -268,8 +268,9 @@ fn missing_replacement(state: &State, task: &Task) -> Option<Wait> {
     }
     // Without a next task, the slot is no longer wanted.
     let next = state.slot_replica(task)?;
-    // Its node has returned after a user's stop.
-    if task.lost && next.is_kept_stopped() && !state.is_on_down_node(task) && state.has_releases() {
+    // Its node has returned, and a user does not want it to serve.
+    let is_unwanted = next.is_kept_stopped() || task.assigned == Some(DesiredTask::Paused) && is_prepared(next);
+    if task.lost && is_unwanted && !state.is_on_down_node(task) && state.has_releases() {
         return None;
     }
     let (is_done, event) = match hand_over {
@@ -380,6 +381,9 @@ fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         gate.released = true;
         gate.assigned = Some(task.desired);
         gate.assigned_generation = task.desired_generation;
+    } else if !task.released && task.assigned == Some(DesiredTask::Paused) && state.tracks_requests() {
+        // This start has overtaken the stop of a paused container, which `unpause` no longer selects.
+        gate.assigned = Some(task.desired);
     } else if !task.released {
         gate.assigned = Some(task.assigned.unwrap_or(DesiredTask::Created));
     }

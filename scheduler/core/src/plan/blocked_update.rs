@@ -73,7 +73,9 @@ impl Draft<'_> {
             (is_meant(former) || is_meant(next))
                 .then(|| (next, format!("it was stopped before {} was ready", next.container_name)))
         }));
-        for former in state.stack_tasks(&stack).filter(|it| it.is_retiring() && !it.lost && is_meant(it)) {
+        for former in
+            state.stack_tasks(&stack).filter(|it| it.is_retiring() && !state.is_on_down_node(it) && is_meant(it))
+        {
             if self.task(&former.id).is_some_and(Task::is_retiring) {
                 self.task_mut(&former.id).hand_over = None;
                 let next = state.slot_replica(former).filter(|it| it.spares_former);

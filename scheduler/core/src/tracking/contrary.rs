@@ -5,7 +5,7 @@ use orch_spec::request::{Exits, Fault, Goal};
 
 use super::Subject;
 use crate::prospect::Prospect;
-use crate::state::{RolloutState, Task, Wish};
+use crate::state::{RolloutState, Task, Wait, Wish};
 
 /// What was done, if the wait would never end or end as a false success. `is_request`: the entry is neither a report nor a tick.
 pub(super) fn find(subject: Subject<'_>, is_request: bool) -> Option<Fault> {
@@ -19,7 +19,11 @@ pub(super) fn find(subject: Subject<'_>, is_request: bool) -> Option<Fault> {
             wishes.find_map(|(name, wish)| Some(of_service(name, undone(subject, name, wish, is_request)?)))
         }
         Goal::Stopped => {
-            let is_started = |task: &&Task| !task.is_kept_stopped() && !task.is_retiring();
+            let is_started = |task: &&Task| {
+                // The stop has ended the hand-overs of its time.
+                let hands_over = task.waiting.iter().any(Wait::is_for_successor) && !state.is_on_down_node(task);
+                !task.is_kept_stopped() && (!task.is_retiring() || hands_over)
+            };
             let started = subject.tasks().filter(is_started).find(|task| !state.prospect(task).has_ended());
             started.map(|task| of_service(&task.service, "started"))
         }
