@@ -250,3 +250,16 @@ fn service_that_becomes_a_job_is_replaced_at_once() {
     assert!(fleet.plan(&job).expect("it can be planned").plan.is_empty());
     fleet.replay();
 }
+
+#[test]
+fn former_task_gets_traffic_again_when_its_replacement_exits_during_the_drain() {
+    let mut fleet = crate::releases::fleet();
+    for image in ["app", "broken"] {
+        crate::releases::up(
+            &mut fleet,
+            &"services: {app: {image: X, deploy: {update_config: {order: start-first}}}}".replace('X', image),
+        );
+    }
+    assert_eq!(rollout(&fleet, "app").0, RolloutState::Paused);
+    assert_eq!(Vec::from_iter(fleet.tasks("app").iter().map(|it| it.serving)), [Serving::Ready, Serving::No]);
+}
