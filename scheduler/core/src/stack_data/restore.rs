@@ -321,7 +321,11 @@ impl State {
                 && exchanges.iter().all(|it| it.volume != volume.name)
         };
         let kept = Vec::from_iter(written.into_iter().filter_map(|name| self.volumes.get(name)).filter(is_kept));
-        let mounted = BTreeSet::from_iter(stack.services.values().flat_map(|it| revision(it).volumes.values()));
+        // A tool that has ended may still mount a volume that the file has renamed.
+        let starts =
+            |name: &String| records.tasks.values().any(|it| it.service == *name && it.desired == DesiredTask::Running);
+        let users = stack.services.iter().filter(|(name, it)| !revision(it).may_be_tool() || starts(name));
+        let mounted = BTreeSet::from_iter(users.flat_map(|(_, it)| revision(it).volumes.values()));
         let is_unmounted = |it: &Exchange| self.volumes.contains_key(&it.volume) && !mounted.contains(&it.volume);
         let misses_all = !kept.is_empty() && !source.parts.is_empty() && exchanges.iter().all(is_unmounted);
         if misses_all && !is_whole && self.follows(rules::OWN_DATA) {
