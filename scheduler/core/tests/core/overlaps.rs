@@ -4,13 +4,14 @@
 //! 2. If the last command has succeeded, its goal holds when all work is over.
 //! 3. Whatever has happened, `up --wait` of a good file succeeds, and `down` removes the stack.
 //! 4. No container stays drained.
+//! 5. An `up` whose migration fails, or whose new containers are unhealthy beside the former ones, leaves the site up.
 
 #[path = "overlaps/operator.rs"]
 mod operator;
 
 use std::collections::BTreeMap;
 
-use orch_core::{NodeState, Task};
+use orch_core::{NodeState, Serving, Task};
 use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::request::RequestResult;
 
@@ -18,11 +19,13 @@ use self::operator::{FAULTS, StackFile, draw, operand, request};
 use crate::fleet::Fleet;
 
 /// Far longer than all updates of the stack take, and shorter than their deadline of ten minutes; milliseconds.
-const PATIENCE_MS: u64 = 120_000;
+const REQUEST_LIMIT_MS: u64 = 120_000;
 
 struct Game {
     fleet: Fleet,
     file: StackFile,
+    /// Whether all containers of the web service served at the last rest.
+    has_served: bool,
     /// The file at the last command.
     sent_file: StackFile,
     /// The commands since the last rest, with the IDs of their requests.
@@ -38,7 +41,7 @@ impl Game {
         fleet.broken.insert("broken".to_owned(), 1);
         fleet.sick.insert("sick".to_owned());
         fleet.ends.extend([("migrate".to_owned(), 0), ("seed".to_owned(), 0)]);
-        Self { fleet, file: StackFile::default(), sent_file: StackFile::default(), sent: Vec::new() }
+        Self { fleet, file: StackFile::default(), has_served: false, sent_file: StackFile::default(), sent: Vec::new() }
     }
 
     fn step(&mut self, step: &str) -> Result<(), String> {
@@ -75,7 +78,7 @@ impl Game {
     /// Lets all work end, and checks the invariants.
     fn rest(&mut self) -> Result<(), String> {
         self.fleet.settle();
-        self.fleet.pass(PATIENCE_MS);
+        self.fleet.pass(REQUEST_LIMIT_MS);
         if self.fleet.state.nodes.values().any(|it| it.state != NodeState::Ready) {
             return Ok(());
         }
@@ -90,6 +93,15 @@ impl Game {
             .find(|it| it.has_process() && it.draining.is_some_and(|it| it.deadline < self.fleet.clock))
         {
             return Err(format!("a container stays drained: {}", task.container_name));
+        }
+        let serving = Vec::from_iter(self.fleet.tasks("web").iter().map(|it| it.serving == Serving::Ready));
+        let had_served = std::mem::replace(&mut self.has_served, !serving.is_empty() && !serving.contains(&false));
+        let has = |feature| self.sent_file.has(feature);
+        let spares_site =
+            has("bad-migration") && (state.is_cluster() || has("routed")) || has("start-first") && has("web-unhealthy");
+        let is_up = matches!(&sent[..], [(step, _)] if step.starts_with("up") && !step.contains("--no-"));
+        if had_served && spares_site && is_up && !serving.contains(&true) {
+            return Err(format!("the site is down: {sent:?}"));
         }
         let Some((step, result)) = sent.last().and_then(|(step, id)| Some((step, record(id)?.result()?))) else {
             return Ok(());
