@@ -429,8 +429,9 @@ fn must_wait_for_replicas(state: &State, task: &Task, cache: &mut Cache, gate: &
     let Some(rollout) = service.and_then(|service| service.rollout.as_ref()) else { return false };
     let width = rollout.rules.parallelism as usize;
     let mut others = state.slot_tasks(&task.stack, &task.service, task.slot).filter(|other| other.id != task.id);
-    // The stop of an unavailable task, or of one whose slot has another available task, takes no replica away.
+    // The stop of a paused or unavailable task, or of one whose slot has another available task, takes no replica away.
     if width == 0
+        || task.assigned == Some(DesiredTask::Paused) && state.has_releases()
         || !availability::is_available(state, task)
         || others.any(|other| availability::is_available(state, other))
     {
