@@ -73,9 +73,9 @@ pub(crate) fn plan_slots(
     for slot in slots {
         let former = draft.slot_tasks(service, *slot).rfind(|task| task.is_replica());
         let Some(former) = former.cloned() else { continue };
-        let leftovers = || state.slot_tasks(stack, service, *slot).filter(|it| it.hand_over.is_some());
+        let mut leftovers = state.slot_tasks(stack, service, *slot).filter(|it| it.hand_over.is_some());
         let is_paused =
-            former.desired == DesiredTask::Paused || leftovers().any(|it| it.assigned == Some(DesiredTask::Paused));
+            former.desired == DesiredTask::Paused || leftovers.any(|it| it.assigned == Some(DesiredTask::Paused));
         let succession = match succession {
             _ if !state.has_releases() => succession,
             // Its stop must not wait for a replacement.
@@ -84,10 +84,6 @@ pub(crate) fn plan_slots(
             Succession::Beside if is_paused => Succession::TakesOver,
             _ => succession,
         };
-        if succession == Succession::Beside && state.has_releases() {
-            // An interrupted update with `stop-first` has left them.
-            leftovers().for_each(|it| draft.task_mut(&it.id).hand_over = Some(HandOver::Ready));
-        }
         draft.retire(&former.id);
         let retired = draft.task_mut(&former.id);
         retired.hand_over = match succession {

@@ -15,7 +15,7 @@ use super::draft::Draft;
 use super::objects::is_name;
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::rules;
-use crate::state::{Availability, Revision, RevisionId, State, Task, holder_of};
+use crate::state::{Availability, HandOver, Revision, RevisionId, State, Task, holder_of};
 
 /// Digits of the task id that are added to a container name that is in use.
 const NAME_SUFFIX_DIGITS: usize = 5;
@@ -83,6 +83,17 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
             let waits = |task: &Task| task.hand_over.is_some() && task.node.is_some() && !draft.state.is_lost(task);
             if draft.task(leftover).is_some_and(waits) {
                 draft.task_mut(leftover).hand_over = None;
+            }
+        }
+    }
+    if beside && draft.state.has_releases() {
+        // An update with `stop-first` has left them. The new task does not wait for their end, so they wait until it is ready.
+        for leftover in &leftovers {
+            if draft
+                .task(leftover)
+                .is_some_and(|it| it.hand_over == Some(HandOver::Prepared) && it.assigned == Some(DesiredTask::Running))
+            {
+                draft.task_mut(leftover).hand_over = Some(HandOver::Ready);
             }
         }
     }
