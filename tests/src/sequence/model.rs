@@ -366,7 +366,10 @@ impl Model {
             }
         }
         let had_any = stores.keys().any(|it| it.stack == intent.stack && it.name.ends_with("data"));
-        if had_any && !has_any && own.iter().any(|it| it.store.name.ends_with("data")) {
+        // A volume may be in the snapshot without a marker.
+        let saved = || snapshot.and_then(|it| it["volumes"].as_array()).into_iter().flatten();
+        let is_missed = |name: &String| name.ends_with("data") && saved().all(|it| it["name"] != *name);
+        if had_any && !has_any && own.iter().any(|it| is_missed(&it.store.name)) {
             return Err("no volume has got data".to_owned());
         }
         Ok(())
