@@ -293,6 +293,7 @@ impl Sandboxes {
         let records: Vec<SandboxRecord> =
             self.state().sandboxes.values().map(|sandbox| sandbox.record.clone()).collect();
         self.reserve_all_ports(&records);
+        self.create_missing_bridges();
         self.repair_tunnels();
         match &clustered {
             Some(cluster) => self.fabric.services.adopt(&cluster.desired.services, &records),
@@ -300,6 +301,15 @@ impl Sandboxes {
         }
         self.refresh_foreign();
         Ok(())
+    }
+
+    /// An agent may have been killed between the record of a network and its bridge. Every change of tunnels would fail without it.
+    fn create_missing_bridges(&self) {
+        for network in self.networks().values().filter(|it| it.index == 0 && it.record.config.lan.is_none()) {
+            if let Err(error) = self.ensure_network(&network.record.config) {
+                tracing::warn!(%error, "failed to complete a network of an earlier agent");
+            }
+        }
     }
 
     /// Takes over the nftables table, with this content.
