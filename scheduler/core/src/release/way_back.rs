@@ -242,7 +242,12 @@ impl State {
         let is_needed =
             release.services.values().any(|it| self.revision(it.revision).spec.depends_on.contains_key(service));
         let is_tool = !self.revision(version.revision).spec.profiles.is_empty();
-        is_stopped && !is_needed && (is_tool || is_same() && !self.stack_tasks(stack).all(Task::is_kept_stopped))
+        // `stop` leaves these as they are.
+        let is_over = |task: &Task| {
+            self.has_completed(task) || self.revision(task.revision).may_be_tool() && self.prospect(task).has_ended()
+        };
+        let is_stack_stopped = || self.stack_tasks(stack).all(|it| it.is_kept_stopped() || it.one_off || is_over(it));
+        is_stopped && !is_needed && (is_tool || is_same() && !is_stack_stopped())
     }
 
     /// Rolls a stack back for `up --rollback`. A refusal becomes an event.

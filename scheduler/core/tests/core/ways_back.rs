@@ -150,3 +150,15 @@ fn restore_does_not_run_a_tool_that_ran_during_its_snapshot() {
         assert_eq!(starts, !has_exited, "{case:?}");
     }
 }
+
+#[test]
+fn rollback_starts_a_stopped_stack_that_has_a_completed_migration() {
+    let mut fleet = fleet();
+    for db in ["db:1", "db:2"] {
+        up(&mut fleet, &"services: {db: {image: 'DB'}, migrate: {image: m}, web: {image: web}}".replace("DB", db));
+    }
+    fleet.act(orch_core::Action::Stop, &[]).result.expect("it exists");
+    fleet.settle();
+    roll_back(&mut fleet, None).expect("release 1 was ready");
+    assert_eq!(running(&fleet, "web").len(), 1);
+}
