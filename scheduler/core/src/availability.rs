@@ -119,8 +119,7 @@ fn unavailable_reason(state: &State, task: &Task) -> String {
 impl State {
     /// Whether the task that this one takes over from may not stop, because other replicas are unavailable.
     pub(crate) fn waits_for_replicas(&self, task: &Task) -> bool {
-        let former = task.takes_over.as_ref().and_then(|id| self.tasks.get(id));
-        former.is_some_and(|it| it.waiting.iter().any(Wait::is_for_siblings))
+        crate::place::replaced(self, task).is_some_and(|it| it.waiting.iter().any(Wait::is_for_siblings))
     }
 
     /// Records since when a task has been unavailable. Must run on every change, before other tasks are evaluated.

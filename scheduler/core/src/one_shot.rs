@@ -17,10 +17,15 @@ impl Revision {
         !self.spec.ports.is_empty() || !self.routes.is_empty() || self.spec.healthcheck.is_some()
     }
 
+    /// Whether it has a profile, so that not every `up` starts it.
+    pub(crate) fn has_profile(&self) -> bool {
+        !self.spec.profiles.is_empty()
+    }
+
     /// Whether it has a profile, and nothing that shows a server.
     pub(crate) fn may_be_tool(&self) -> bool {
         let always_runs = self.spec.restart_policy().is_some_and(|it| it.condition == RestartCondition::Any);
-        !self.spec.profiles.is_empty() && !self.serves() && (!always_runs || self.spec.deploy.mode.is_job())
+        self.has_profile() && !self.serves() && (!always_runs || self.spec.deploy.mode.is_job())
     }
 }
 
@@ -59,25 +64,25 @@ impl State {
                 && task.status.exit_code == Some(0)
         };
         let is_scaled_down = stack.services.get(name).is_some_and(|service| service.replicas == 0);
-        !is_scaled_down
-            && !revision.spec.profiles.is_empty()
-            && revision.spec.schedule().is_none()
-            && tasks.all(has_ended)
+        !is_scaled_down && revision.has_profile() && revision.spec.schedule().is_none() && tasks.all(has_ended)
     }
 
     /// Whether a service of a profile has failed. A restore gives it its data, and does not start it: it may be a tool that resets data.
     pub(crate) fn is_failed_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
         let tasks = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
-        let is_needed = || self.file_services(stack).any(|(.., it)| it.spec.depends_on.contains_key(name));
         self.follows(crate::rules::OWN_DATA)
-            && !revision.spec.profiles.is_empty()
+            && revision.has_profile()
             && tasks().next().is_some()
             && tasks().all(|task| match task.desired {
                 DesiredTask::Running => task.status.state == TaskState::Exited,
                 // An earlier restore has left it so.
                 desired => desired == DesiredTask::Created,
             })
-            && !is_needed()
+            && !self.has_dependent(stack, name)
+    }
+
+    fn has_dependent(&self, stack: &Stack, name: &str) -> bool {
+        self.file_services(stack).any(|(.., it)| it.spec.depends_on.contains_key(name))
     }
 
     /// The services of a snapshot that have since shown themselves to be tools. They still ran when it was taken.
@@ -100,8 +105,8 @@ impl State {
             return;
         };
         let is_server = |(service, record): (&String, &Service)| {
-            let revision = Some(self.revision(record.revision))
-                .filter(|it| !it.spec.profiles.is_empty() && !it.spec.deploy.mode.is_job())?;
+            let revision =
+                Some(self.revision(record.revision)).filter(|it| it.has_profile() && !it.spec.deploy.mode.is_job())?;
             let runs = |task: &&Task| task.is_replica() && !task.is_kept_stopped() && task.has_process();
             let since = self.service_tasks(name, service).filter(runs).filter_map(|it| it.status.started_at).min()?;
             Some((service.clone(), !revision.may_be_tool() || now_ms.saturating_sub(since) >= LONGEST_ONE_SHOT_MS))
@@ -117,8 +122,8 @@ impl State {
     pub(crate) fn starts_again(&self, stack: &Stack, name: &str, release: &Release) -> Option<bool> {
         let (is_server, version) = (*release.running_profiles.get(name)?, stack.services.get(name)?);
         let tasks = || self.service_tasks(&stack.name, name);
-        let is_needed = || self.file_services(stack).any(|(.., it)| it.spec.depends_on.contains_key(name));
-        (!tasks().any(|it| it.revision == version.revision && it.image_id == version.image_id))
-            .then(|| is_server || is_needed() || tasks().any(|it| it.is_replica() && it.has_process()))
+        (!tasks().any(|it| it.revision == version.revision && it.image_id == version.image_id)).then(|| {
+            is_server || self.has_dependent(stack, name) || tasks().any(|it| it.is_replica() && it.has_process())
+        })
     }
 }

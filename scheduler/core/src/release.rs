@@ -144,10 +144,7 @@ impl State {
     /// Gives each stack of an older version its present state as its first release.
     pub(crate) fn begin_releases(&mut self, moment: Moment) {
         for name in Vec::from_iter(self.stacks.keys().cloned()) {
-            let own = self.stacks[&name]
-                .services
-                .iter()
-                .filter(|(_, it)| self.revision(it.revision).spec.profiles.is_empty());
+            let own = self.stacks[&name].services.iter().filter(|(_, it)| !self.revision(it.revision).has_profile());
             let occasion = Occasion { requested: own.map(|(name, _)| name.clone()).collect(), ..Occasion::default() };
             // An entry that changes the rules has no time.
             self.record_release(Moment { now_ms: self.changed_at(), ..moment }, &name, &occasion, "");
@@ -293,8 +290,8 @@ impl State {
     fn open_release(&mut self, name: &str, release: &mut Release, occasion: &Occasion<'_>) {
         let stack = &self.stacks[name];
         let counts = |(name, version): &(&String, &Former)| {
-            let is_tool = !self.revision(version.revision).spec.profiles.is_empty()
-                && (release.index < self.index || release.number == 1);
+            let is_tool =
+                self.revision(version.revision).has_profile() && (release.index < self.index || release.number == 1);
             stack.is_of_file(name)
                 && (occasion.requested.contains(*name) || release.unproved.contains(*name) && !is_tool)
         };

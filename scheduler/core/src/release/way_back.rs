@@ -198,8 +198,7 @@ impl State {
             let revision = self.revision(version.revision);
             // The `up` would create an empty one.
             let is_gone = |volume: &&String| self.volumes.get(*volume).is_none_or(|it| it.removing);
-            if let Some(volume) = revision.volumes.values().find(is_gone).filter(|_| revision.spec.profiles.is_empty())
-            {
+            if let Some(volume) = revision.volumes.values().find(is_gone).filter(|_| !revision.has_profile()) {
                 return Err(ReleaseFault::VolumeGone { number: release.number, volume: volume.clone() }.into());
             }
         }
@@ -207,7 +206,7 @@ impl State {
         // Services of profiles are not a part of every `up`, so those that the release lacks or that have ended stay as they are.
         // So do orphans.
         let deployed = self.stacks.get(name).into_iter().flat_map(|it| &it.services);
-        let tools = deployed.filter(|(_, it)| it.orphan || !self.revision(it.revision).spec.profiles.is_empty());
+        let tools = deployed.filter(|(_, it)| it.orphan || self.revision(it.revision).has_profile());
         let tools =
             tools.map(|(name, _)| name.clone()).filter(|name| !content.spec.services.contains_key(name)).collect();
         Arc::make_mut(&mut content.spec).inactive_services = tools;
@@ -241,7 +240,7 @@ impl State {
         };
         let is_needed =
             release.services.values().any(|it| self.revision(it.revision).spec.depends_on.contains_key(service));
-        let is_tool = !self.revision(version.revision).spec.profiles.is_empty();
+        let is_tool = self.revision(version.revision).has_profile();
         // `stop` leaves these as they are.
         let is_over = |task: &Task| {
             self.has_completed(task) || self.revision(task.revision).may_be_tool() && self.prospect(task).has_ended()
