@@ -3,10 +3,10 @@
 //! A *tool* is such a service with a profile. It may reset data, so only a user's request runs it.
 
 use orch_spec::assignment::{DesiredTask, TaskState};
-use orch_spec::model::{RestartCondition, StackSpec};
+use orch_spec::model::{RestartCondition, ServiceSpec};
 
 use crate::prospect::Prospect;
-use crate::state::{Release, Revision, Service, Stack, State, Task};
+use crate::state::{Release, Revision, Service, Stack, StackSnapshot, State, Task};
 
 /// A container that has run longer counts as a server, unless its file says otherwise; milliseconds.
 const LONGEST_ONE_SHOT_MS: u64 = 600_000;
@@ -85,17 +85,23 @@ impl State {
         self.file_services(stack).any(|(.., it)| it.spec.depends_on.contains_key(name))
     }
 
-    /// The services of a snapshot that have since shown themselves to be tools. They still ran when it was taken.
-    pub(crate) fn later_known_tools(&self, stack: &str, spec: &StackSpec) -> Vec<String> {
+    /// The services of a snapshot that ran when it was taken, and have shown themselves to be tools: since then, or earlier with the same command.
+    pub(crate) fn known_tools(&self, stack: &str, snapshot: &StackSnapshot) -> Vec<String> {
         let Some(releases) = self.releases.get(stack) else { return Vec::new() };
-        let is_tool = |name: &&String| {
-            let has_completed = |it: &Task| it.is_replica() && self.has_completed(it);
-            !spec.services[*name].profiles.is_empty()
-                && spec.services.values().all(|it| !it.depends_on.contains_key(*name))
-                && (self.service_tasks(stack, name).any(has_completed)
-                    || releases.kept.iter().any(|it| it.completed.contains(*name)))
+        let present = releases.kept.iter().rfind(|it| it.index <= snapshot.named).map_or(0, |it| it.number);
+        let services = &snapshot.content.spec.services;
+        let is_tool = |&(name, spec): &(&String, &ServiceSpec)| {
+            let has_same_command = |release: &Release| {
+                let then = release.services.get(name).map(|it| &self.revision(it.revision).spec);
+                then.is_some_and(|it| (&it.entrypoint, &it.command) == (&spec.entrypoint, &spec.command))
+            };
+            let mut completions = releases.kept.iter().filter(|it| it.completed.contains(name));
+            !spec.profiles.is_empty()
+                && services.values().all(|it| !it.depends_on.contains_key(name))
+                && (self.service_tasks(stack, name).any(|it| it.is_replica() && self.has_completed(it))
+                    || completions.any(|it| it.number >= present || has_same_command(it)))
         };
-        spec.services.keys().filter(is_tool).cloned().collect()
+        services.iter().filter(is_tool).map(|(name, _)| name.clone()).collect()
     }
 
     /// Before a change of a stack: notes the services with a profile that run.

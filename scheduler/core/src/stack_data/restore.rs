@@ -133,7 +133,7 @@ impl State {
                 let mut content = match self.stacks.get(name) {
                     _ if target.takes_specification(source) => {
                         let mut content = (*source.content).clone();
-                        content.failed_tools.extend(self.later_known_tools(name, &content.spec));
+                        content.failed_tools.extend(self.known_tools(name, source));
                         content
                     }
                     Some(stack) => {

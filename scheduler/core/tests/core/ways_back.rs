@@ -162,3 +162,23 @@ fn rollback_starts_a_stopped_stack_that_has_a_completed_migration() {
     roll_back(&mut fleet, None).expect("release 1 was ready");
     assert_eq!(running(&fleet, "web").len(), 1);
 }
+
+#[test]
+fn restore_starts_a_server_that_was_a_tool_with_another_command() {
+    for (command, is_server) in [("serve", true), ("reset", false)] {
+        let mut fleet = fleet();
+        fleet.broken.insert("first".to_owned(), 0);
+        for (image, command) in [("first", "reset"), ("second", command)] {
+            let tool = format!("{{image: {image}, command: {command}, restart: 'no', volumes: ['data:/d']}}");
+            let mut spec =
+                crate::world::stack("web", &format!("{{services: {{tool: {tool}}}, volumes: {{data: {{}}}}}}"));
+            spec.services.values_mut().for_each(|it| it.profiles = ["tools".to_owned()].into());
+            fleet.up(&spec.into()).expect("it is accepted");
+            fleet.settle();
+        }
+        snapshot(&mut fleet, "during");
+        restore(&mut fleet, "during");
+        let starts = fleet.tasks("tool").iter().any(|it| it.desired == orch_spec::assignment::DesiredTask::Running);
+        assert_eq!(starts, is_server, "{command}");
+    }
+}
