@@ -91,10 +91,7 @@ fn only_failures_followed(state: &State, (stack, service): (&str, &str), routes:
 impl Revision {
     /// Whether it allows a destination or a client that `present` may refuse.
     pub(crate) fn lacks_protection_of(&self, present: &Self) -> bool {
-        let is_kept = |route: &Route| {
-            self.routes.iter().any(|own| own.place() == route.place() && own.restrictions() == route.restrictions())
-        };
-        self.wider_egress(present).is_some() || !present.routes.iter().filter(|it| it.is_restricted()).all(is_kept)
+        self.wider_egress(present).is_some() || !self.has_restrictions_of(present)
     }
 
     /// The warning for a return from `present` to this revision, if that allows further destinations.
@@ -124,8 +121,8 @@ impl Revision {
         renamed
     }
 
-    /// Takes the routes of `present`, with its own ports, if its own would lift a restriction or bring back a password.
-    fn keep_restrictions(&mut self, present: &Self) -> bool {
+    /// Whether it has every restricted route of `present`, with the same restrictions and passwords.
+    fn has_restrictions_of(&self, present: &Self) -> bool {
         let restrictions = |of: &Self| {
             let restricted = of.routes.iter().filter(|it| it.is_restricted()).map(|route| {
                 // Passwords are the same by their content, whatever the name of their secret.
@@ -140,7 +137,12 @@ impl Revision {
             restricted.collect::<Vec<_>>()
         };
         let own = restrictions(self);
-        if restrictions(present).iter().all(|it| own.contains(it)) {
+        restrictions(present).iter().all(|it| own.contains(it))
+    }
+
+    /// Takes the routes of `present`, with its own ports, if its own would lift a restriction or bring back a password.
+    fn keep_restrictions(&mut self, present: &Self) -> bool {
+        if self.has_restrictions_of(present) {
             return false;
         }
         let with_own_port = |route: &Route| {
