@@ -21,6 +21,9 @@ pub enum Unmet {
     /// It cannot be paused twice.
     #[error("container {0} is already paused")]
     Paused(String),
+    /// It serves until its replacement takes over, and cannot be paused.
+    #[error("container {0} is being replaced")]
+    Replaced(String),
 }
 
 impl Unmet {
@@ -29,6 +32,7 @@ impl Unmet {
             Self::NotShown(_) => Some("nothing was removed; repeat the command"),
             Self::OtherVersion(_) => Some("read it again, and repeat the change"),
             Self::Running(_) => Some("stop it first, or use `rm -f`"),
+            Self::Replaced(_) => Some("wait for its replacement, or stop the service"),
             Self::OtherStack(_) | Self::NotRunning(_) | Self::Paused(_) => None,
         }
     }

@@ -10,9 +10,10 @@ use super::replicas::{self, Cascade};
 use super::{Moment, OperationId, Planned, Verb, task};
 use crate::command::{Act, Action, SetTaskDesired};
 use crate::dependency::{self, needs};
-use crate::error::{Missing, Refusal, SpecFault};
+use crate::error::{Missing, Refusal, SpecFault, Unmet};
 use crate::job;
 use crate::operation::Targets;
+use crate::prospect::Prospect;
 use crate::rules;
 use crate::state::{State, Task};
 
@@ -39,10 +40,14 @@ pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment
         let is_selected = services.contains(&next.service) && !is_retry;
         is_selected || request.tasks.contains(&former.id) || request.tasks.contains(&next.id) && !is_retry
     });
+    let is_meant = |task: &Task| services.contains(&task.service) || request.tasks.contains(&task.id);
     if matches!(request.action, Action::Stop | Action::Kill) || request.action == Action::Remove && request.stop {
-        draft.end_hand_overs(|task| services.contains(&task.service) || request.tasks.contains(&task.id));
+        draft.end_hand_overs(is_meant);
     }
-    let tasks = selected(&draft, request, &services)?;
+    let mut tasks = selected(&draft, request, &services)?;
+    let leaving = state.stack_tasks(&request.stack).filter_map(|it| draft.task(&it.id));
+    let leaving = Vec::from_iter(leaving.filter(|it| it.is_retiring() && is_meant(it) && state.has_releases()));
+    cover_leaving_tasks(state, request, &leaving, &mut tasks)?;
     if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
         check_freezers(&draft, request, &tasks)?;
     }
@@ -62,6 +67,29 @@ pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment
     task::check_ports(&mut draft)?;
     let targets = targets(&draft, request, services, is_whole);
     Ok(draft.finish_with(targets))
+}
+
+/// Fits the selected `tasks` to the tasks of the same services that are on their way out. No action selects those, but they may still run.
+fn cover_leaving_tasks(state: &State, request: &Act, leaving: &[&Task], tasks: &mut Vec<TaskId>) -> Result<(), Unmet> {
+    let running =
+        || leaving.iter().filter(|it| state.tasks[&it.id].is_retiring() && state.prospect(it) == Prospect::Runs);
+    match request.action {
+        Action::Pause if let Some(task) = running().find(|it| it.still_serves()) => {
+            return Err(Unmet::Replaced(task.container_name.clone()));
+        }
+        // A replica that runs would go with its waiting replacement.
+        Action::Remove if !request.stop => {
+            let waiting = BTreeSet::from_iter(running().filter_map(|it| state.slot_replica(it)).map(|it| &it.id));
+            tasks.retain(|id| !waiting.contains(id) || state.tasks[id].is_kept_stopped());
+        }
+        Action::Remove if request.remove_volumes => {
+            tasks.extend(
+                leaving.iter().filter(|it| !it.one_off && !request.tasks.contains(&it.id)).map(|it| it.id.clone()),
+            );
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// What the client of a planned action waits for.
