@@ -5,17 +5,18 @@
 //! 3. Whatever has happened, `up --wait` of a good file succeeds, and `down` removes the stack.
 //! 4. No container stays drained.
 //! 5. An `up` whose migration fails, or whose new containers are unhealthy beside the former ones, leaves the site up.
+//! 6. `rm` of a service without `-s` takes no running replica away.
 
 #[path = "overlaps/operator.rs"]
 mod operator;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_core::{NodeState, Serving, Task};
-use orch_spec::assignment::{DesiredTask, TaskState};
+use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 use orch_spec::request::RequestResult;
 
-use self::operator::{FAULTS, StackFile, draw, operand, request};
+use self::operator::{FAULTS, StackFile, container, draw, operand, request};
 use crate::fleet::Fleet;
 
 /// Far longer than all updates of the stack take, and shorter than their deadline of ten minutes; milliseconds.
@@ -28,6 +29,10 @@ struct Game {
     has_served: bool,
     /// The file at the last command.
     sent_file: StackFile,
+    /// The time of the last command.
+    sent_at: u64,
+    /// The container that the last command has named.
+    container: Option<TaskId>,
     /// The commands since the last rest, with the IDs of their requests.
     sent: Vec<(String, Option<u64>)>,
 }
@@ -41,7 +46,15 @@ impl Game {
         fleet.broken.insert("broken".to_owned(), 1);
         fleet.sick.insert("sick".to_owned());
         fleet.ends.extend([("migrate".to_owned(), 0), ("seed".to_owned(), 0)]);
-        Self { fleet, file: StackFile::default(), has_served: false, sent_file: StackFile::default(), sent: Vec::new() }
+        Self {
+            fleet,
+            file: StackFile::default(),
+            has_served: false,
+            sent_file: StackFile::default(),
+            sent_at: 0,
+            container: None,
+            sent: Vec::new(),
+        }
     }
 
     fn step(&mut self, step: &str) -> Result<(), String> {
@@ -58,13 +71,31 @@ impl Game {
             _ if let Ok(count) = step.parse::<u8>() => (0..count).for_each(|_| _ = self.fleet.advance()),
             _ => {
                 let Some((command, goal)) = request(&self.fleet, &self.file, step) else { return Ok(()) };
+                let (container, running) = (container(&self.fleet, step).map(|it| it.id.clone()), self.running_slots());
                 if let Ok(answer) = self.fleet.apply_with(command, goal).result {
                     self.sent.push((step.to_owned(), answer.tracked));
-                    self.sent_file = self.file.clone();
+                    (self.sent_file, self.sent_at, self.container) = (self.file.clone(), self.fleet.clock, container);
+                }
+                let removes_stopped = step.starts_with("rm") && !step.contains("-s") && self.container.is_none();
+                let stays = |(name, slot): &(String, u32)| {
+                    self.fleet.tasks(name).iter().any(|it| it.slot == *slot && it.is_replica())
+                };
+                if removes_stopped && !running.iter().all(stays) {
+                    return Err(format!("a running replica is removed: `{step}`"));
                 }
             }
         }
         Ok(())
+    }
+
+    /// The slots that have a process, and are to keep one.
+    fn running_slots(&self) -> BTreeSet<(String, u32)> {
+        let slots = |is_meant: fn(&&Task) -> bool| {
+            BTreeSet::from_iter(
+                self.fleet.state.tasks.values().filter(is_meant).map(|it| (it.service.clone(), it.slot)),
+            )
+        };
+        &slots(|it| it.serving == Serving::Ready) & &slots(|it| it.desired == DesiredTask::Running)
     }
 
     /// Disconnects or connects the second node. The last command then no longer answers for the state.
@@ -120,20 +151,29 @@ impl Game {
     /// What a user expects after a command has succeeded.
     fn holds(&self, step: &str) -> bool {
         let (state, file) = (&self.fleet.state, &self.sent_file);
-        let mut servers = ["db", "web"].into_iter().filter(|name| operand(step).is_none_or(|it| it == *name));
-        let mut tasks = servers.clone().flat_map(|name| self.fleet.tasks(name));
-        let has_started = |task: &Task| task.has_process() || task.status.exit_code == Some(1);
+        let is_meant = |name: &&str| operand(step).map_or(*name != "migrate", |it| it == *name);
+        let mut servers = ["db", "web", "migrate"].into_iter().filter(is_meant);
+        let named = self.container.as_ref().and_then(|id| state.tasks.get(id));
+        let mut tasks = servers.clone().flat_map(|name| self.fleet.tasks(name)).chain(named);
+        // The simulated nodes report 143 for a container that they have stopped.
+        let has_started = |task: &Task| task.has_process() || matches!(task.status.exit_code, Some(0 | 1));
+        let replicas = |name| self.fleet.tasks(name).into_iter().filter(|it| it.is_replica());
         let is_of_file = |task: &Task| {
             task.is_ready() && state.revision(task.revision).spec.labels["version"] == file.version.to_string()
         };
         match step.split(' ').next().unwrap_or_default() {
             "stop" | "kill" => !tasks.any(Task::has_process),
             "down" => tasks.next().is_none() && (step != "down" || state.stacks.is_empty()),
-            "rm" if step.contains("-s") => tasks.next().is_none(),
+            "rm" if step.contains("-s") || self.container.is_some() => tasks.next().is_none(),
             "start" | "restart" => tasks.all(has_started),
             "rollback" => {
                 tasks.all(|it| it.is_ready() || matches!(it.desired, DesiredTask::Created | DesiredTask::Stopped))
             }
+            "pause" => {
+                tasks.all(|it| it.status.state != TaskState::Running || it.status.started_at >= Some(self.sent_at))
+            }
+            "scale" => operand(step) == Some(&replicas("web").count().to_string()),
+            "create" => servers.all(|name| replicas(name).any(|it| !it.status.container.is_empty())),
             "unpause" => tasks.all(|it| it.status.state != TaskState::Paused),
             "up" if step == "up --wait" => {
                 tasks.clone().count() == 2 + usize::from(file.has("two-webs")) && tasks.all(is_of_file)

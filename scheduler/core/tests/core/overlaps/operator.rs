@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use orch_core::{Availability, Command, Scale, UpOptions, UpdateNode};
+use orch_core::{Availability, Command, Scale, Task, UpOptions, UpdateNode};
 use orch_spec::request::{ActOptions, Action, Change, DownOptions, Effect, Goal, Services};
 use serde_json::json;
 
@@ -140,15 +140,19 @@ pub(super) fn operand(step: &str) -> Option<&str> {
     step.rsplit_once(' ').map(|(_, word)| word).filter(|word| !word.starts_with('-'))
 }
 
+/// The single container that a command names.
+pub(super) fn container<'f>(fleet: &'f Fleet, step: &str) -> Option<&'f Task> {
+    let (mark, service) = operand(step)?.split_at(1);
+    let containers = fleet.tasks(service).into_iter().filter(|it| !it.status.container.is_empty());
+    if mark == "@" { containers.min_by_key(|it| it.sequence) } else { containers.max_by_key(|it| it.sequence) }
+}
+
 fn selection(fleet: &Fleet, step: &str) -> Option<Services> {
-    let Some(name) = operand(step) else { return Some(Services::All) };
-    let containers = fleet.tasks(&name[1..]).into_iter().filter(|it| !it.status.container.is_empty());
-    let task = match &name[..1] {
-        "@" => containers.min_by_key(|it| it.sequence),
-        "^" => containers.max_by_key(|it| it.sequence),
-        _ => return Some(Services::Named([name.to_owned()].into())),
-    };
-    Some(Services::Tasks([task?.id.to_string()].into()))
+    Some(match operand(step) {
+        None => Services::All,
+        Some(name) if name.starts_with(['@', '^']) => Services::Tasks([container(fleet, step)?.id.to_string()].into()),
+        Some(name) => Services::Named([name.to_owned()].into()),
+    })
 }
 
 /// The request of a command; `None` if it names a container that does not exist.
