@@ -143,6 +143,14 @@ fn evaluate_stop(state: &State, task: &Task, cache: &mut Cache) -> Gate {
     }
     if let Some(wait) = missing_replacement(state, task).or_else(|| closed_gate(state, task, cache)) {
         gate.waiting.push(wait);
+        // A task that moves has left its pause to its replacement, which `unpause` selects.
+        let is_unpaused = |next: &Task| next.desired == DesiredTask::Running && next.generation == task.generation;
+        if task.assigned == Some(DesiredTask::Paused)
+            && state.slot_replica(task).is_some_and(is_unpaused)
+            && state.has_releases()
+        {
+            gate.assigned = Some(DesiredTask::Running);
+        }
         return gate;
     }
     if is_node_down {
