@@ -176,7 +176,9 @@ impl Game {
             "create" => servers.all(|name| replicas(name).any(|it| !it.status.container.is_empty())),
             "unpause" => tasks.all(|it| it.status.state != TaskState::Paused),
             "up" if step == "up --wait" => {
-                tasks.clone().count() == 2 + usize::from(file.has("two-webs")) && tasks.all(is_of_file)
+                tasks.clone().count()
+                    == 2 + usize::from(if file.has("global") { state.is_cluster() } else { file.has("two-webs") })
+                    && tasks.all(is_of_file)
             }
             "up" => servers.all(|name| self.fleet.tasks(name).into_iter().any(has_started)),
             _ => true,

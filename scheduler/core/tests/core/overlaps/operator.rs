@@ -13,7 +13,8 @@ use crate::turbulence::Dice;
 const SETTINGS: &[&str] =
     &["checked", "web-checked", "rolling", "start-first", "migrated", "two-webs", "seeded", "routed"];
 /// The same, but rarer.
-const EXTRAS: &[&str] = &["named", "follows", "sidecar", "together"];
+const EXTRAS: &[&str] =
+    &["named", "follows", "sidecar", "together", "global", "published", "shared", "continues", "optional"];
 /// Features of a version that fails.
 pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "web-unhealthy", "bad-migration"];
 /// `S` is a service. `T` is also nothing for all services, or `@SERVICE` and `^SERVICE` for the oldest and the newest container.
@@ -102,8 +103,13 @@ impl StackFile {
         }
         let mut web = service(image("crash", "broken", image("web-unhealthy", "sick", "web")));
         web["labels"]["web-version"] = json!(self.web_version.to_string());
-        web["depends_on"] = json!({"db": {"condition": condition, "restart": self.has("follows")}});
-        web["deploy"]["replicas"] = json!(1 + u32::from(self.has("two-webs")));
+        web["depends_on"] =
+            json!({"db": {"condition": condition, "restart": self.has("follows"), "required": !self.has("optional")}});
+        if self.has("global") {
+            web["deploy"]["mode"] = json!("global");
+        } else {
+            web["deploy"]["replicas"] = json!(1 + u32::from(self.has("two-webs")));
+        }
         if self.has("web-checked") || self.has("web-unhealthy") {
             web["healthcheck"] = json!({"test": "ok"});
         }
@@ -115,6 +121,15 @@ impl StackFile {
         }
         if self.has("together") {
             web["deploy"]["update_config"]["parallelism"] = json!(0);
+        }
+        if self.has("continues") {
+            web["deploy"]["update_config"]["failure_action"] = json!("continue");
+        }
+        if self.has("published") {
+            db["ports"] = json!([{"target": 5432, "published": "5432", "mode": "host"}]);
+        }
+        if self.has("shared") {
+            web["volumes"] = json!(["uploads:/u"]);
         }
         if self.has("named") {
             db["container_name"] = json!("database");
@@ -131,7 +146,7 @@ impl StackFile {
         if self.has("seeded") {
             services["seed"] = json!({"image": "seed", "deploy": {"mode": "replicated-job"}, "depends_on": ["db"]});
         }
-        json!({"services": services, "volumes": {"data": {}}}).to_string()
+        json!({"services": services, "volumes": {"data": {}, "uploads": {}}}).to_string()
     }
 }
 
