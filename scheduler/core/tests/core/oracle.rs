@@ -129,7 +129,11 @@ fn enough_replicas_are_available(before: &State, state: &State) {
         let Some(former) = before.tasks.get(&task.id).filter(|former| is_available(before, former)) else { continue };
         // It went down or exited in this very entry, so it was not taken away.
         let answers = task.node.as_ref().and_then(|node| state.nodes.get(node));
-        if !task.is_ready() || answers.is_none_or(|node| node.state != NodeState::Ready) {
+        // A paused one has served nothing.
+        if !task.is_ready()
+            || former.assigned == Some(DesiredTask::Paused)
+            || answers.is_none_or(|node| node.state != NodeState::Ready)
+        {
             continue;
         }
         let restarts = former.desired == DesiredTask::Running && task.desired == DesiredTask::Running;
@@ -343,7 +347,8 @@ fn nodes_are_not_overcommitted(state: &State) {
             {
                 continue;
             }
-            for port in task.ports() {
+            // On a single host a task has its node while it waits for the removal of its predecessor.
+            for port in task.ports().iter().filter(|_| state.is_cluster() || task.assigned.is_some()) {
                 let (first, last) = port.host_ports;
                 if first == last && first > 0 {
                     let other = ports.insert((first, &port.protocol), &task.container_name);
@@ -479,7 +484,9 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
             others.filter(|task| !task.one_off && task.slot == former.slot && task.id != former.id).collect();
         // A task that was ready and is being replaced in the same entry still exists.
         let made = |task: &Task| task.status.state >= TaskState::Created && task.status.state < TaskState::Exited;
-        let unwanted = !others.iter().any(|task| task.is_replica());
+        let is_stopped =
+            |task: &Task| former.lost && matches!(task.desired, DesiredTask::Created | DesiredTask::Stopped);
+        let unwanted = !others.iter().any(|task| task.is_replica() && !is_stopped(task));
         // Its replacement was created, and is lost with it.
         let is_lost_with_it = |task: &Task| is_down && task.is_replica() && task.node == former.node && made(task);
         let fit = unwanted
