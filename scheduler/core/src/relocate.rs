@@ -220,7 +220,9 @@ fn check_global_services(state: &State, stack: &str) -> (BTreeMap<String, Vec<No
             continue;
         }
         let present: Vec<&Task> = state.service_tasks(stack, name).filter(|task| task.is_replica()).collect();
-        if !present.is_empty() && present.iter().all(|task| task.desired != DesiredTask::Running) {
+        if (service.is_emptied || !present.is_empty())
+            && present.iter().all(|task| task.desired != DesiredTask::Running)
+        {
             continue;
         }
         let mut covered: BTreeSet<&NodeId> = BTreeSet::new();

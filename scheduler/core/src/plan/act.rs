@@ -7,7 +7,7 @@ use orch_spec::assignment::{DesiredTask, NodeFacts, TaskId, TaskState};
 use super::draft::Draft;
 use super::order::{order_stops, order_task};
 use super::replicas::{self, Cascade};
-use super::{Moment, OperationId, Planned, Verb, task};
+use super::{Moment, OperationId, Planned, Verb, global, task};
 use crate::command::{Act, Action, SetTaskDesired};
 use crate::dependency::{self, needs};
 use crate::error::{Missing, Refusal, SpecFault, Unmet};
@@ -337,6 +337,9 @@ fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
         }
     }
     order_stops(draft, &downs);
+    if request.action == Action::Remove {
+        global::mark_emptied(draft, tasks, &request.tasks);
+    }
 }
 
 pub(super) fn applies_to(state: &State, task: &Task, request: &Act) -> bool {
@@ -444,6 +447,8 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
             task.stop_timeout = request.timeout;
             task.stop_signal.clone_from(&request.signal);
             draft.task_operation(Verb::Remove, id, "");
+            let named = std::slice::from_ref(id);
+            global::mark_emptied(&mut draft, named, named);
         }
     }
     task::check_ports(&mut draft)?;

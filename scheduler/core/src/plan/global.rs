@@ -75,9 +75,21 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
     }
     let count = u32::try_from(draft.replicas_of(desired.service).len()).unwrap_or(u32::MAX);
     if let Some(record) = draft.stack.services.get_mut(desired.service) {
-        record.replicas = count;
+        (record.replicas, record.is_emptied) = (count, false);
     }
     Ok(())
+}
+
+/// After a user's removal of tasks: marks the global services that have none left. A single container that ran is replaced.
+pub(super) fn mark_emptied(draft: &mut Draft<'_>, removed: &[TaskId], named: &[TaskId]) {
+    let state = draft.state;
+    let is_replaced = |task: &Task| named.contains(&task.id) && task.has_process() && !task.is_kept_stopped();
+    let tasks = removed.iter().filter_map(|id| state.tasks.get(id)).filter(|it| !it.one_off && !is_replaced(it));
+    let is_global = |task: &&Task| state.revision(task.revision).spec.deploy.mode.is_global() && state.has_releases();
+    for name in BTreeSet::from_iter(tasks.filter(is_global).map(|task| &task.service)) {
+        let is_empty = draft.replicas_of(name).is_empty();
+        draft.stack.services.get_mut(name).into_iter().for_each(|service| service.is_emptied = is_empty);
+    }
 }
 
 /// The only node of the task that replaces `former`. One of a service that becomes global stays where it is.

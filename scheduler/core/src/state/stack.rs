@@ -88,6 +88,9 @@ pub struct Service {
     /// The generation whose update gives its tasks new anonymous volumes (`up -V`).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub renewing_generation: u64,
+    /// It is global, and a user has removed all of its tasks. No node gets one before the next `up`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_emptied: bool,
     /// Scheduled times up to this one have had their run, or are not due. Milliseconds since the epoch.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub scheduled_until: u64,
