@@ -80,7 +80,8 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
         // The old tasks would wait for the new one, and the new one for them. One whose node is down may be the only replica, and waits for
         // nothing.
         for leftover in &leftovers {
-            let waits = |task: &Task| task.hand_over.is_some() && task.node.is_some() && !draft.state.is_lost(task);
+            let is_lost = |task: &Task| draft.state.is_lost(task) && (task.lost || !draft.state.has_releases());
+            let waits = |task: &Task| task.hand_over.is_some() && task.node.is_some() && !is_lost(task);
             if draft.task(leftover).is_some_and(waits) {
                 draft.task_mut(leftover).hand_over = None;
             }
