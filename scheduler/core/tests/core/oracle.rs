@@ -472,9 +472,11 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
         let became_job = old.zip(new).is_some_and(|(old, new)| {
             old.rollout != new.rollout && !is_job(before, old.revision) && is_job(state, new.revision)
         });
-        // Its lease has stopped it. The simulation checks that no replacement runs before that.
         let is_down =
             former.node.as_ref().and_then(|it| state.nodes.get(it)).is_some_and(|it| it.state == NodeState::Down);
+        // An `up` that replaces a slot at once ends the hand-over, too. On a down node the task goes in the same entry.
+        let called_off = called_off || is_down && !former.lost && matches!(command, Command::ApplyStack(_));
+        // Its lease has stopped it. The simulation checks that no replacement runs before that.
         let has_ended = ended.contains(&former.id) || is_down && before.revision(former.revision).lease_ms.is_some();
         if !gone || was_assigned || removed || late || called_off || became_job || has_ended {
             continue;
