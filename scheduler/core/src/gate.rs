@@ -389,8 +389,11 @@ fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         gate.released = true;
         gate.assigned = Some(task.desired);
         gate.assigned_generation = task.desired_generation;
-    } else if !task.released && task.assigned == Some(DesiredTask::Paused) && state.tracks_requests() {
-        // This start has overtaken the stop of a paused container, which `unpause` no longer selects.
+    } else if !task.released
+        && matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
+        && state.tracks_requests()
+    {
+        // This start has overtaken a stop. The former process follows `pause` and `unpause` while it waits.
         gate.assigned = Some(task.desired);
     } else if !task.released {
         gate.assigned = Some(task.assigned.unwrap_or(DesiredTask::Created));

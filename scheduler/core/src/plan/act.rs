@@ -355,10 +355,11 @@ fn operation_for(state: &State, task: &Task, request: &Act) -> Option<Verb> {
         && task.desired == DesiredTask::Running
         && (runs || task.status.again || task.desired_generation > task.status.restart_generation);
     let ends_grace_period = state.follows(rules::CONFIRMED_STOPS) && request.timeout == Some(0) && task.has_process();
+    let has_overtaken_stop = task.assigned == Some(DesiredTask::Running) && task.has_process() && state.has_releases();
     match request.action {
         Action::Stop if will_run || ends_grace_period && task.desired == DesiredTask::Stopped => Some(Verb::Stop),
         Action::Kill if will_run => Some(Verb::Kill),
-        Action::Pause if runs && task.released => Some(Verb::Pause),
+        Action::Pause if runs && (task.released || has_overtaken_stop) => Some(Verb::Pause),
         Action::Unpause if task.desired == DesiredTask::Paused => Some(Verb::Unpause),
         Action::Stop if runs || task.desired == DesiredTask::Paused => Some(Verb::Stop),
         Action::Kill if (runs && task.released) || task.desired == DesiredTask::Paused || task.has_process() => {
