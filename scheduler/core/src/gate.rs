@@ -301,7 +301,7 @@ fn sparing_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
 }
 
 /// The waiting successor, if a rolling update has created it.
-fn updating_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+pub(crate) fn updating_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
     let is_updated = task.is_retiring() && !task.lost && task.hand_over_by.is_none();
     is_updated.then(|| waiting_successor(state, task))?.filter(|next| task.generation < next.generation)
 }
@@ -328,9 +328,14 @@ pub(crate) fn blocked_successor<'s>(state: &'s State, task: &Task) -> Option<(&'
 /// The dependency that holds back the replacement of a serving task. A migration that fails then leaves the site up.
 fn closed_gate(state: &State, task: &Task, cache: &mut Cache) -> Option<Wait> {
     let next = sparing_successor(state, task)?;
+    lacks_dependency(state, next, cache).then(|| Wait::successor(&next.container_name, "get its dependencies"))
+}
+
+/// Whether a condition of its `depends_on` does not hold.
+pub(crate) fn lacks_dependency(state: &State, task: &Task, cache: &mut Cache) -> bool {
     let mut gate = Gate::default();
-    check_conditions(state, next, cache, &mut gate);
-    (!gate.waiting.is_empty()).then(|| Wait::successor(&next.container_name, "get its dependencies"))
+    check_conditions(state, task, cache, &mut gate);
+    !gate.waiting.is_empty()
 }
 
 /// Whether a task's container is created and can be started at once.

@@ -61,6 +61,15 @@ impl Draft<'_> {
         }));
     }
 
+    /// The `held` tasks do not start, so those that they were to replace go on serving.
+    pub(super) fn take_back_held_updates(&mut self, held: &[TaskId]) {
+        let (state, stack) = (self.state, self.stack.name.clone());
+        self.take_back(pairs(state, &stack, |former| {
+            let waiting = || Some((gate::updating_successor(state, former)?, "a dependency was removed".to_owned()));
+            failed_successor(state, former).or_else(waiting).filter(|(next, _)| held.contains(&next.id))
+        }));
+    }
+
     /// Before a stop of the `is_meant` tasks. A stopped replacement never gets ready, so no task may keep waiting for it: an update is
     /// taken back, and any other task that is meant goes.
     pub(super) fn end_hand_overs(&mut self, is_meant: impl Fn(&Task) -> bool) {

@@ -7,6 +7,7 @@ use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
 
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
 use crate::error::Missing;
+use crate::gate;
 use crate::operation::{Answer, Targets};
 use crate::state::{Network, Revision, RevisionId, Stack, State, Task, TaskIndex, Tasks, Volume};
 use crate::{identity, rules};
@@ -163,6 +164,7 @@ impl<'s> Draft<'s> {
         if removed.is_empty() {
             return;
         }
+        let mut cache = gate::Cache::default();
         let waits = |task: &&Task| {
             let mut required = self.revision(task.revision).spec.depends_on.iter().filter(|(_, it)| it.required);
             task.desired == DesiredTask::Running
@@ -170,13 +172,15 @@ impl<'s> Draft<'s> {
                 && !task.ungated
                 && !self.started.contains(&task.service)
                 && required.any(|(name, _)| removed.contains(name))
+                && (!self.state.has_releases()
+                    || gate::lacks_dependency(self.state, &self.state.tasks[&task.id], &mut cache))
         };
         let tasks = self.state.stack_tasks(&self.stack.name).filter_map(|task| self.task(&task.id));
         let held = Vec::from_iter(tasks.filter(waits).map(|task| task.id.clone()));
         for id in &held {
             self.task_mut(id).desired = DesiredTask::Created;
         }
-        self.take_back_failed_updates(|next, _| held.contains(&next.id));
+        self.take_back_held_updates(&held);
     }
 
     /// Holds no dependents, because no user would start them again.
