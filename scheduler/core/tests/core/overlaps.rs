@@ -78,7 +78,7 @@ impl Game {
                 }
                 let removes_stopped = step.starts_with("rm") && !step.contains("-s") && self.container.is_none();
                 let stays = |(name, slot): &(String, u32)| {
-                    self.fleet.tasks(name).iter().any(|it| it.slot == *slot && it.is_replica())
+                    self.fleet.tasks(name).iter().any(|it| it.slot == *slot && it.desired == DesiredTask::Running)
                 };
                 if removes_stopped && !running.iter().all(stays) {
                     return Err(format!("a running replica is removed: `{step}`"));
