@@ -73,7 +73,16 @@ pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, c
             && !rollout.failed.is_empty()
             && (&rollout.failed, rollout.state) != (&before.failed, before.state);
         let has_turned_back = before.former.is_some() && rollout.former.is_none();
+        let has_paused =
+            matches!(rollout.state, RolloutState::Paused | RolloutState::RollbackPaused) && state.has_releases();
         enter(state, moment, stack, name, rollout, changes);
+        if has_paused
+            && let Some(planned) = plan::plan_after_pause(state, stack, name, moment)
+            && let Ok(admitted) = admit_continuation(state, planned)
+        {
+            state.copy_records(moment, admitted, None, changes);
+            acted = true;
+        }
         if has_turned_back && state.follows(rules::ADMISSION) {
             state.drop_revisions();
         }

@@ -10,14 +10,20 @@ use super::{Moment, Planned};
 use crate::gate;
 use crate::state::{HandOver, RolloutState, State, Task};
 
+/// The task that an update has created in the place of a serving one.
+fn successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+    let is_updated = task.still_serves() && task.hand_over.is_some() && !task.lost && task.hand_over_by.is_none();
+    is_updated.then(|| state.slot_replica(task))?.filter(|next| task.generation < next.generation)
+}
+
 /// The replacement of an update that a serving task waits for: it has started beside the task and is not ready, or cannot be created.
 fn awaited_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    let next = state.slot_replica(task).filter(|next| task.generation < next.generation)?;
+    let next = successor(state, task)?;
     let is_awaited = match task.hand_over? {
         HandOver::Ready => !next.is_ready(),
         HandOver::Prepared => next.status.state == TaskState::Failed,
     };
-    (is_awaited && task.still_serves() && !task.lost && task.hand_over_by.is_none()).then_some(next)
+    is_awaited.then_some(next)
 }
 
 /// The replacement that a serving task waits for in vain, and the reason.
@@ -46,8 +52,25 @@ pub(crate) fn plan_before_relocation(state: &State, stack: &str, moment: Moment)
         state.is_on_down_node(former) || state.is_on_drained_node(former) || state.must_follow_volume(former)
     };
     let failed = pairs(state, stack, |former| failed_successor(state, former).filter(|_| leaves(former)));
-    let mut draft = (!failed.is_empty()).then(|| Draft::new(state, stack, moment))?;
-    draft.take_back(failed);
+    plan_unattended(state, stack, failed, moment)
+}
+
+/// Takes back the replacements of a paused update that have not started, and lack nothing. They would stop healthy replicas.
+pub(crate) fn plan_after_pause(state: &State, stack: &str, service: &str, moment: Moment) -> Option<Planned> {
+    let failed = &state.stacks.get(stack)?.services.get(service)?.rollout.as_ref()?.failed;
+    let unstarted = pairs(state, stack, |former| {
+        let next =
+            successor(state, former).filter(|it| it.service == service && !it.released && !it.is_kept_stopped())?;
+        let is_held = failed.contains(&next.id)
+            || !next.ungated && gate::lacks_dependency(state, next, &mut gate::Cache::default());
+        (!is_held).then(|| (next, String::new()))
+    });
+    plan_unattended(state, stack, unstarted, moment)
+}
+
+fn plan_unattended(state: &State, stack: &str, pairs: Pairs, moment: Moment) -> Option<Planned> {
+    let mut draft = (!pairs.is_empty()).then(|| Draft::new(state, stack, moment))?;
+    draft.take_back(pairs);
     Some(draft.finish_unattended())
 }
 
@@ -78,7 +101,7 @@ impl Draft<'_> {
             return;
         }
         self.take_back(pairs(state, &stack, |former| {
-            let next = former.is_retiring().then(|| awaited_successor(state, former))??;
+            let next = awaited_successor(state, former)?;
             (is_meant(former) || is_meant(next))
                 .then(|| (next, format!("it was stopped before {} was ready", next.container_name)))
         }));

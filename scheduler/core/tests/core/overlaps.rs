@@ -5,14 +5,14 @@
 //! 3. Whatever has happened, `up --wait` of a good file succeeds, and `down` removes the stack.
 //! 4. No container stays drained.
 //! 5. An `up` whose migration fails, or whose new containers are unhealthy beside the former ones, leaves the site up.
-//! 6. `rm` of a service without `-s` takes no running replica away.
+//! 6. Unless a node is drained, neither time alone nor `rm` of a service without `-s` takes a running replica away.
 
 #[path = "overlaps/operator.rs"]
 mod operator;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_core::{NodeState, Serving, Task};
+use orch_core::{Availability, NodeState, Serving, Task};
 use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
 use orch_spec::request::RequestResult;
 
@@ -61,6 +61,7 @@ impl Game {
         match (step, step.split_at(1)) {
             ("cluster", _) => {}
             ("rest", _) => return self.rest(),
+            ("an hour", _) => return self.pass_deadlines(),
             ("lose n2", _) => self.link(NodeState::Down),
             ("return n2", _) => self.link(NodeState::Ready),
             ("version", _) => self.file.version += 1,
@@ -80,7 +81,7 @@ impl Game {
                 let stays = |(name, slot): &(String, u32)| {
                     self.fleet.tasks(name).iter().any(|it| it.slot == *slot && it.desired == DesiredTask::Running)
                 };
-                if removes_stopped && !running.iter().all(stays) {
+                if removes_stopped && !self.has_drain() && !running.iter().all(stays) {
                     return Err(format!("a running replica is removed: `{step}`"));
                 }
             }
@@ -96,6 +97,17 @@ impl Game {
             )
         };
         &slots(|it| it.serving == Serving::Ready) & &slots(|it| it.desired == DesiredTask::Running)
+    }
+
+    fn has_drain(&self) -> bool {
+        self.fleet.state.nodes.values().any(|it| it.availability == Availability::Drain)
+    }
+
+    fn pass_deadlines(&mut self) -> Result<(), String> {
+        let running = self.running_slots();
+        self.fleet.pass(3_600_000);
+        let lost = &running - &self.running_slots();
+        if lost.is_empty() || self.has_drain() { Ok(()) } else { Err(format!("a deadline stops a replica: {lost:?}")) }
     }
 
     /// Disconnects or connects the second node. The last command then no longer answers for the state.
@@ -138,7 +150,7 @@ impl Game {
             return Ok(());
         };
         let can_work = !FAULTS.iter().any(|it| self.sent_file.has(it))
-            && state.nodes.values().all(|it| it.takes_tasks())
+            && !self.has_drain()
             && state.tasks.values().all(|it| it.desired != DesiredTask::Paused);
         match result {
             RequestResult::Reached { .. } if self.holds(step) => Ok(()),
@@ -186,7 +198,8 @@ impl Game {
     }
 
     fn play(&mut self, steps: &[String]) -> Result<(), String> {
-        let recovery = ["return n2", "rest", "repair", "activate n1", "unpause", "rest", "up --wait", "rest"];
+        let recovery =
+            ["return n2", "rest", "an hour", "repair", "activate n1", "unpause", "rest", "up --wait", "rest"];
         steps.iter().map(String::as_str).chain(recovery).try_for_each(|step| self.step(step))?;
         if !self.holds("up --wait") {
             return Err("the stack does not recover: `up --wait`".to_owned());
