@@ -153,6 +153,9 @@ fn has_older_task(state: &State, stack: &str, name: &str, task: &Task) -> bool {
 
 /// Checks the new tasks that are being monitored.
 fn check_monitored(state: &State, rollout: &mut Rollout) {
+    let has_outcome = |id: &TaskId| state.tasks.get(id).is_none_or(|it| it.is_ready() || failure(state, it).is_some());
+    let until = state.time.saturating_add(rollout.rules.monitor);
+    rollout.monitored.extend(rollout.recreated.extract_if(.., has_outcome).map(|id| (id, until)));
     for (id, until) in std::mem::take(&mut rollout.monitored) {
         let Some(task) = state.tasks.get(&id).filter(|task| !task.is_retiring()) else { continue };
         if failure(state, task).is_some() && !is_interrupted(state, task) && !is_left_stopped(state, task) {

@@ -287,16 +287,17 @@ fn begin_rollout(
     }
     let (started_at, begun) = (draft.moment.now_ms, draft.state.index);
     let renews = desired.renew_anonymous_volumes && draft.state.follows_stamps();
+    let is_new = |id: &TaskId| draft.state.has_releases() && !draft.state.tasks.contains_key(id);
+    let recreated = BTreeSet::from_iter(draft.replicas_of(desired.service).into_iter().filter(is_new));
     let Some(record) = draft.stack.services.get_mut(desired.service) else { return };
     record.generation += 1;
     let generation = record.generation;
     record.renewing_generation = if renews { generation } else { 0 };
     let total = u32::try_from(rolled.len()).unwrap_or(u32::MAX);
-    record.rollout = Some(Rollout { started_at, begun, rules, total, former, ..Rollout::default() });
+    record.rollout =
+        Some(Rollout { started_at, begun, rules, total, former, recreated: recreated.clone(), ..Rollout::default() });
     let in_turn: BTreeSet<&TaskId> = rolled.iter().map(|(id, _)| id).collect();
-    // Also those that this plan has just recreated.
-    let planned = if draft.state.has_releases() { draft.replicas_of(desired.service) } else { Vec::new() };
-    for id in present.iter().map(|(id, _)| id).chain(&planned).filter(|id| !in_turn.contains(id)) {
+    for id in present.iter().map(|(id, _)| id).chain(&recreated).filter(|id| !in_turn.contains(id)) {
         if draft.task(id).is_some_and(Task::is_replica) {
             draft.task_mut(id).generation = generation;
         }

@@ -150,6 +150,9 @@ pub struct Rollout {
     /// New tasks that became ready → until when they are monitored.
     #[serde(rename = "watched")]
     pub monitored: BTreeMap<TaskId, u64>,
+    /// New tasks that have replaced stopped ones at its start, until they are ready. They can fail it, and do not delay it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub recreated: BTreeSet<TaskId>,
     /// New tasks that failed.
     pub failed: BTreeSet<TaskId>,
     /// The specification before the update, for a rollback.
