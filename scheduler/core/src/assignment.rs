@@ -7,7 +7,9 @@ mod task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{Assignment, NodeId, Parts, TaskAssignment, Topic, VolumeAssignment, VolumeReports};
+use orch_spec::assignment::{
+    Assignment, DesiredTask, NodeId, Parts, TaskAssignment, Topic, VolumeAssignment, VolumeReports,
+};
 
 use self::names::StackNames;
 use self::networks::Networks;
@@ -206,9 +208,11 @@ impl Assignments {
         let topics = [Topic::Nodes, Topic::Ports, Topic::Ingress].into_iter().chain(networks);
         let tables = topics.filter_map(|topic| self.tables.get(&topic).map(|table| (topic, table.clone()))).collect();
         let endpoints_version = endpoint::version(state, &staying);
+        let tasks = self.tasks.get(node).into_iter().flat_map(|it| it.values());
+        let removed_tasks = Vec::from_iter(tasks.filter(|it| it.desired == DesiredTask::Removed).map(|it| &it.id));
         let own = Assignment {
             kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
-            held_volumes: state.held_volumes(node),
+            held_volumes: state.held_volumes(node, &removed_tasks),
             anonymous_volumes: state
                 .nodes
                 .get(node)

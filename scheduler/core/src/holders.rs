@@ -107,7 +107,7 @@ impl State {
     pub(crate) fn unwanted_anonymous_volumes<'s>(&'s self, node: &'s NodeId) -> impl Iterator<Item = &'s String> {
         let is_free = |it: &AnonymousVolume| self.slot_tasks(&it.stack, &it.service, it.slot).next().is_none();
         let own = self.nodes.get(node).into_iter().flat_map(|node| &node.anonymous_volumes);
-        let held = LazyCell::new(move || self.held_volumes(node));
+        let held = LazyCell::new(move || self.held_volumes(node, &[]));
         own.filter(move |(name, it)| it.removing && is_free(it) && !held.contains_key(*name)).map(|(name, _)| name)
     }
 
@@ -253,19 +253,38 @@ impl State {
         holders
     }
 
+    /// The task that is to mount the anonymous volume of a slot and path next, until it has a container. That then holds the volume, if
+    /// it still mounts it.
+    fn next_user(
+        &self,
+        node: &NodeId,
+        name: &str,
+        (stack, service, slot): (&str, &str, u32),
+        path: &str,
+    ) -> Option<Holder> {
+        let continues = |task: &&Task| {
+            task.is_replica() && task.node.as_ref().is_none_or(|own| own == node) && task.anonymous_volume(path) == name
+        };
+        let next =
+            self.slot_tasks(stack, service, slot).filter(continues).find(|task| task.status.container.is_empty());
+        next.map(|task| Holder::NewContainer(task.container_name.clone()))
+    }
+
     /// The volumes of a node that work in progress needs, although no container may have them.
-    pub(crate) fn held_volumes(&self, node: &NodeId) -> BTreeMap<String, Holder> {
+    ///
+    /// `leaving` are the tasks that the node is to remove. Their volumes get records only after it has reported that.
+    pub(crate) fn held_volumes(&self, node: &NodeId, leaving: &[&TaskId]) -> BTreeMap<String, Holder> {
         let mut held = BTreeMap::new();
+        let mut hold = |name: &str, slot, path| {
+            held.extend(self.next_user(node, name, slot, path).map(|it| (name.to_owned(), it)))
+        };
         for (name, volume) in self.nodes.get(node).into_iter().flat_map(|node| &node.anonymous_volumes) {
-            let continues = |task: &&Task| {
-                task.is_replica()
-                    && task.node.as_ref().is_none_or(|own| own == node)
-                    && task.anonymous_volume(&volume.path) == *name
-            };
-            let mut next = self.slot_tasks(&volume.stack, &volume.service, volume.slot).filter(continues);
-            // Once it has a container, that holds the volume, if it still mounts it.
-            let next = next.find(|task| task.status.container.is_empty());
-            held.extend(next.map(|task| (name.clone(), Holder::NewContainer(task.container_name.clone()))));
+            hold(name, (&volume.stack, &volume.service, volume.slot), &volume.path);
+        }
+        for task in leaving.iter().filter_map(|id| self.tasks.get(id)) {
+            for path in &task.status.anonymous_volumes {
+                hold(&task.anonymous_volume(path), (&task.stack, &task.service, task.slot), path);
+            }
         }
         for snapshot in self.snapshots.values().filter(|it| it.nodes.contains(node)) {
             let holder = match snapshot.phase {

@@ -42,6 +42,8 @@ pub(crate) struct Fleet {
     pub(crate) broken: BTreeMap<String, i32>,
     /// Services and images with failing health checks.
     pub(crate) sick: BTreeSet<String>,
+    /// Images that declare an anonymous volume.
+    pub(crate) with_volume: BTreeSet<String>,
     /// Nodes that do not confirm applied endpoints.
     pub(crate) mute: BTreeSet<NodeId>,
     pub(crate) clock: u64,
@@ -78,6 +80,7 @@ impl Fleet {
             ends: BTreeMap::new(),
             broken: BTreeMap::new(),
             sick: BTreeSet::new(),
+            with_volume: BTreeSet::new(),
             mute: BTreeSet::new(),
             clock: 1_000_000,
             batches: false,
@@ -344,6 +347,7 @@ impl Fleet {
             DesiredTask::Created | DesiredTask::Running | DesiredTask::Paused if now.state < TaskState::Created => {
                 next.state = TaskState::Created;
                 next.container = format!("c{}", task.id);
+                next.anonymous_volumes.extend(self.with_volume.contains(&task.spec.image).then(|| "/data".to_owned()));
                 next.created_at = Some(self.clock);
             }
             DesiredTask::Running | DesiredTask::Paused if now.state == TaskState::Created || behind => {

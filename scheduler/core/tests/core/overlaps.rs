@@ -6,6 +6,7 @@
 //! 4. No container stays drained.
 //! 5. An `up` whose migration fails, or whose new containers are unhealthy beside the former ones, leaves the site up.
 //! 6. Unless a node is drained, neither time alone nor `rm` of a service without `-s` takes a running replica away.
+//! 7. A node that is to remove a container before it creates its replacement knows a holder of their anonymous volume.
 
 #[path = "overlaps/operator.rs"]
 mod operator;
@@ -44,6 +45,7 @@ impl Game {
             crate::protection::set_abilities(&mut fleet, node.as_str(), orch_spec::ingress::KEY);
         }
         fleet.broken.insert("broken".to_owned(), 1);
+        fleet.with_volume.insert("db".to_owned());
         fleet.sick.insert("sick".to_owned());
         fleet.ends.extend([("migrate".to_owned(), 0), ("seed".to_owned(), 0)]);
         Self {
@@ -69,7 +71,12 @@ impl Game {
             ("repair", _) => self.file.features.retain(|it| !FAULTS.contains(&it.as_str())),
             (_, ("+", feature)) => drop(self.file.features.insert(feature.to_owned())),
             (_, ("-", feature)) => drop(self.file.features.remove(feature)),
-            _ if let Ok(count) = step.parse::<u8>() => (0..count).for_each(|_| _ = self.fleet.advance()),
+            _ if let Ok(count) = step.parse::<u8>() => {
+                for _ in 0..count {
+                    self.check_holders()?;
+                    self.fleet.advance();
+                }
+            }
             _ => {
                 let Some((command, goal)) = request(&self.fleet, &self.file, step) else { return Ok(()) };
                 let (container, running) = (container(&self.fleet, step).map(|it| it.id.clone()), self.running_slots());
@@ -97,6 +104,19 @@ impl Game {
             )
         };
         &slots(|it| it.serving == Serving::Ready) & &slots(|it| it.desired == DesiredTask::Running)
+    }
+
+    fn check_holders(&self) -> Result<(), String> {
+        let state = &self.fleet.state;
+        let tasks = self.fleet.tasks("db");
+        let [former, next] = tasks[..] else { return Ok(()) };
+        let is_removed = former.assigned == Some(DesiredTask::Removed) && !former.status.anonymous_volumes.is_empty();
+        let is_continued = next.is_replica() && next.node == former.node && next.status.container.is_empty();
+        let node = former.node.as_ref().filter(|_| is_removed && is_continued && !next.renew_anonymous_volumes);
+        if node.is_some_and(|node| self.fleet.assignments.of(state, node).held_volumes.is_empty()) {
+            return Err(format!("a prune could take an anonymous volume: {}", former.container_name));
+        }
+        Ok(())
     }
 
     fn has_drain(&self) -> bool {
