@@ -16,10 +16,16 @@ pub fn writable_binds(service: &ServiceSpec) -> impl Iterator<Item = &String> {
 }
 
 impl State {
-    /// The writable bind mounts of a stack, also of the services that `down` has removed beside others.
+    /// The writable bind mounts of a stack, also of the services that `down` has removed beside others, and of the releases
+    /// that an original can return to.
     fn binds_of<'s>(&'s self, stack: &'s Stack) -> impl Iterator<Item = &'s String> {
         let deployed = stack.services.values().map(|it| &**self.revision(it.revision));
-        deployed.chain(self.down_services(&stack.name).map(|(_, it)| it)).flat_map(|it| writable_binds(&it.spec))
+        let releases = self.releases.get(&stack.name).filter(|_| stack.data.copy.is_none());
+        let versions = releases.into_iter().flat_map(|it| &it.kept).flat_map(|it| it.services.values());
+        deployed
+            .chain(versions.map(|it| &**self.revision(it.revision)))
+            .chain(self.down_services(&stack.name).map(|(_, it)| it))
+            .flat_map(|it| writable_binds(&it.spec))
     }
 
     /// The writable bind mounts of a stack's original and copies that it may not share, each with its stack.
