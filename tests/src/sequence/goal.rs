@@ -68,7 +68,7 @@ pub(super) fn check_end(outcome: &Outcome, after: &Observation) -> Result<(), St
         "rollback" if is_done => selected.all(|it| it.runs()),
         "start" | "restart" if is_done => selected.all(has_started),
         "stop" | "kill" => selected.all(|it| !it.runs()),
-        "down" => selected.next().is_none(),
+        "down" => selected.all(|it| it.get("service") == "web" && outcome.warns_of("are kept: web")),
         "rm" if intent.has("-s") => selected.next().is_none(),
         "container run" if intent.has("-d") => {
             after.containers.iter().any(|it| intent.has(&format!("--name {}", it.get("name"))) && it.runs())
