@@ -31,6 +31,8 @@ pub(super) struct Moves {
     has_one_link: bool,
     /// Addresses that no host has.
     free: Vec<String>,
+    /// The senders and receivers that have connected since the faults have ended.
+    connected: BTreeSet<(usize, usize)>,
 }
 
 /// A host's first address.
@@ -56,7 +58,13 @@ impl Moves {
     pub(super) fn new(seed: u64, wanted: bool, hosts: usize) -> Self {
         let mut random = Random(seed ^ 0x6d6f_7665);
         let has_one_link = random.below(2) == 0;
-        Self { wanted, random, has_one_link, free: (hosts..hosts + 2).map(first_address).collect() }
+        Self {
+            wanted,
+            random,
+            has_one_link,
+            free: (hosts..hosts + 2).map(first_address).collect(),
+            connected: BTreeSet::new(),
+        }
     }
 }
 
@@ -155,7 +163,11 @@ impl World {
             if self.moves.random.below(4) == 0 { addresses::recorded_address } else { addresses::newest_address };
         let (sender, receiver) = (&self.nodes[from], &self.nodes[to]);
         let state = sender.up.as_ref().map(|up| &up.state);
-        lookup(state, Some(&sender.membership), &receiver.name).as_ref() == Some(&receiver.membership.advertise)
+        let is_found =
+            lookup(state, Some(&sender.membership), &receiver.name).as_ref() == Some(&receiver.membership.advertise);
+        // It keeps a connection that works.
+        self.moves.connected.extend((is_found && !self.trouble).then_some((from, to)));
+        is_found || self.moves.connected.contains(&(from, to))
     }
 
     /// The manager that accepts connections at this address, if it is the wanted one.
