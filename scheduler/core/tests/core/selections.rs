@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use orch_core::Command;
+use orch_core::{ApplyStack, Command, UpOptions};
+use orch_spec::model::{CopyOf, StackSpec};
 use orch_spec::request::{
     ActOptions, Action, Change, DownOptions, Effect, FileView, Images, Orphans, Outline, OutlinedService, Precondition,
     Selection, Services,
@@ -124,4 +125,29 @@ fn change_is_refused_if_its_precondition_does_not_hold() {
     let of_ci = Precondition { expiring_since: Some(fleet.state.index), ..Precondition::default() };
     let removal = Change { precondition: of_ci, ..of(&Services::All, down(true)) };
     assert_eq!(make(&mut fleet, removal), "stack web was removed meanwhile", "this one has no time to live");
+}
+
+#[test]
+fn down_spares_the_stack_or_copy_of_another_project_with_the_same_name() {
+    let text = "{services: {old: {image: old, volumes: ['data:/d']}}, volumes: {data: {}}}";
+    let copy = CopyOf { original: "web".to_owned(), name: "fix".to_owned() };
+    for (name, copy) in [("web", None), ("web-fix", Some(copy))] {
+        let mut fleet = Fleet::new(1);
+        let request = fleet.request(&Arc::new(StackSpec { copy, ..stack(name, text) }), UpOptions::default());
+        let request = ApplyStack { files: vec!["/a/web/stack.yaml".to_owned()], ..request };
+        fleet.apply(Command::ApplyStack(request)).result.expect("the file is valid");
+        fleet.settle();
+        for (folder, stays) in [("/b/web", true), ("/a/web", false)] {
+            let file = FileView::Valid(Outline {
+                services: [("new".to_owned(), OutlinedService::default())].into(),
+                volumes: [format!("{name}_data")].into(),
+                files: vec![format!("{folder}/stack.yaml")],
+                ..Outline::default()
+            });
+            let change = Change::new(Selection { file, ..Services::All.into() }, down(true));
+            let answer = fleet.state.plan_change(None, name, &change).expect("it is accepted");
+            let names_the_way = answer.warnings.iter().any(|it| it.contains(&format!("`orch -p {name} down`")));
+            assert_eq!((answer.plan.operations().is_empty(), names_the_way), (stays, stays), "{name} from {folder}");
+        }
+    }
 }

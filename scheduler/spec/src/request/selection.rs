@@ -221,14 +221,9 @@ impl Selection {
         let mut selected = Selected::default();
         if let (Effect::Down(_), Some(file)) = (effect, outline.filter(|file| file.is_elsewhere(stack.files))) {
             let (name, files) = (stack.name, stack.files.join(", "));
-            // Two projects in folders of the same name, such as `docker`. A copy is used from its worktree and from its original's.
+            // Two projects in folders of the same name, such as `docker`.
             let has_own = file.services.iter().any(|(name, it)| !it.is_inactive && !exists(name));
-            if is_complete
-                && has_own
-                && !stack.is_copy
-                && stack.services.values().any(lacks)
-                && self.orphans != Orphans::Remove
-            {
+            if is_complete && has_own && stack.services.values().any(lacks) && self.orphans != Orphans::Remove {
                 let way = format!("`orch -p {name} down` removes it");
                 selected.warnings.push(format!(
                     "stack {name} stays: it was applied from {files}, and has other services than {}; {way}",
