@@ -80,10 +80,10 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
     Ok(())
 }
 
-/// After a user's removal of tasks: marks the global services that have none left. A single container that ran is replaced.
+/// After a user's removal of tasks: marks the global services that have none left. A single container that is to run is replaced.
 pub(super) fn mark_emptied(draft: &mut Draft<'_>, removed: &[TaskId], named: &[TaskId]) {
     let state = draft.state;
-    let is_replaced = |task: &Task| named.contains(&task.id) && task.has_process() && !task.is_kept_stopped();
+    let is_replaced = |task: &Task| named.contains(&task.id) && !task.is_kept_stopped() && !job::has_ended(state, task);
     let tasks = removed.iter().filter_map(|id| state.tasks.get(id)).filter(|it| !it.one_off && !is_replaced(it));
     let is_global = |task: &&Task| state.revision(task.revision).spec.deploy.mode.is_global() && state.has_releases();
     for name in BTreeSet::from_iter(tasks.filter(is_global).map(|task| &task.service)) {

@@ -151,3 +151,20 @@ fn down_spares_the_stack_or_copy_of_another_project_with_the_same_name() {
         }
     }
 }
+
+#[test]
+fn global_service_replaces_its_only_container_unless_a_user_has_stopped_it() {
+    for (image, is_stopped, left) in [("web", false, 1), ("broken", false, 1), ("web", true, 0)] {
+        let mut fleet = Fleet::new(1);
+        fleet.broken.insert("broken".to_owned(), 1);
+        let text = format!("services: {{web: {{image: {image}, restart: 'no', deploy: {{mode: global}}}}}}");
+        crate::releases::up(&mut fleet, &text);
+        if is_stopped {
+            make(&mut fleet, Change::new(Services::All.into(), act(Action::Stop, false)));
+        }
+        let id = fleet.tasks("web")[0].id.clone();
+        make(&mut fleet, Change::new(Services::Tasks([id.to_string()].into()).into(), act(Action::Remove, true)));
+        assert!(!fleet.state.tasks.contains_key(&id));
+        assert_eq!(fleet.tasks("web").len(), left, "{image}, stopped: {is_stopped}");
+    }
+}
