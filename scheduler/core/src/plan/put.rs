@@ -261,9 +261,13 @@ fn turn_back(draft: &mut Draft<'_>, name: &str) {
         ..Rollout::default()
     };
     service.rollout = Some(match service.rollout.take() {
-        Some(planned) if planned.begun == state.index => {
-            Rollout { state: RolloutState::RollingBack, total: planned.total, ..new }
-        }
+        Some(planned) if planned.begun == state.index => Rollout {
+            state: RolloutState::RollingBack,
+            total: planned.total,
+            done: planned.done,
+            recreated: planned.recreated,
+            ..new
+        },
         // Only labels or the number of replicas go back.
         Some(running) if running.state.is_active() && has_outdated => running,
         _ => Rollout { state: RolloutState::RolledBack, finished_at: Some(now_ms), ..new },

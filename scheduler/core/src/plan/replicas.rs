@@ -293,9 +293,9 @@ fn begin_rollout(
     record.generation += 1;
     let generation = record.generation;
     record.renewing_generation = if renews { generation } else { 0 };
-    let total = u32::try_from(rolled.len()).unwrap_or(u32::MAX);
-    record.rollout =
-        Some(Rollout { started_at, begun, rules, total, former, recreated: recreated.clone(), ..Rollout::default() });
+    let [done, total] = [0, rolled.len()].map(|count| u32::try_from(recreated.len() + count).unwrap_or(u32::MAX));
+    let rollout = Rollout { started_at, begun, rules, total, done, former, ..Rollout::default() };
+    record.rollout = Some(Rollout { recreated: recreated.clone(), ..rollout });
     let in_turn: BTreeSet<&TaskId> = rolled.iter().map(|(id, _)| id).collect();
     for id in present.iter().map(|(id, _)| id).chain(&recreated).filter(|id| !in_turn.contains(id)) {
         if draft.task(id).is_some_and(Task::is_replica) {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_core::{Command, RolloutState, Serving, UpdateService};
+use orch_spec::request::{ActOptions, Action, Change, Effect, Services};
 
 use crate::cluster::{file, images, rollout, up};
 use crate::fleet::Fleet;
@@ -154,6 +155,38 @@ fn update_continues_despite_tolerated_failures() {
     fleet.settle();
     fleet.pass(30_000);
     assert_eq!(rollout(&fleet, "app"), (RolloutState::Completed, "4 of 4 tasks failed".to_owned()));
+}
+
+fn action(services: Services, action: Action, options: ActOptions) -> Command {
+    let change = Box::new(Change::new(services.into(), Effect::Act(action, options)));
+    Command::Change { stack: "web".to_owned(), change }
+}
+
+#[test]
+fn failure_ratio_counts_the_replicas_that_were_stopped() {
+    let mut fleet = Fleet::new(2);
+    let text = "services: {app: {image: 'app:1', deploy: {replicas: 4, update_config: {max_failure_ratio: 1.0}}}}";
+    up(&mut fleet, text);
+    let first = Services::Tasks([fleet.tasks("app")[0].id.to_string()].into());
+    fleet.apply(action(first, Action::Stop, ActOptions::default())).result.expect("it runs");
+    fleet.settle();
+    fleet.broken.insert("app:2".to_owned(), 1);
+    crate::releases::up(&mut fleet, &text.replace("app:1", "app:2"));
+    assert_eq!(rollout(&fleet, "app"), (RolloutState::Completed, "4 of 4 tasks failed".to_owned()));
+}
+
+#[test]
+fn pause_and_rm_see_the_container_that_an_update_has_yet_to_stop() {
+    let mut fleet = Fleet::new(1);
+    up(&mut fleet, "services: {app: {image: 'app:1'}}");
+    fleet.up(&file("services: {app: {image: 'app:2'}}")).expect("it can be updated");
+    let refusal =
+        fleet.apply(action(Services::All, Action::Pause, ActOptions::default())).result.expect_err("it serves");
+    assert!(refusal.to_string().contains("is being replaced"), "{refusal}");
+
+    let options = ActOptions { stop: true, remove_volumes: true, ..ActOptions::default() };
+    fleet.apply(action(Services::All, Action::Remove, options)).result.expect("it is accepted");
+    assert_eq!(Vec::from_iter(fleet.tasks("app").iter().map(|it| it.remove_volumes)), [true, true]);
 }
 
 #[test]
