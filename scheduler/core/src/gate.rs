@@ -12,7 +12,7 @@ use orch_spec::ready;
 
 use crate::availability::{self, DoubtfulSlots, Unavailable};
 use crate::rules;
-use crate::state::{HandOver, NodeState, Stack, State, Task, Wait, state_word};
+use crate::state::{HandOver, NodeState, RolloutState, Stack, State, Task, Wait, state_word};
 use crate::{dependency, endpoint, job, place, pre_start};
 
 /// The gate's decision about a task.
@@ -585,6 +585,7 @@ fn check_conditions(state: &State, task: &Task, cache: &mut Cache, gate: &mut Ga
         let reason = match readiness(state, &task.stack, service, dependency.condition, cache) {
             Readiness::Ready => continue,
             Readiness::Failed(_) if !dependency.required => continue,
+            Readiness::Failed(_) if wants_removed_check(state, task, service, dependency.condition) => continue,
             Readiness::Waiting(why) => why,
             Readiness::Failed(why) => {
                 if gate.blocked.is_empty() {
@@ -595,6 +596,17 @@ fn check_conditions(state: &State, task: &Task, cache: &mut Cache, gate: &mut Ga
         };
         gate.waiting.push(Wait::dependency(service, verb, &reason));
     }
+}
+
+/// Whether a rollback has brought back `service_healthy` for a dependency that now runs without a health check.
+fn wants_removed_check(state: &State, task: &Task, dependency: &str, condition: DependencyCondition) -> bool {
+    use RolloutState::{RollbackPaused, RolledBack, RollingBack};
+    let update = state.stacks.get(&task.stack).and_then(|it| it.services.get(&task.service)?.rollout.as_ref());
+    let mut replicas = state.service_tasks(&task.stack, dependency).filter(|it| it.is_replica());
+    condition == DependencyCondition::Healthy
+        && state.has_releases()
+        && update.is_some_and(|it| matches!(it.state, RollingBack | RollbackPaused | RolledBack))
+        && replicas.all(|it| it.status.state == TaskState::Running && it.status.health == Health::None)
 }
 
 /// Why a task's namespaces cannot be joined without a further command.

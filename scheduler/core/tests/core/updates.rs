@@ -190,6 +190,21 @@ fn pause_and_rm_see_the_container_that_an_update_has_yet_to_stop() {
 }
 
 #[test]
+fn rollback_does_not_wait_for_a_health_check_that_the_update_has_removed() {
+    let text = |check, image, condition| {
+        format!(
+            "services:
+  db: {{image: db, {check}}}
+  app: {{image: {image}, depends_on: {{db: {{condition: {condition}}}}}, deploy: {{update_config: {{failure_action: rollback}}}}}}"
+        )
+    };
+    let mut fleet = crate::releases::fleet();
+    up(&mut fleet, &text("healthcheck: {test: ok}", "app", "service_healthy"));
+    crate::releases::up(&mut fleet, &text("", "broken", "service_started"));
+    assert_eq!((rollout(&fleet, "app").0, fleet.running("app").len()), (RolloutState::RolledBack, 1));
+}
+
+#[test]
 fn stuck_update_ends_at_its_deadline() {
     let mut fleet = Fleet::new(2);
     up(&mut fleet, "services: {app: {image: 'app:1', deploy: {replicas: 2}}}");
