@@ -10,7 +10,8 @@ use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
 
 use crate::rules;
 use crate::state::{
-    AnonymousVolume, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase, Stack, State, Task, Volume,
+    AnonymousVolume, Exchange, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase, Stack, State,
+    Task, Volume,
 };
 
 /// The last ready releases of a deployed stack that keep their images.
@@ -83,6 +84,21 @@ impl State {
                     node.anonymous_volumes.remove(&name)
                 });
             }
+        }
+    }
+
+    /// Records an anonymous volume that a restore has filled. It has no container yet.
+    pub(crate) fn record_restored_volume(&mut self, stack: &str, exchange: &Exchange) {
+        let Some((service, slot, path)) = exchange.anonymous().filter(|_| self.follows(rules::ANONYMOUS_VOLUMES))
+        else {
+            return;
+        };
+        let [stack, service, path] = [stack, service, path].map(str::to_owned);
+        let record = AnonymousVolume { stack, service, slot, path, left_at: self.index, removing: false };
+        if let Some(node) = self.nodes.get_mut(&exchange.node).filter(|it| it.has_ability(NodeFacts::ANONYMOUS_VOLUMES))
+        {
+            // A `down -v` during the restore has marked an existing record.
+            node.anonymous_volumes.entry(exchange.volume.clone()).or_insert(record).left_at = self.index;
         }
     }
 

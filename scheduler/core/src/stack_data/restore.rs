@@ -599,6 +599,7 @@ impl State {
     pub(super) fn finish_restore(&mut self, moment: Moment, id: &str, kept: &Sizes, changes: &mut Changes) {
         let Some(Restoring { stack, exchanges, .. }) = self.restores.remove(id) else { return };
         let index = self.index;
+        exchanges.iter().for_each(|exchange| self.record_restored_volume(&stack, exchange));
         for exchange in exchanges.iter().filter(|it| it.is_pinned()) {
             if let Some(volume) =
                 self.volumes.get_mut(&exchange.volume).filter(|it| it.pinned.as_ref() == Some(&exchange.node))

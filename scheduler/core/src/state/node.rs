@@ -244,7 +244,7 @@ pub struct AnonymousVolume {
     pub slot: u32,
     /// Where its container mounts it.
     pub path: String,
-    /// Index of the entry at which its last container went.
+    /// Index of the entry at which its last container went, or a restore has filled it.
     pub left_at: u64,
     /// A user has given it up. Its node removes it when its slot has no task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

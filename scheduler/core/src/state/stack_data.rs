@@ -332,13 +332,22 @@ impl SnapshotPart {
 
     /// Service, slot and path of an anonymous volume.
     pub fn anonymous(&self) -> Option<(&str, u32, &str)> {
-        let (task, path) = self.key.split_once(':')?;
-        let (service, slot) = task.rsplit_once('.')?;
-        Some((service, slot.parse().ok()?, path))
+        parse_anonymous(&self.key)
     }
 }
 
+fn parse_anonymous(key: &str) -> Option<(&str, u32, &str)> {
+    let (task, path) = key.split_once(':')?;
+    let (service, slot) = task.rsplit_once('.')?;
+    Some((service, slot.parse().ok()?, path))
+}
+
 impl Exchange {
+    /// See [`SnapshotPart::anonymous`].
+    pub(crate) fn anonymous(&self) -> Option<(&str, u32, &str)> {
+        parse_anonymous(&self.key)
+    }
+
     /// Whether a folder of the host gets the files.
     pub fn is_folder(&self) -> bool {
         self.volume.starts_with('/')
