@@ -128,6 +128,11 @@ async fn records_are_gone(shared: &Arc<Shared>, names: &[String]) -> Result<(), 
     Ok(())
 }
 
+/// Waits until the assignment holds a volume for the leader's work. The leader's call may arrive before that assignment.
+pub(crate) async fn wait_until_held(shared: &Shared, name: &str) {
+    wait_until(shared, || shared.lock().assignment.held_volumes.contains_key(name)).await;
+}
+
 async fn wait_until(shared: &Shared, is_reached: impl Fn() -> bool) {
     let mut version = shared.version.subscribe();
     let waiting = async { while !is_reached() && version.changed().await.is_ok() {} };

@@ -24,7 +24,7 @@ use super::{Answer, blocking};
 use crate::body::{body_reader, written_body};
 use crate::lower::label;
 use crate::refusal::snapshot_detail;
-use crate::{Shared, copies, host_path, repository};
+use crate::{Shared, copies, host_path, repository, volume_removal};
 
 /// How often a step reports its progress. The leader takes a longer silence for a lost node.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -116,6 +116,7 @@ impl Steps {
                 engine.restore_folder(&id, &key, &path, keeps_files).map(|it| json!(exchanged_folder(&path, it)))
             }
             Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files } => {
+                tokio::runtime::Handle::current().block_on(volume_removal::wait_until_held(&self.shared, &volume));
                 let restore = Restore { volume, labels, is_anonymous, keeps_files };
                 engine.restore_volume(&id, &key, &restore).map(sized).inspect(|_| self.observe(&restore.volume))
             }
