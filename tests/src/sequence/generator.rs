@@ -486,6 +486,10 @@ impl Generator {
                 let (template, prune) =
                     (self.pick(&[STANDALONE, STANDALONE, UP, WAY_BACK, WAY_BACK]), self.pick(QUICK_PRUNES));
                 self.edit("version");
+                // The command then makes volumes that did not exist.
+                if template != STANDALONE && self.below(2) == 0 {
+                    self.run(WAY_DOWN);
+                }
                 let step = Step::Throughout(self.fill(template), self.fill(prune));
                 self.steps.push(step);
             }
