@@ -502,7 +502,11 @@ impl World {
         }
         first.orch(&["network", "prune", "-f"]);
         self.hosts.hosts.iter().for_each(|host| drop(host.orch(&["volume", "prune", "-f", "-a"])));
-        let now = self.observe(false)?;
+        // A verification outlives its killed client, and may have made its copy by now. That must go by itself.
+        let (begun, mut now) = (Instant::now(), self.observe(false)?);
+        while now.volumes_on_disk.iter().any(|it| it.contains("-verify-")) && begun.elapsed() < LIMIT {
+            now = self.observe(true)?;
+        }
         let left = Vec::from_iter(
             now.objects().into_iter().chain(now.volumes_on_disk.iter().map(|it| format!("folder {it}"))),
         );
