@@ -7,6 +7,7 @@ use orch_spec::model::DependencyCondition;
 
 use crate::place::local_volumes;
 use crate::state::{Availability, NodeState, State, Task};
+use crate::volume_data::Home;
 
 /// What becomes of the run of a task that users have asked for last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +48,7 @@ pub enum Cause {
     BlockedRestart,
     /// Its node could not create or start it.
     Failed,
-    /// Its data is on a node that takes no tasks, or on two nodes; see [`Task::unplaced`].
+    /// Its data is on a node that takes no tasks, on two nodes, or in a copy that a user has to choose; see [`Task::unplaced`].
     ClosedNode,
 }
 
@@ -132,12 +133,20 @@ impl State {
         }
     }
 
-    /// Whether no open node has all of the task's data: a user has drained or paused that node, or pinned its volumes apart.
+    /// Whether no open node has all of the task's data: that node is drained or paused, its volumes are apart, or a user has to choose a copy.
     pub(crate) fn needs_closed_node(&self, task: &Task) -> bool {
         let volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
         let is_closed = |node| self.nodes.get(node).is_some_and(|it| it.availability != Availability::Active);
         let is_gone = |node| is_closed(node) || !self.nodes.contains_key(node);
-        let homes: BTreeSet<_> = volumes.filter(|it| it.moving.is_none()).filter_map(|it| it.pinned.as_ref()).collect();
+        let mut homes = BTreeSet::new();
+        for volume in volumes.filter(|it| it.moving.is_none() && !task.unplaced.is_empty()) {
+            match self.home(volume) {
+                Home::Node(node) => drop(homes.insert(node)),
+                // With a record of its data, a failover may still choose.
+                Home::Undecided if volume.data.is_none() => return true,
+                Home::Undecided | Home::Anywhere | Home::Unreported => {}
+            }
+        }
         let has_closed_folder = || {
             self.folders_of(task).iter().filter_map(|it| it.homes).any(|it| !it.is_empty() && it.iter().all(is_gone))
         };
