@@ -290,15 +290,21 @@ impl State {
     fn left_anonymous_volumes(&self, request: &ApplyStack, replaced: &[SnapshotPart]) -> Vec<String> {
         let released = self.released_stack(&request.spec.name);
         let present = self.stacks.get(&request.spec.name).or(released.as_ref()).map(|stack| self.parts_of(stack));
-        let warning = |part: &SnapshotPart| {
-            let (service, slot, _) = part.anonymous().filter(|_| replaced.iter().all(|it| it.key != part.key))?;
-            let fate = match request.options.scale.get(service) {
-                Some(count) if slot <= *count => "keeps its present data: the snapshot does not have it",
-                _ => "loses its container and is in no new snapshot; it stays until `volume prune`",
+        let returns = |service: &str, slot| request.options.scale.get(service).is_some_and(|count| slot <= *count);
+        // The present stack may lack the service or the replica.
+        let kept = self.anonymous_volumes(&request.spec.name);
+        let kept = kept.filter(|(_, name, it)| returns(&it.service, it.slot) && **name == it.name_of_slot());
+        let mut left = BTreeSet::from_iter(kept.map(|(.., it)| (it.service.as_str(), it.slot, it.path.as_str())));
+        left.extend(present.iter().flatten().filter_map(SnapshotPart::anonymous));
+        let warning = |&(service, slot, path): &(&str, u32, &str)| {
+            let fate = if returns(service, slot) {
+                "keeps its present data: the snapshot does not have it"
+            } else {
+                "loses its container and is in no new snapshot; it stays until `volume prune`"
             };
-            Some(format!("the anonymous volume {} {fate}", part.key))
+            format!("the anonymous volume {service}.{slot}:{path} {fate}")
         };
-        present.iter().flatten().filter_map(warning).collect()
+        left.difference(&replaced.iter().filter_map(SnapshotPart::anonymous).collect()).map(warning).collect()
     }
 
     /// Warns of the volumes with data that the planned stack writes to, and that a snapshot neither has nor has skipped. Refuses a
