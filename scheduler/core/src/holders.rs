@@ -97,7 +97,6 @@ impl State {
         let record = AnonymousVolume { stack, service, slot, path, left_at: self.index, removing: false };
         if let Some(node) = self.nodes.get_mut(&exchange.node).filter(|it| it.has_ability(NodeFacts::ANONYMOUS_VOLUMES))
         {
-            // A `down -v` during the restore has marked an existing record.
             node.anonymous_volumes.entry(exchange.volume.clone()).or_insert(record).left_at = self.index;
         }
     }
