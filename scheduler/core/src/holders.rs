@@ -61,53 +61,68 @@ impl State {
             && slot.all(|other| !other.is_replica() && other.sequence <= task.sequence)
     }
 
-    /// Records the anonymous volumes of a task whose container goes. The node reports when one is gone.
+    /// The records of a node's anonymous volumes. Only a node that reports when one is gone has them.
+    fn volume_records(&mut self, node: &NodeId) -> Option<&mut BTreeMap<String, AnonymousVolume>> {
+        let has_records = self.follows(rules::ANONYMOUS_VOLUMES);
+        let node = self.nodes.get_mut(node).filter(|it| has_records && it.has_ability(NodeFacts::ANONYMOUS_VOLUMES))?;
+        Some(&mut node.anonymous_volumes)
+    }
+
+    fn new_volume_record(&self, stack: &str, (service, slot, path): (&str, u32, &str)) -> AnonymousVolume {
+        let [stack, service, path] = [stack, service, path].map(str::to_owned);
+        AnonymousVolume { stack, service, slot, path, left_at: self.index, removing: false }
+    }
+
+    /// Records the anonymous volumes of a task whose container its node has removed.
     pub(crate) fn record_anonymous_volumes(&mut self, id: &TaskId, paths: &[String]) {
-        let Some(task) = self.tasks.get(id).filter(|task| !task.one_off && self.follows(rules::ANONYMOUS_VOLUMES))
-        else {
-            return;
-        };
+        let Some(task) = self.tasks.get(id).filter(|task| !task.one_off) else { return };
         let record = |path: &String| {
-            let (stack, service) = (task.stack.clone(), task.service.clone());
-            let (slot, path, left_at) = (task.slot, path.clone(), self.index);
-            let record = AnonymousVolume { stack, service, slot, path, left_at, removing: false };
+            let record = self.new_volume_record(&task.stack, (&task.service, task.slot, path));
             let is_bequeathed = !task.remove_volumes && self.bequeaths_volumes(task);
-            (if is_bequeathed { record.name_of_slot() } else { task.anonymous_volume(&record.path) }, record)
+            (if is_bequeathed { record.name_of_slot() } else { task.anonymous_volume(path) }, record)
         };
-        let (records, is_kept): (Vec<_>, _) = (paths.iter().map(record).collect(), !task.remove_volumes);
-        let node = task.node.as_ref().and_then(|node| self.nodes.get_mut(node));
-        if let Some(node) = node.filter(|node| node.has_ability(NodeFacts::ANONYMOUS_VOLUMES)) {
-            for (name, record) in records {
-                drop(if is_kept {
-                    node.anonymous_volumes.insert(name, record)
-                } else {
-                    node.anonymous_volumes.remove(&name)
-                });
-            }
+        let (left, is_kept): (Vec<_>, _) = (paths.iter().map(record).collect(), !task.remove_volumes);
+        let Some(records) = task.node.clone().and_then(|node| self.volume_records(&node)) else { return };
+        for (name, record) in left {
+            drop(if is_kept { records.insert(name, record) } else { records.remove(&name) });
         }
+    }
+
+    /// Records the anonymous volumes of a task that goes without a report of its node, which may be down. That node will remove the
+    /// container and keep its volumes. Returns whether there are any.
+    pub(crate) fn record_unreported_volumes(&mut self, id: &TaskId) -> bool {
+        let Some(task) = self.tasks.get(id).filter(|task| !task.one_off) else { return false };
+        let record = |path: &String| {
+            let mut record = self.new_volume_record(&task.stack, (&task.service, task.slot, path));
+            record.removing = task.remove_volumes && !self.has_replica_for(&record);
+            (task.anonymous_volume(path), record)
+        };
+        let left = Vec::from_iter(task.status.anonymous_volumes.iter().map(record));
+        let node = task.node.clone().filter(|_| !left.is_empty());
+        let Some(records) = node.and_then(|node| self.volume_records(&node)) else { return false };
+        records.extend(left);
+        true
     }
 
     /// Records an anonymous volume that a restore has filled. It has no container yet.
     pub(crate) fn record_restored_volume(&mut self, stack: &str, exchange: &Exchange) {
-        let Some((service, slot, path)) = exchange.anonymous().filter(|_| self.follows(rules::ANONYMOUS_VOLUMES))
-        else {
-            return;
-        };
-        let [stack, service, path] = [stack, service, path].map(str::to_owned);
-        let record = AnonymousVolume { stack, service, slot, path, left_at: self.index, removing: false };
-        if let Some(node) = self.nodes.get_mut(&exchange.node).filter(|it| it.has_ability(NodeFacts::ANONYMOUS_VOLUMES))
-        {
-            node.anonymous_volumes.entry(exchange.volume.clone()).or_insert(record).left_at = self.index;
+        let Some(record) = exchange.anonymous().map(|place| self.new_volume_record(stack, place)) else { return };
+        let index = self.index;
+        if let Some(records) = self.volume_records(&exchange.node) {
+            records.entry(exchange.volume.clone()).or_insert(record).left_at = index;
         }
+    }
+
+    fn has_replica_for(&self, volume: &AnonymousVolume) -> bool {
+        self.slot_tasks(&volume.stack, &volume.service, volume.slot).any(Task::is_replica)
     }
 
     /// Marks the anonymous volumes that a plan of a stack removes. A new task ends an earlier removal in its slot that is still pending: its
     /// container may write to the volume. Returns whether anything has changed.
     pub(crate) fn mark_anonymous_volumes(&mut self, stack: &str, removed: &BTreeSet<(NodeId, String)>) -> bool {
-        let is_wanted = |it: &AnonymousVolume| self.slot_tasks(stack, &it.service, it.slot).any(Task::is_replica);
         let changed = self.anonymous_volumes(stack).filter_map(|(node, name, it)| {
             let key = (node.clone(), name.clone());
-            let removing = removed.contains(&key) || it.removing && !is_wanted(it);
+            let removing = removed.contains(&key) || it.removing && !self.has_replica_for(it);
             (removing != it.removing).then_some((key, removing))
         });
         let changed: Vec<_> = changed.collect();

@@ -410,6 +410,7 @@ impl<'s> Settling<'s> {
             self.jobs.insert((task.stack.clone(), task.service.clone()));
         }
         self.state.note_removed_task(id);
+        self.changes.objects |= self.state.record_unreported_volumes(id);
         let Some(task) = self.state.tasks.remove(id) else { return };
         self.state.draining_tasks.remove(id);
         self.state.leave_node(&task);
