@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::Pruned;
 use orch_engine::holds::Holder;
 use orch_engine::volume::{Removal, VolumeError};
@@ -129,8 +129,15 @@ async fn records_are_gone(shared: &Arc<Shared>, names: &[String]) -> Result<(), 
 }
 
 /// Waits until the assignment holds a volume for the leader's work. The leader's call may arrive before that assignment.
-pub(crate) async fn wait_until_held(shared: &Shared, name: &str) {
-    wait_until(shared, || shared.lock().assignment.held_volumes.contains_key(name)).await;
+///
+/// # Errors
+///
+/// When that assignment is late. The leader then calls again.
+pub(crate) async fn wait_until_held(shared: &Shared, name: &str) -> Result<(), ErrorDetail> {
+    let is_held = || shared.lock().assignment.held_volumes.contains_key(name);
+    wait_until(shared, is_held).await;
+    let late = || format!("the node of volume {name} has not received its assignment yet");
+    if is_held() { Ok(()) } else { Err(ErrorDetail::new(ErrorCode::Unavailable, late())) }
 }
 
 async fn wait_until(shared: &Shared, is_reached: impl Fn() -> bool) {

@@ -214,7 +214,8 @@ impl Data {
             return self.step(job, &node, &Step::ExchangeFolder { id, key, path: volume, keeps_files }).await;
         }
         let labels = self.read(|state| state.volumes.get(&volume).map(|it| it.labels.clone())).unwrap_or_default();
-        let step = Step::Exchange { id, key, volume, labels, is_anonymous: exchange.is_anonymous(), keeps_files };
+        let (is_anonymous, is_held) = (exchange.is_anonymous(), self.read(State::tracks_requests));
+        let step = Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files, is_held };
         Ok(ExchangedFolder { kept: self.step(job, &node, &step).await?, ..ExchangedFolder::default() })
     }
 

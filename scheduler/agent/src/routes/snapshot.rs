@@ -115,8 +115,11 @@ impl Steps {
             Step::ExchangeFolder { id, key, path, keeps_files } => {
                 engine.restore_folder(&id, &key, &path, keeps_files).map(|it| json!(exchanged_folder(&path, it)))
             }
-            Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files } => {
-                tokio::runtime::Handle::current().block_on(volume_removal::wait_until_held(&self.shared, &volume));
+            Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files, is_held } => {
+                if is_held {
+                    tokio::runtime::Handle::current()
+                        .block_on(volume_removal::wait_until_held(&self.shared, &volume))?;
+                }
                 let restore = Restore { volume, labels, is_anonymous, keeps_files };
                 engine.restore_volume(&id, &key, &restore).map(sized).inspect(|_| self.observe(&restore.volume))
             }

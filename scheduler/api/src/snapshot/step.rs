@@ -42,6 +42,9 @@ pub enum Step {
         labels: BTreeMap<String, String>,
         is_anonymous: bool,
         keeps_files: bool,
+        /// The node's assignment will hold the volume. That of a 0.2.0 manager does not.
+        #[serde(default)]
+        is_held: bool,
     },
     /// The same for a folder of the host. The answer is an [`ExchangedFolder`].
     ExchangeFolder { id: String, key: String, path: String, keeps_files: bool },
