@@ -21,7 +21,7 @@ use crate::tables::Rows;
 const DRAIN_CONFIRMATION_LIMIT_MS: u64 = 3_000;
 /// How long a drained task keeps running, milliseconds, to answer the last requests that were sent to it. Longer requests are up to the
 /// program's own shutdown.
-pub(crate) const DRAIN_GRACE_MS: u64 = 200;
+pub const DRAIN_GRACE_MS: u64 = 200;
 /// The grace period of a service without `stop_grace_period`, milliseconds.
 const DEFAULT_STOP_GRACE_MS: u64 = 10_000;
 /// How long requests may delay a stop whose grace period has no limit, milliseconds.

@@ -86,6 +86,7 @@ pub use command::{
     SetTaskDesired, StartRun, UpOptions, UpdateNode, UpdateService, VolumeStep,
 };
 pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
+pub use endpoint::DRAIN_GRACE_MS;
 pub use error::ProtectionFault;
 pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, ReleaseFault, SpecFault, Unmet, VolumeFault};
 pub use ingress::ServedRoute;

@@ -355,7 +355,7 @@ impl Exchange {
 
     /// Whether the volume is an anonymous one.
     pub fn is_anonymous(&self) -> bool {
-        self.key.contains(':')
+        self.anonymous().is_some()
     }
 
     /// Whether the record of the volume names one node for its data.
