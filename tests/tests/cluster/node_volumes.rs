@@ -5,7 +5,7 @@ use orch_tests::backup::PASSPHRASE;
 use orch_tests::cluster::Hosts;
 use orch_tests::host::Host;
 use orch_tests::released;
-use orch_tests::wait::{WAIT_TIMEOUT, eventually};
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
 use serde_json::Value;
 
 /// A service with data on the second host.
@@ -620,4 +620,30 @@ fn upgraded_manager_removes_a_volume_under_a_leader_of_the_latest_release() {
     host.orch(&["volume", "create", "data"]).ok();
     host.orch(&["volume", "rm", "data"]).ok();
     assert_eq!(volumes(host), []);
+}
+
+#[test]
+fn node_that_was_down_removes_its_anonymous_volumes_only_after_down_v() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    label(&hosts, "host2", "yes");
+    host.stack(&DATABASE.replace("'d:/data'", "/data"));
+    let orch = |stack: &str, words: &[&str]| host.orch(&[&["-p", stack], words].concat()).ok();
+    for stack in ["kept", "removed"] {
+        orch(stack, &["up", "-d", "--wait"]);
+        orch(stack, &["exec", "-T", "db", "touch", "/data/file"]);
+    }
+    hosts.host(2).stop_agent();
+    until(WAIT_TIMEOUT, "the node is down", || hosts.states(1)["host2"] == "down");
+    orch("kept", &["down"]);
+    orch("removed", &["down", "-v"]);
+    hosts.host(2).start_agent();
+    hosts.wait_for_nodes(1);
+    until(WAIT_TIMEOUT, "one volume is left", || volumes(host).len() == 1);
+    label(&hosts, "host1", "yes");
+    for (stack, files) in [("kept", "file"), ("removed", "")] {
+        orch(stack, &["up", "-d", "--wait"]);
+        assert_eq!(orch(stack, &["exec", "-T", "db", "ls", "/data"]).text().trim(), files, "{stack}");
+    }
 }

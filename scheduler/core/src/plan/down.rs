@@ -134,6 +134,12 @@ fn remove_tasks(
         for id in tasks {
             if draft.task(&id).is_some_and(|task| task.is_retiring()) {
                 draft.end_grace_period(&id);
+                // The task of a service that was removed before is no part of this request.
+                let is_meant =
+                    draft.stack.services.contains_key(service) && draft.state.follows(crate::rules::ANONYMOUS_VOLUMES);
+                if is_meant && takes_volumes(service) {
+                    draft.task_mut(&id).remove_volumes = true;
+                }
                 continue;
             }
             draft.retire(&id);
