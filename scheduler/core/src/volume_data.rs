@@ -361,6 +361,7 @@ impl State {
         self.tracked.clear();
         for node in self.nodes.values_mut() {
             node.owes_volumes |= node.volumes.take().is_some();
+            node.anonymous_volumes.values_mut().for_each(|volume| volume.removing = false);
         }
         for volume in self.volumes.values_mut() {
             (volume.moving, volume.moved_from, volume.removing) = (None, None, false);

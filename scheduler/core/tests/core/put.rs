@@ -428,6 +428,23 @@ fn new_service_does_not_get_the_anonymous_volumes_of_a_removed_one() {
 }
 
 #[test]
+fn restored_state_removes_no_anonymous_volume() {
+    let mut fleet = Fleet::new(2);
+    crate::protection::set_abilities(&mut fleet, "n2", orch_spec::assignment::NodeFacts::ANONYMOUS_VOLUMES);
+    fleet.with_volume.insert("db".to_owned());
+    up(&mut fleet, "services: {db: {image: db, deploy: {placement: {constraints: [node.hostname == host-n2]}}}}");
+    fleet.observe("n2", orch_core::NodeState::Down);
+    let down = Down { stack: "web".to_owned(), volumes: true, ..Down::default() };
+    fleet.apply(Command::RemoveStack(down)).result.expect("it can be removed");
+    let removals = |fleet: &Fleet| {
+        Vec::from_iter(fleet.state.nodes.values().flat_map(|it| it.anonymous_volumes.values()).map(|it| it.removing))
+    };
+    assert_eq!(removals(&fleet), [true]);
+    fleet.state.end_volume_work();
+    assert_eq!(removals(&fleet), [false]);
+}
+
+#[test]
 fn down_keeps_a_volume_that_a_service_of_another_stack_mounts_without_tasks() {
     let mut fleet = Fleet::new(1);
     up(&mut fleet, "{services: {db: {image: db, volumes: ['data:/d', 'own:/o']}}, volumes: {data: {}, own: {}}}");
