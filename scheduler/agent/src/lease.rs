@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use orch_api::lease::{Lease, LeaseRenewal};
 use orch_engine::lease::{HostLease, boot_time_ms};
+use orch_spec::assignment::TaskAssignment;
 use tokio::sync::watch;
 
 use crate::{Shared, chain};
@@ -12,6 +13,26 @@ use crate::{Shared, chain};
 fn present(shared: &Shared) -> Lease {
     let HostLease { renewed_at, epoch } = shared.engine.lease();
     Lease { renewed_at, epoch }
+}
+
+/// The epoch in which a start of the task is decided now; `None` if it has a lease and is no longer to start.
+pub(crate) fn start_epoch(shared: &Shared, task: &TaskAssignment) -> Option<u64> {
+    if task.lease_ms.is_none() {
+        return Some(0);
+    }
+    // In this order: an epoch begins only after the assignment that removes the tasks that run elsewhere.
+    let epoch = present(shared).epoch;
+    shared.lock().task(&task.id).is_some_and(|now| now.desired == task.desired).then_some(epoch)
+}
+
+/// Calls `start` with the epoch of its decision. A shim refuses that if a new epoch has begun since, so the start is then decided again.
+pub(crate) fn start_in_epoch<T, E>(
+    shared: &Shared,
+    task: &TaskAssignment,
+    epoch: u64,
+    start: impl Fn(u64) -> Result<T, E>,
+) -> Result<T, E> {
+    start(epoch).or_else(|error| start_epoch(shared, task).filter(|now| *now != epoch).map_or(Err(error), &start))
 }
 
 /// Stores the leases for shims and for the next plan.

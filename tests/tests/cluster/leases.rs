@@ -120,3 +120,22 @@ fn update_that_starts_first_is_refused() {
     host.stack("services:\n  one:\n    image: busybox\n    deploy: {x-stop-after-disconnect: 1s}\n");
     host.orch(&["config", "-q"]).fails().says(&["stack.yaml:4", "`5s` to `1h`"]);
 }
+
+#[test]
+fn first_renewal_during_a_start_does_not_fail_it() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    // The leader renews nothing while no service has a lease. After the shortest lease, the first renewal begins an epoch.
+    std::thread::sleep(Duration::from_secs(5));
+    hosts.host(1).stack(
+        "services:
+  one:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    pre_start: [{command: [sleep, '3'], per_replica: true}, {command: ['true'], per_replica: true}]
+    deploy: {replicas: 2, x-stop-after-disconnect: 10m}",
+    );
+    hosts.host(1).orch(&["up", "-d", "--wait"]).ok();
+    assert_eq!(hosts.running(1).len() + hosts.running(2).len(), 2);
+}

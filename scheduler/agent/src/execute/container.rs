@@ -74,16 +74,13 @@ pub(super) fn start_container(
 ) -> Result<(), TaskFailure> {
     let Some(container) = container_of(shared, &task.id) else { return Ok(()) };
     // If the lease runs out before the start, the task may run elsewhere by then.
-    let epoch = shared.lock().observed.lease.epoch;
-    if task.lease_ms.is_some() && shared.lock().task(&task.id).is_none_or(|now| now.desired != task.desired) {
-        return Ok(());
-    }
+    let Some(epoch) = crate::lease::start_epoch(shared, task) else { return Ok(()) };
     count_start(shared, task, cause);
     crate::log_driver::start(shared, &container).map_err(|e| TaskFailure::new(&e))?;
     require_resources(shared, task)?;
     require_owners(shared, task)?;
     let begun = Instant::now();
-    let start = |network, network_ready: Option<&OwnedFd>| {
+    let start = |network: NetworkNs, network_ready: Option<&OwnedFd>| {
         if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
             seen.network_time = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
         }
@@ -91,8 +88,11 @@ pub(super) fn start_container(
             shared.engine.supply_files(&container, &crate::lower::files(task))?;
         }
         pre_start::run(shared, task, &container, &network, epoch)?;
-        let settings = StartSettings { network: Some(network), epoch, network_ready, ..name_files(shared, task) };
-        let started = shared.engine.start_with(&container, settings);
+        let started = crate::lease::start_in_epoch(shared, task, epoch, |epoch| {
+            let settings =
+                StartSettings { network: Some(network.clone()), epoch, network_ready, ..name_files(shared, task) };
+            shared.engine.start_with(&container, settings)
+        });
         refresh(shared, &container);
         started.map(drop).map_err(TaskFailure::from)
     };

@@ -85,10 +85,11 @@ fn run_step(
     shared.lock().observed.tasks.entry(assignment.id.clone()).or_default().activity = Some(Activity::Starting);
     let outcome = shared.engine.create(config).map_err(TaskFailure::from).and_then(|()| {
         shared.engine.supply_files(&id, &files(&assignment))?;
-        shared.engine.start_with(
-            &id,
-            orch_engine::engine::StartSettings { network: Some(network.clone()), epoch, ..Default::default() },
-        )?;
+        crate::lease::start_in_epoch(shared, task, epoch, |epoch| {
+            let settings =
+                orch_engine::engine::StartSettings { network: Some(network.clone()), epoch, ..Default::default() };
+            shared.engine.start_with(&id, settings)
+        })?;
         let code = wait(shared, &task.id, &id)?;
         shared.engine.append_log(&id, container)?;
         Ok(match code {
