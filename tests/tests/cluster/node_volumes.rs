@@ -647,3 +647,21 @@ fn node_that_was_down_removes_its_anonymous_volumes_only_after_down_v() {
         assert_eq!(orch(stack, &["exec", "-T", "db", "ls", "/data"]).text().trim(), files, "{stack}");
     }
 }
+
+#[test]
+fn job_run_fails_while_the_node_of_its_volume_is_drained() {
+    let hosts = with_database(1);
+    let host = hosts.host(1);
+    let job = "  count: {image: busybox, command: [sh, -c, 'echo >>/data/runs'], volumes: ['d:/data'], deploy: {mode: replicated-job}}";
+    host.stack(&DATABASE.replace("volumes: {d: {}}", &format!("{job}\nvolumes: {{d: {{}}}}")));
+    host.orch(&["up", "-d", "--wait"]).ok();
+    host.orch(&["node", "drain", "host2"]).ok();
+    host.orch(&["job", "run", "count"]).fails().says(&[
+        "run 2 of job count cannot start",
+        "drained",
+        "it starts once that changes",
+    ]);
+    host.orch(&["node", "update", "--availability", "active", "host2"]).ok();
+    host.up();
+    until(WAIT_TIMEOUT, "the second run", || host.exec("db", "wc -l </data/runs").trim() == "2");
+}

@@ -178,12 +178,7 @@ async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exi
         }
     }
     let number = run.run.number;
-    let tasks = service::get(client, &run.id).await?.tasks;
-    if let Some(task) = tasks.iter().find(|task| !task.blocked.is_empty()) {
-        let text = format!("run {number} of job {} cannot start: {}", job.name, task.blocked);
-        let hint = format!("it starts once that changes; `orch job rm -f {} {number}` removes it", job.name);
-        return Err(Failure::new(Exit::Failed, text).hint(hint).into());
-    }
+    check_can_start(client, &run).await?;
     let timed_out = || Failure::new(Exit::Deadline, format!("run {number} has not ended yet; it continues"));
     if !args.detach {
         let selection = LogSelection { follow: true, tail: "all".to_owned(), since: None, until: None };
@@ -199,6 +194,7 @@ async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exi
         }
         tokio::time::sleep(RUN_POLL_INTERVAL).await;
         run = find().await?;
+        check_can_start(client, &run).await?;
     }
     match run.run.exit_code {
         Some(0) if run.run.error.is_empty() => Ok(Exit::Done),
@@ -207,6 +203,19 @@ async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exi
             Err(Failure::new(exit, format!("run {} of job {} {}", run.run.number, job.name, result(&run.run))).into())
         }
     }
+}
+
+/// Fails if a run is in progress, and one of its tasks does not start until a user acts.
+async fn check_can_start(client: &Client, run: &Run) -> Result<()> {
+    let JobRunView { job, number, finished_at, .. } = &run.run;
+    if finished_at.is_some() {
+        return Ok(());
+    }
+    let tasks = service::get(client, &run.id).await?.tasks;
+    let Some(task) = tasks.iter().find(|task| !task.blocked.is_empty()) else { return Ok(()) };
+    let text = format!("run {number} of job {job} cannot start: {}", task.blocked);
+    let hint = format!("it starts once that changes; `orch job rm -f {job} {number}` removes it");
+    Err(Failure::new(Exit::Failed, text).hint(hint).into())
 }
 
 async fn print_logs(settings: &Settings, run: &Run, select: LogSelection, style: LogStyle) -> Result<Exit> {
