@@ -47,8 +47,15 @@ pub(super) fn check_moment(outcome: &Outcome, before: &Observation, after: &Obse
     Ok(())
 }
 
+/// Whether a user has kept this very container from running, while the database ran. A rollback that does not change it leaves it so.
+fn was_stopped_beside_database(container: &Container, stack: &str, before: &Observation) -> bool {
+    let task = before.tasks.iter().find(|it| it["status"]["container"] == container.get("id"));
+    task.is_some_and(|it| matches!(text(it, "desired"), "stopped" | "created"))
+        && before.replicas(stack, "db").any(Container::runs)
+}
+
 /// Checks what must hold after the step, if no other command has interfered.
-pub(super) fn check_end(outcome: &Outcome, after: &Observation) -> Result<(), String> {
+pub(super) fn check_end(outcome: &Outcome, before: &Observation, after: &Observation) -> Result<(), String> {
     let (intent, stack) = (&outcome.intent, outcome.intent.stack.as_str());
     let is_done = outcome.end == End::Succeeded;
     let operand = intent.operands.first().map_or("", String::as_str);
@@ -65,7 +72,7 @@ pub(super) fn check_end(outcome: &Outcome, after: &Observation) -> Result<(), St
         "up" if is_done && !intent.has("--exit-code-from") => {
             started_by(intent).all(|service| after.replicas(stack, service).any(has_started))
         }
-        "rollback" if is_done => selected.all(|it| it.runs()),
+        "rollback" if is_done => selected.all(|it| it.runs() || was_stopped_beside_database(it, stack, before)),
         "start" | "restart" if is_done => selected.all(has_started),
         "stop" | "kill" => selected.all(|it| !it.runs()),
         // Two folders use the copy. With other services in their files, they could be two projects.

@@ -167,7 +167,7 @@ impl Model {
             }
             goal::check_moment(outcome, before, after).map_err(blame(Invariant::SuccessIsTrue))?;
             if other.is_none_or(|other| goal::is_harmless(&other.intent, &outcome.intent)) && !before.is_updating() {
-                goal::check_end(outcome, after).map_err(blame(Invariant::SuccessIsTrue))?;
+                goal::check_end(outcome, before, after).map_err(blame(Invariant::SuccessIsTrue))?;
                 self.check_restore(outcome, before, after).map_err(blame(Invariant::SuccessIsTrue))?;
                 self.check_reset(outcome).map_err(blame(Invariant::SuccessIsTrue))?;
             }
