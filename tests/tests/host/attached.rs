@@ -252,3 +252,21 @@ fn exit_code_from_ignores_the_container_that_it_replaces_and_former_runs_of_jobs
     stack("exit 7");
     host.orch(&["up", "--exit-code-from", "test"]).code(7);
 }
+
+#[test]
+fn job_whose_tasks_take_turns_fails_with_its_dependency() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  migrate: {image: busybox, command: ['false']}
+  import:
+    image: busybox
+    command: ['true']
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    deploy: {mode: replicated-job, replicas: 3}
+    x-job: {max_concurrent: 1}",
+    );
+    host.orch(&["up"]).fails().says(&["cannot start", "migrate"]);
+    host.orch(&["stop"]).ok();
+    host.orch(&["job", "run", "import"]).fails().says(&["run 2 of job import cannot start", "migrate"]);
+}

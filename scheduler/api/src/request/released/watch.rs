@@ -226,7 +226,12 @@ impl Watch {
             return Some(RequestResult::Failed(vec![Fault::of_service(name, text)]));
         }
         let mut awaited = tasks.iter().filter(|task| rule.awaited.as_ref().is_none_or(|it| it.contains(&task.service)));
-        if awaited.any(|task| rule.is_endless || !task.has_finished()) {
+        // Views arrive one by one, so a task may still wait for its turn after the others have ended.
+        let is_stuck = |task: &TaskView| {
+            task.waiting_on.iter().any(|wait| wait.kind == "turn")
+                && tasks.iter().any(|other| other.service == task.service && !other.blocked.is_empty())
+        };
+        if awaited.any(|task| rule.is_endless || !task.has_finished() && !is_stuck(task)) {
             return None;
         }
         let own = ended().filter(|task| rule.from.as_ref() == Some(&task.service));
