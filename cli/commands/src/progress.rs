@@ -171,20 +171,23 @@ fn traced_step(task: &TaskView) -> Step {
 
 /// [`WaitView::kind`]: what a task waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum WaitKind {
+pub(crate) enum WaitKind {
     /// A node: its own, which is down, or one to run on.
     Node,
     /// Other replicas of its service.
     Sibling,
+    /// Other tasks of its job.
+    Turn,
     /// All others, also those of a newer agent.
     Other,
 }
 
 impl WaitKind {
-    fn of(wait: &WaitView) -> Self {
+    pub(crate) fn of(wait: &WaitView) -> Self {
         match wait.kind.as_str() {
             "node" => Self::Node,
             "sibling" => Self::Sibling,
+            "turn" => Self::Turn,
             _ => Self::Other,
         }
     }

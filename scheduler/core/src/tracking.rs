@@ -209,10 +209,12 @@ impl State {
 }
 
 /// Whether a dependency blocks something that is to happen once: the command of `run`, the start of a tool, or the restart of a container
-/// that runs. That a service runs is no act but a state, and stays wanted.
+/// that runs. That a service runs is no act but a state, and stays wanted. So does the run of a job, which users see in its list.
 fn is_refused_act(state: &State, task: &Task) -> bool {
+    let job = || state.stacks.get(&task.stack)?.services.get(&task.service)?.job(&task.service);
     let is_tool = || {
         state.revision(task.revision).may_be_tool()
+            && job().is_none()
             && !state.service_tasks(&task.stack, &task.service).any(Task::has_process)
     };
     let is_act = if task.released { task.has_process() } else { task.one_off };

@@ -316,7 +316,7 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
             .map(|w| WaitView { kind: w.kind.clone(), on: w.on.clone(), text: w.text.clone() })
             .chain(waits_for_node(state, task, &revision.spec))
             .collect(),
-        blocked: job::obstacle(state, task).unwrap_or(&task.blocked).clone(),
+        blocked: task.blocked.clone(),
         networks,
         ports: task.ports().to_vec(),
         created_at: task.created_at,

@@ -248,3 +248,20 @@ fn down_with_volumes_takes_the_anonymous_ones_of_former_containers() {
     }
     host.leaves_no_trace();
 }
+
+#[test]
+fn job_run_fails_when_its_dependency_does_and_starts_when_that_recovers() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  db: {image: busybox, init: true, command: [sleep, infinity]}
+  dump: {image: busybox, command: ['true'], profiles: [tools], depends_on: [db], deploy: {mode: replicated-job}}",
+    );
+    host.orch(&["up", "--wait", "dump"]).ok();
+    host.orch(&["stop", "db"]).ok();
+    host.orch(&["job", "run", "dump"]).fails().says(&["run 2 of job dump cannot start", "it starts once that changes"]);
+    host.orch(&["start", "db"]).ok();
+    until(WAIT_TIMEOUT, "both runs have completed", || {
+        host.orch(&["job", "ls", "dump"]).text().matches("completed").count() == 2
+    });
+}

@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::control::ServiceView;
+use orch_api::control::{ApplyResponse, ServiceView};
 use orch_api::job::{JobRunView, ScheduleView};
 use orch_api::query::ServiceQuery;
+use orch_api::request::Expectation;
 use orch_api::routes;
+use orch_spec::request::{ExitRule, Goal, Services};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::stack::change;
+use super::stack::{change, follow};
 use super::{logs, service};
 use crate::args::{JobCommand, JobRun, LogSelection, LogStyle, Logs};
 use crate::cells::{ago, timestamp};
@@ -108,6 +110,12 @@ impl Job {
         Ok(job.ok_or_else(missing)?)
     }
 
+    /// The present state of the run with this ID.
+    async fn read_run(&self, client: &Client, id: &str) -> Result<Run> {
+        let run = Self::find(client, &self.id).await?.runs.into_iter().find(|run| run.id == id);
+        Ok(run.ok_or_else(|| Failure::new(Exit::Failed, "the run was removed"))?)
+    }
+
     /// The run with this number, or the latest.
     fn run(&self, number: Option<u64>) -> Result<&Run, Failure> {
         let found = match number {
@@ -165,55 +173,57 @@ async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exi
     let job = Job::find(client, &args.job).await?;
     let done = client.call(&routes::RUN_JOB, [&job.id], &()).await?;
     done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
-    let find = async || -> Result<Run> {
-        let job = Job::find(client, &job.id).await?;
-        let run = job.runs.into_iter().find(|run| run.id == done.id);
-        Ok(run.ok_or_else(|| Failure::new(Exit::Failed, "the run was removed"))?)
-    };
-    let mut run = find().await?;
+    let run = job.read_run(client, &done.id).await?;
+    let number = run.run.number;
     if args.detach {
-        printer::line(&run.run.number.to_string());
+        printer::line(&number.to_string());
         if !args.wait {
             return Ok(Exit::Done);
         }
     }
-    let number = run.run.number;
-    check_can_start(client, &run).await?;
-    let timed_out = || Failure::new(Exit::Deadline, format!("run {number} has not ended yet; it continues"));
-    if !args.detach {
-        let selection = LogSelection { follow: true, tail: "all".to_owned(), since: None, until: None };
-        let printed = print_logs(settings, &run, selection, LogStyle::default());
-        match deadline {
-            Some(deadline) => drop(tokio::time::timeout_at(deadline, printed).await.map_err(|_| timed_out())??),
-            None => drop(printed.await?),
+    let ended = async {
+        if !args.detach {
+            let selection = LogSelection { follow: true, tail: "all".to_owned(), since: None, until: None };
+            print_logs(settings, &run, selection, LogStyle::default()).await?;
         }
-    }
-    while run.run.finished_at.is_none() {
-        if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-            return Err(timed_out().into());
+        loop {
+            match job.read_run(client, &run.id).await?.run {
+                run if run.finished_at.is_some() => return anyhow::Ok(run),
+                _ => tokio::time::sleep(RUN_POLL_INTERVAL).await,
+            }
         }
-        tokio::time::sleep(RUN_POLL_INTERVAL).await;
-        run = find().await?;
-        check_can_start(client, &run).await?;
-    }
-    match run.run.exit_code {
-        Some(0) if run.run.error.is_empty() => Ok(Exit::Done),
+    };
+    let run = tokio::select! {
+        biased;
+        run = ended => run?,
+        Err(error) = check_can_start(settings, client, &job, &run) => return Err(error),
+        () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+            return Err(Failure::new(Exit::Deadline, format!("run {number} has not ended yet; it continues")).into());
+        }
+    };
+    match run.exit_code {
+        Some(0) if run.error.is_empty() => Ok(Exit::Done),
         code => {
             let exit = code.filter(|code| *code != 0).map_or(Exit::Failed, Exit::Code);
-            Err(Failure::new(exit, format!("run {} of job {} {}", run.run.number, job.name, result(&run.run))).into())
+            Err(Failure::new(exit, format!("run {number} of job {} {}", job.name, result(&run))).into())
         }
     }
 }
 
-/// Fails if a run is in progress, and one of its tasks does not start until a user acts.
-async fn check_can_start(client: &Client, run: &Run) -> Result<()> {
-    let JobRunView { job, number, finished_at, .. } = &run.run;
-    if finished_at.is_some() {
+/// Waits until no task of a run goes on. Fails if the run is still in progress then: a task does not start until a user acts.
+async fn check_can_start(settings: &Settings, client: &Client, job: &Job, run: &Run) -> Result<()> {
+    let expected = Expectation {
+        stack: run.stack.clone(),
+        services: Services::Present([run.service.clone()].into()),
+        goal: Goal::Exited(ExitRule::default()),
+        applied: ApplyResponse::default(),
+    };
+    let (result, _) = follow::quietly(client, settings, expected, |task| task.service == run.service).await?;
+    let Some(fault) = follow::faults(result).into_iter().flatten().next() else { return Ok(()) };
+    let JobRunView { job, number, finished_at: None, .. } = job.read_run(client, &run.id).await?.run else {
         return Ok(());
-    }
-    let tasks = service::get(client, &run.id).await?.tasks;
-    let Some(task) = tasks.iter().find(|task| !task.blocked.is_empty()) else { return Ok(()) };
-    let text = format!("run {number} of job {job} cannot start: {}", task.blocked);
+    };
+    let text = format!("run {number} of job {job} cannot start: {}", fault.cause);
     let hint = format!("it starts once that changes; `orch job rm -f {job} {number}` removes it");
     Err(Failure::new(Exit::Failed, text).hint(hint).into())
 }

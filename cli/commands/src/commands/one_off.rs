@@ -4,14 +4,13 @@ use std::io::IsTerminal;
 use std::sync::Arc;
 
 use anyhow::Result;
-use orch_api::change::RequestLine;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
 use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
 use orch_api::request::Expectation;
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, StatusReason};
+use orch_spec::assignment::DesiredTask;
 use orch_spec::model::ServiceSpec;
 use orch_spec::request::{ActOptions, Action, Goal, Services};
 use serde_json::json;
@@ -22,13 +21,11 @@ use super::build::StackBuilds;
 use super::session::{self, Ended, SessionOptions};
 use super::stack::act;
 use super::stack::follow::{self, Follow};
-use super::stack::reconnect::Request;
 use super::transfer::provision::Images;
 use super::transfer::pull;
 use crate::args::{Attach, Exec, ExecOptions, Run, name_and_command};
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
-use crate::progress::ObservedStack;
 use crate::settings::Settings;
 use crate::{notation, printer, stack_file};
 
@@ -263,26 +260,12 @@ struct OneOff<'a> {
 impl OneOff<'_> {
     /// Waits for a goal, by the record of a request if there is one. Returns the ID of its container, if that still exists.
     async fn wait(&self, goal: Goal, request: Option<u64>) -> Result<String> {
-        let RunResponse { index, task: id, container_name, .. } = self.made;
+        let RunResponse { index, task: id, .. } = self.made;
         let applied = ApplyResponse { index: *index, request, ..ApplyResponse::default() };
         let expected =
             Expectation { stack: self.stack.to_owned(), services: Services::Tasks([id.clone()].into()), goal, applied };
-        let mut request = Request::new(self.settings, self.client, expected);
-        let (mut observed, mut said) = (ObservedStack::default(), String::new());
-        let result = loop {
-            match request.next().await? {
-                RequestLine::Progress(change) => drop(observed.fold(change)),
-                RequestLine::End(end) => break end.result,
-            }
-            let Some(task) = observed.tasks.get(id) else { continue };
-            // Such as a volume whose data is missing, or whose node is down.
-            let unplaced = task.waiting_on.iter().filter(|_| task.node.is_empty()).map(|wait| &wait.text);
-            let note = Some(&task.status.note).filter(|_| task.status.reason == Some(StatusReason::AwaitsVolume));
-            if let Some(why) = unplaced.chain(note).next().filter(|why| **why != said) {
-                said.clone_from(why);
-                printer::message(&format!("container {container_name} waits: {said}"));
-            }
-        };
+        let (result, mut observed) =
+            follow::quietly(self.client, self.settings, expected, |task| task.id == *id).await?;
         match follow::faults(result) {
             None => Ok(observed.tasks.remove(id).map(|task| task.status.container).unwrap_or_default()),
             Some(faults) => match faults.first().filter(|fault| fault.task.is_some()) {

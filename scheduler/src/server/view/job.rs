@@ -2,7 +2,7 @@
 
 use orch_api::clock::now_ms;
 use orch_api::job::{JobRunView, JobView, ScheduleView};
-use orch_core::{Cause, JobRun, Prospect, Service, State, Task};
+use orch_core::{JobRun, Service, Task};
 use orch_spec::assignment::TaskState;
 use orch_spec::model::ServiceSpec;
 
@@ -47,10 +47,4 @@ fn run(run: &JobRun) -> JobRunView {
         exit_code: run.exit_code,
         error: run.error.clone(),
     }
-}
-
-/// Why no node can take the task of a run until a user acts. A run has no tracked request whose result would say so.
-pub(super) fn obstacle<'t>(state: &State, task: &'t Task) -> Option<&'t String> {
-    state.stacks.get(&task.stack)?.services.get(&task.service)?.job(&task.service)?;
-    matches!(state.prospect(task), Prospect::Never(Cause::ClosedNode)).then_some(&task.unplaced)
 }

@@ -10,7 +10,7 @@ use orch_api::control::{ApplyResponse, Reachability, StackChange, TaskView};
 use orch_api::node::LogQuery;
 use orch_api::request::Expectation;
 use orch_api::routes;
-use orch_spec::assignment::{Health, TaskState};
+use orch_spec::assignment::{Health, StatusReason, TaskState};
 use orch_spec::request::{Fault, Goal, RequestResult, Services};
 use tokio::time::Instant;
 
@@ -19,7 +19,7 @@ use super::reconnect::Request;
 use crate::commands::ingress;
 use crate::exit::{Exit, Failure};
 use crate::printer;
-use crate::progress::{ObservedStack, ProgressWriter, task_step};
+use crate::progress::{ObservedStack, ProgressWriter, WaitKind, task_step};
 use crate::settings::Settings;
 
 /// What to wait for.
@@ -143,6 +143,39 @@ async fn with_way_back(client: &Client, what: &Follow, failure: Failure) -> Fail
     } {
         Some(hint) => failure.hint(hint),
         None => failure,
+    }
+}
+
+/// Waits for the result of a request without showing its progress. It says only why a task that `is_own` has no node or no data.
+pub(crate) async fn quietly(
+    client: &Client,
+    settings: &Settings,
+    expected: Expectation,
+    is_own: impl Fn(&TaskView) -> bool,
+) -> Result<(RequestResult, ObservedStack)> {
+    let mut request = Request::new(settings, client, expected);
+    let (mut observed, mut said) = (ObservedStack::default(), BTreeSet::new());
+    loop {
+        let change = match request.next().await? {
+            RequestLine::Progress(change) => change,
+            RequestLine::End(end) => return Ok((end.result, observed)),
+        };
+        let changed: &[TaskView] = match &change {
+            StackChange::Stack { stack } => &stack.tasks,
+            StackChange::Task { task, .. } => std::slice::from_ref(&**task),
+            _ => &[],
+        };
+        for task in changed.iter().filter(|task| is_own(task)) {
+            let waits =
+                task.waiting_on.iter().filter(|wait| task.node.is_empty() && WaitKind::of(wait) != WaitKind::Turn);
+            let note = Some(&task.status.note).filter(|_| task.status.reason == Some(StatusReason::AwaitsVolume));
+            if let Some(why) = waits.map(|wait| &wait.text).chain(note).next()
+                && said.insert(why.clone())
+            {
+                printer::message(&format!("container {} waits: {why}", task.container_name));
+            }
+        }
+        observed.fold(change);
     }
 }
 
