@@ -104,12 +104,11 @@ impl State {
         true
     }
 
-    /// Records an anonymous volume that a restore has filled. It has no container yet.
+    /// Records an anonymous volume that a restore has filled. It has no container yet. A pending removal was meant for its former files.
     pub(crate) fn record_restored_volume(&mut self, stack: &str, exchange: &Exchange) {
         let Some(record) = exchange.anonymous().map(|place| self.new_volume_record(stack, place)) else { return };
-        let index = self.index;
         if let Some(records) = self.volume_records(&exchange.node) {
-            records.entry(exchange.volume.clone()).or_insert(record).left_at = index;
+            records.insert(exchange.volume.clone(), record);
         }
     }
 
@@ -330,5 +329,28 @@ impl State {
             held.extend(here.map(|exchange| (exchange.volume.clone(), Holder::Restore(restoring.stack.clone()))));
         }
         held
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Node;
+
+    #[test]
+    fn restore_ends_the_pending_removal_of_an_anonymous_volume() {
+        let (mut state, mut node, id) = (State::default(), Node::default(), NodeId::from("n"));
+        state.members.rules = rules::ANONYMOUS_VOLUMES;
+        node.facts.labels.insert(NodeFacts::ABILITIES.to_owned(), NodeFacts::ANONYMOUS_VOLUMES.to_owned());
+        let record = AnonymousVolume { removing: true, ..state.new_volume_record("shop", ("db", 1, "/data")) };
+        let volume = record.name_of_slot();
+        node.anonymous_volumes.insert(volume.clone(), record);
+        state.nodes.insert(id.clone(), node);
+        assert_eq!(state.unwanted_anonymous_volumes(&id).count(), 1);
+        state.record_restored_volume(
+            "shop",
+            &Exchange { key: "db.1:/data".to_owned(), volume, node: id.clone(), origin: None },
+        );
+        assert_eq!(state.unwanted_anonymous_volumes(&id).count(), 0);
     }
 }
