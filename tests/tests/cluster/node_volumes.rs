@@ -630,7 +630,7 @@ fn node_that_was_down_removes_its_anonymous_volumes_only_after_down_v() {
     label(&hosts, "host2", "yes");
     host.stack(&DATABASE.replace("'d:/data'", "/data"));
     let orch = |stack: &str, words: &[&str]| host.orch(&[&["-p", stack], words].concat()).ok();
-    for stack in ["kept", "removed"] {
+    for stack in ["kept", "removed", "again"] {
         orch(stack, &["up", "-d", "--wait"]);
         orch(stack, &["exec", "-T", "db", "touch", "/data/file"]);
     }
@@ -638,11 +638,13 @@ fn node_that_was_down_removes_its_anonymous_volumes_only_after_down_v() {
     until(WAIT_TIMEOUT, "the node is down", || hosts.states(1)["host2"] == "down");
     orch("kept", &["down"]);
     orch("removed", &["down", "-v"]);
+    orch("again", &["down", "-v"]);
+    host.orch(&["-p", "again", "up", "--wait", "--wait-timeout", "1"]).fails().says(&["a node to run on"]);
     hosts.host(2).start_agent();
     hosts.wait_for_nodes(1);
-    until(WAIT_TIMEOUT, "one volume is left", || volumes(host).len() == 1);
+    until(WAIT_TIMEOUT, "two volumes are left", || volumes(host).len() == 2);
     label(&hosts, "host1", "yes");
-    for (stack, files) in [("kept", "file"), ("removed", "")] {
+    for (stack, files) in [("kept", "file"), ("removed", ""), ("again", "file")] {
         orch(stack, &["up", "-d", "--wait"]);
         assert_eq!(orch(stack, &["exec", "-T", "db", "ls", "/data"]).text().trim(), files, "{stack}");
     }
