@@ -307,8 +307,11 @@ impl Model {
             commands.into_iter().any(|it| it.command == "snapshot rm" || it.has("--force"))
         };
         let stays: BTreeSet<String> = after.snapshots.iter().map(snapshot_key).collect();
-        let mut manual = before.snapshots.iter().filter(|it| it["cause"] == "manual" && !is_given_up(text(it, "name")));
+        let manual = before.snapshots.iter().filter(|it| it["cause"] == "manual" && !is_given_up(text(it, "name")));
+        // The settings of stacks go with the state of the cluster. A snapshot without volumes has nothing else.
+        let has_left = done.outcomes.iter().any(|it| it.intent.command == "cluster leave");
         manual
+            .filter(|it| !(has_left && it["volumes"].as_array().is_some_and(Vec::is_empty)))
             .find(|it| !stays.contains(&snapshot_key(it)))
             .map_or(Ok(()), |it| Err(format!("snapshot {} is gone", it["name"])))
     }
