@@ -64,13 +64,18 @@ impl Cache {
         }
     }
 
-    /// Drops the results of a service, one of whose tasks has changed.
+    /// Drops the counts of a job's turns.
+    pub(crate) fn forget_turns(&mut self, task: &Task) {
+        if !self.active.is_empty() {
+            self.active.remove(&(task.stack.clone(), task.service.clone()));
+        }
+    }
+
+    /// Drops the other results of a service, one of whose tasks has changed.
     pub(crate) fn forget(&mut self, stack: &str, service: &str) {
-        if self.readiness.is_empty() && self.siblings.is_empty() && self.dependents.is_empty() && self.active.is_empty()
-        {
+        if self.readiness.is_empty() && self.siblings.is_empty() && self.dependents.is_empty() {
             return;
         }
-        self.active.remove(&(stack.to_owned(), service.to_owned()));
         let conditions =
             [DependencyCondition::Started, DependencyCondition::Healthy, DependencyCondition::CompletedSuccessfully];
         for condition in conditions {
@@ -349,11 +354,8 @@ fn is_prepared(task: &Task) -> bool {
 
 fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
     let mut gate = unchanged(task);
-    if task.desired != DesiredTask::Created && !task.released {
-        gate.waiting.extend(check_turn(state, task, cache));
-        if !gate.waiting.is_empty() {
-            return gate;
-        }
+    if let Some((wait, obstacle)) = check_turn(state, task, cache) {
+        return Gate { waiting: vec![wait], blocked: obstacle.unwrap_or_default(), ..gate };
     }
     if task.assigned.is_none() {
         gate.waiting = check_creation(state, task);
@@ -511,12 +513,13 @@ fn is_restarting(state: &State, task: &Task) -> bool {
     !is_stopping && is_here && is_moving
 }
 
-/// The other tasks of its job that a task waits for.
-fn check_turn(state: &State, task: &Task, cache: &mut Cache) -> Option<Wait> {
-    let limit = job::limit(state, task)?;
+/// The other tasks of its job that a task waits for; see [`job::turn`].
+fn check_turn(state: &State, task: &Task, cache: &mut Cache) -> Option<(Wait, Option<String>)> {
+    let needs_turn = task.desired != DesiredTask::Created;
+    let limit = (needs_turn && !task.released).then(|| job::limit(state, task))??;
     let key = (task.stack.clone(), task.service.clone());
     let active = cache.active.entry(key).or_insert_with(|| job::Active::of(state, &task.stack, &task.service));
-    job::turn(task, limit, *active)
+    job::turn(task, limit, active)
 }
 
 /// What must hold before the container is created.

@@ -34,27 +34,40 @@ pub(crate) fn has_stopped(status: &TaskStatus) -> bool {
     matches!(status.state, TaskState::Exited | TaskState::Failed | TaskState::Removed) && !status.again
 }
 
-/// Numbers of tasks of a job that have not ended.
-#[derive(Debug, Clone, Copy, Default)]
+/// The tasks of a job that have reached one stage, and have not ended.
+#[derive(Debug, Default)]
+struct Stage {
+    count: u32,
+    /// For each of them that does not start before a user acts, the reason.
+    obstacles: Vec<String>,
+}
+
+/// The tasks of a job that have their turn.
+#[derive(Debug, Default)]
 pub(crate) struct Active {
     /// They have a node.
-    placed: u32,
+    placed: Stage,
     /// They are assigned to their node.
-    assigned: u32,
+    assigned: Stage,
     /// They may run.
-    released: u32,
+    released: Stage,
 }
 
 impl Active {
     /// Counts the tasks of a job. Those on a node that is down do not count: they are replaced.
     pub(crate) fn of(state: &State, stack: &str, service: &str) -> Self {
         let mut active = Self::default();
-        for task in state.service_tasks(stack, service).filter(|task| !task.one_off && !has_stopped(&task.status)) {
-            // A service that was no job before may still have such tasks.
-            if !state.is_lost(task) && is_task(state, task) {
-                active.placed += u32::from(task.node.is_some());
-                active.assigned += u32::from(task.assigned.is_some());
-                active.released += u32::from(task.released);
+        let open = state.service_tasks(stack, service).filter(|task| !task.one_off && !has_stopped(&task.status));
+        // A service that was no job before may still have such tasks.
+        for task in open.filter(|task| !state.is_lost(task) && is_task(state, task)) {
+            let stages = [
+                (&mut active.placed, task.node.is_some()),
+                (&mut active.assigned, task.assigned.is_some()),
+                (&mut active.released, task.released),
+            ];
+            for (stage, _) in stages.into_iter().filter(|(_, is_reached)| *is_reached) {
+                stage.count += 1;
+                stage.obstacles.extend(state.turn_obstacle(task));
             }
         }
         active
@@ -67,18 +80,20 @@ pub(crate) fn limit(state: &State, task: &Task) -> Option<u32> {
     if task.one_off || !is_job(state, spec) { None } else { spec.job_settings().max_concurrent }
 }
 
-/// What a task waits for before it is placed, created or started, if it is not its turn.
-pub(crate) fn turn(task: &Task, limit: u32, active: Active) -> Option<Wait> {
+/// What a task waits for before it is placed, created or started, if it is not its turn. If that never comes, also the reason.
+pub(crate) fn turn(task: &Task, limit: u32, active: &Active) -> Option<(Wait, Option<String>)> {
     let others = match (&task.node, task.assigned) {
-        (None, _) => active.placed,
-        (Some(_), None) => active.assigned,
-        (Some(_), Some(_)) => active.released,
+        (None, _) => &active.placed,
+        (Some(_), None) => &active.assigned,
+        (Some(_), Some(_)) => &active.released,
     };
-    (others >= limit).then(|| Wait::turn(&task.service, limit))
+    let is_blocked = others.obstacles.len() >= limit as usize && !task.is_kept_stopped();
+    let obstacle = others.obstacles.first().filter(|_| is_blocked);
+    (others.count >= limit).then(|| (Wait::turn(&task.service, limit), obstacle.cloned()))
 }
 
 /// How many further tasks of the job may get a node.
 pub(crate) fn room(state: &State, task: &Task) -> usize {
     let Some(limit) = limit(state, task).filter(|_| state.is_cluster()) else { return usize::MAX };
-    limit.saturating_sub(Active::of(state, &task.stack, &task.service).placed) as usize
+    limit.saturating_sub(Active::of(state, &task.stack, &task.service).placed.count) as usize
 }

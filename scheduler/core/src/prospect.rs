@@ -80,6 +80,19 @@ impl State {
         if self.is_on_down_node(task) && !prospect.has_ended() { Prospect::Waits(Awaited::Node) } else { prospect }
     }
 
+    /// Why a task of a job keeps its turn until a user acts.
+    /// The gate's decision about a task that stays unassigned never changes this.
+    pub(crate) fn turn_obstacle(&self, task: &Task) -> Option<String> {
+        let may_be_stuck = task.is_kept_stopped() || task.assigned.is_some() && !task.is_retiring();
+        match (may_be_stuck && self.tracks_requests()).then(|| self.prospect(task))? {
+            Prospect::Never(Cause::Blocked) => Some(task.blocked.clone()),
+            Prospect::Never(Cause::Unwanted) => {
+                Some(format!("container {} is ahead of it (max_concurrent), and is stopped", task.container_name))
+            }
+            _ => None,
+        }
+    }
+
     /// Whether another service waits for the completion of a task's service.
     pub(crate) fn is_awaited(&self, task: &Task) -> bool {
         let Some(stack) = self.stacks.get(&task.stack).filter(|_| !task.one_off) else { return false };

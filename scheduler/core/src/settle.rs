@@ -155,6 +155,12 @@ impl<'s> Settling<'s> {
 
     /// Marks the tasks that a change of this task may affect.
     fn mark_others(&mut self, id: &TaskId) {
+        self.state.tasks.get(id).into_iter().for_each(|task| self.cache.forget_turns(task));
+        self.mark_related(id);
+    }
+
+    /// The same for a change that takes or frees no turn of a job. A count for each waiting task would take quadratic time.
+    fn mark_related(&mut self, id: &TaskId) {
         let Some(task) = self.state.tasks.get(id) else { return };
         self.cache.forget(&task.stack, &task.service);
         let Some(record) = self.state.stacks.get(&task.stack) else { return };
@@ -326,7 +332,7 @@ impl<'s> Settling<'s> {
             self.state.note_removed_task(id);
         }
         if has_advanced || drain && !was_draining {
-            self.mark_others(id);
+            if assigned.is_some() { self.mark_others(id) } else { self.mark_related(id) }
         }
     }
 

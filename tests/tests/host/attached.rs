@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use orch_tests::host::Host;
-use orch_tests::wait::WAIT_TIMEOUT;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 const TALK: &str = "
 name: talk
@@ -267,6 +267,33 @@ fn job_whose_tasks_take_turns_fails_with_its_dependency() {
     x-job: {max_concurrent: 1}",
     );
     host.orch(&["up"]).fails().says(&["cannot start", "migrate"]);
+    host.orch(&["logs", "-f"]).ok();
     host.orch(&["stop"]).ok();
     host.orch(&["job", "run", "import"]).fails().says(&["run 2 of job import cannot start", "migrate"]);
+}
+
+#[test]
+fn job_fails_if_the_task_that_has_the_turn_is_stopped_before_its_start() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: shop
+services:
+  migrate: {image: busybox, command: [sh, -c, 'echo begun; until test -e /in/go; do sleep 0.1; done'], volumes: ['.:/in']}
+  import:
+    image: busybox
+    command: ['true']
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    deploy: {mode: replicated-job, replicas: 3}
+    x-job: {max_concurrent: 1}",
+    );
+    let up = host.start(&["up"]);
+    up.prints("begun");
+    let first = || host.ps().into_iter().find(|it| it["service"] == "import" && it["state"] == "created");
+    until(WAIT_TIMEOUT, "the first task has a container", || first().is_some());
+    let first = first().unwrap();
+    host.orch(&["container", "stop", first["name"].as_str().unwrap()]).ok();
+    host.write("go", "");
+    up.exits_within(WAIT_TIMEOUT).fails().says(&["is ahead of it (max_concurrent), and is stopped"]);
+    host.up();
+    host.orch(&["service", "explain", "shop_import"]).ok().prints(&["3 of 3 tasks completed"]);
 }

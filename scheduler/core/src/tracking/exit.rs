@@ -5,7 +5,7 @@ use orch_spec::request::{ExitRule, Exits, Fault, RequestResult};
 use super::Subject;
 use super::judge::{Verdict, start_fault};
 use crate::dependency;
-use crate::prospect::{Awaited, Cause, Prospect};
+use crate::prospect::{Cause, Prospect};
 use crate::state::Task;
 
 pub(super) fn judge(subject: Subject<'_>, rule: &ExitRule) -> Verdict {
@@ -24,9 +24,7 @@ pub(super) fn judge(subject: Subject<'_>, rule: &ExitRule) -> Verdict {
         return Verdict::Ended(RequestResult::Failed(vec![Fault::of_service(name, text)]));
     }
     let is_awaited = |task: &&Task| rule.awaited.as_ref().is_none_or(|names| names.contains(&task.service));
-    // The turn of a job's task comes only if another task of that job goes on.
-    let is_active = |prospect: Prospect| !prospect.has_ended() && prospect != Prospect::Waits(Awaited::Turn);
-    let goes_on = |task: &&Task| is_active(state.prospect(task)) || rule.is_endless && task.is_replica();
+    let goes_on = |task: &&Task| !state.prospect(task).has_ended() || rule.is_endless && task.is_replica();
     if let Some(task) = subject.tasks().filter(is_awaited).find(goes_on) {
         return Verdict::Waiting(Some(task.id.clone()));
     }

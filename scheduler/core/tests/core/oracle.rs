@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_core::{Availability, Command, Explanation, HandOver, NodeState, State, Task, Usage};
+use orch_core::{Availability, Awaited, Command, Explanation, HandOver, NodeState, Prospect, State, Task, Usage};
 use orch_spec::assignment::{DesiredTask, NodeId, NodeReport, TaskId, TaskState};
 use orch_spec::request::{Action, Effect};
 use serde::Serialize;
@@ -29,7 +29,24 @@ pub(crate) fn check(before: &State, state: &State, command: &Command) {
     tasks_are_created_for_a_reason(before, state, command);
     enough_replicas_are_available(before, state);
     jobs_respect_their_limits(before, state);
+    turns_come(state);
     scheduled_runs_start_once(before, state);
+}
+
+/// From this rule on, a task whose turn never comes is blocked.
+const RULE_OF_PROSPECTS: u32 = 27;
+
+/// A task that waits for its turn waits for a task that goes on, or that is being removed.
+fn turns_come(state: &State) {
+    let is_queued = |task: &Task| state.prospect(task) == Prospect::Waits(Awaited::Turn);
+    let goes_on = |task: &Task| task.is_retiring() || !state.prospect(task).has_ended() && !is_queued(task);
+    for task in state.tasks.values().filter(|task| state.members.rules >= RULE_OF_PROSPECTS && is_queued(task)) {
+        assert!(
+            state.service_tasks(&task.stack, &task.service).any(goes_on),
+            "the turn of {} never comes",
+            task.container_name
+        );
+    }
 }
 
 /// O10: a job never runs twice for one scheduled time, nor for an earlier one.

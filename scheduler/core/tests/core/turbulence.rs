@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use orch_core::{
-    Assignments, Availability, Command, Down, NodeState, RolloutState, Scale, StartRun, State, Task, UpdateNode,
-    UpdateService,
+    Assignments, Availability, Command, Down, NodeState, RolloutState, Scale, SetTaskDesired, StartRun, State, Task,
+    UpdateNode, UpdateService,
 };
 use orch_spec::assignment::{DesiredTask, NodeId, TaskState};
 use orch_spec::model::StackSpec;
@@ -131,6 +131,8 @@ enum Step {
     },
     Look(u8),
     Fail(u8),
+    /// A user stops a task of `side` that its node has not started.
+    StopEarly,
     Settle,
     Pass(u16),
     Snapshot,
@@ -224,7 +226,11 @@ fn steps(seed: u64, kind: Kind) -> Vec<Step> {
     });
     // Start with running tasks, which can then fail.
     let first = if fails { vec![Step::Up(usize::from(seed % 2 == 1)), Step::Settle] } else { Vec::new() };
-    first.into_iter().chain(turned).collect()
+    let with_stop = |step: Step| {
+        let stops = kind == Kind::Jobs && seed.is_multiple_of(4) && matches!(step, Step::Up(_));
+        [step].into_iter().chain(stops.then_some(Step::StopEarly))
+    };
+    first.into_iter().chain(turned).flat_map(with_stop).collect()
 }
 
 /// One of the existing nodes.
@@ -332,6 +338,7 @@ fn take(fleet: &mut Fleet, files: &[Arc<StackSpec>], step: &Step) {
             }
         }
         Step::Fail(number) => fail_some(fleet, *number),
+        Step::StopEarly => stop_early(fleet),
         Step::Settle => fleet.settle(),
         Step::Pass(milliseconds) => fleet.pass(u64::from(*milliseconds)),
         Step::Snapshot => {
@@ -342,6 +349,14 @@ fn take(fleet: &mut Fleet, files: &[Arc<StackSpec>], step: &Step) {
             fleet.state = read;
         }
     }
+}
+
+fn stop_early(fleet: &mut Fleet) {
+    let is_early = |task: &&Task| task.is_replica() && task.node.is_some() && !task.was_started();
+    let Some(task) = fleet.tasks("side").into_iter().find(is_early).map(|task| task.id.clone()) else { return };
+    let stop =
+        SetTaskDesired { task, desired: DesiredTask::Stopped, timeout: None, signal: None, remove_volumes: false };
+    let _ = fleet.apply(Command::SetTaskDesired(stop));
 }
 
 /// Lets a task on a node fail, once or repeatedly.
