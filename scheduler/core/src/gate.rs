@@ -515,7 +515,8 @@ fn is_restarting(state: &State, task: &Task) -> bool {
 
 /// The other tasks of its job that a task waits for; see [`job::turn`].
 fn check_turn(state: &State, task: &Task, cache: &mut Cache) -> Option<(Wait, Option<String>)> {
-    let needs_turn = task.desired != DesiredTask::Created;
+    // A task that is only created needs its turn to get a node.
+    let needs_turn = task.desired != DesiredTask::Created || task.node.is_none() && state.tracks_requests();
     let limit = (needs_turn && !task.released).then(|| job::limit(state, task))??;
     let key = (task.stack.clone(), task.service.clone());
     let active = cache.active.entry(key).or_insert_with(|| job::Active::of(state, &task.stack, &task.service));

@@ -132,3 +132,18 @@ fn cluster_runs_jobs_on_all_nodes_and_a_limited_number_at_a_time() {
     assert_eq!(nodes.len(), 3);
     host.down();
 }
+
+#[test]
+fn create_ends_although_most_tasks_of_a_job_get_their_node_later() {
+    let hosts = Hosts::managers(1);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(
+        "name: j
+services: {import: {image: busybox, command: ['true'], deploy: {mode: replicated-job, replicas: 3}, x-job: {max_concurrent: 1}}}",
+    );
+    host.orch(&["create"]).ok();
+    assert!(listed(host, "j_import").contains("(0/3 completed)"), "{}", listed(host, "j_import"));
+    host.up();
+    assert!(listed(host, "j_import").contains("(3/3 completed)"), "{}", listed(host, "j_import"));
+}

@@ -200,6 +200,7 @@ fn needs_advancing_update(subject: Subject<'_>, task: &Task) -> bool {
 fn judge_creation(state: &State, task: &Task, prospect: Prospect) -> Judgement {
     let prospect = match prospect {
         _ if state.needs_closed_node(task) => Prospect::Never(Cause::ClosedNode),
+        _ if task.waiting.iter().any(Wait::is_turn) => Prospect::Waits(Awaited::Turn),
         _ if task.assigned.is_none() && !task.blocked.is_empty() => Prospect::Never(Cause::Blocked),
         _ => prospect,
     };
