@@ -147,3 +147,23 @@ services: {import: {image: busybox, command: ['true'], deploy: {mode: replicated
     host.up();
     assert!(listed(host, "j_import").contains("(3/3 completed)"), "{}", listed(host, "j_import"));
 }
+
+#[test]
+fn job_run_says_why_it_has_no_node_and_ends_when_one_fits() {
+    let hosts = Hosts::managers(1);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.stack(
+        "services:
+  dump:
+    image: busybox
+    command: [echo, dumped]
+    deploy: {mode: replicated-job, placement: {constraints: [node.labels.disk == ssd]}}
+    x-schedule: '@yearly'",
+    );
+    host.up();
+    let run = host.start(&["job", "run", "dump"]);
+    run.says("waits: ");
+    host.orch(&["node", "update", "--label-add", "disk=ssd", &hosts.id(1)]).ok();
+    run.exits_within(WAIT_TIMEOUT).ok().says(&["disk"]).prints(&["dumped"]);
+}
