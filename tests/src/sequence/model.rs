@@ -309,7 +309,10 @@ impl Model {
         let stays: BTreeSet<String> = after.snapshots.iter().map(snapshot_key).collect();
         let manual = before.snapshots.iter().filter(|it| it["cause"] == "manual" && !is_given_up(text(it, "name")));
         // The settings of stacks go with the state of the cluster. A snapshot without volumes has nothing else.
-        let has_left = done.outcomes.iter().any(|it| it.intent.command == "cluster leave");
+        let has_left = done
+            .outcomes
+            .iter()
+            .any(|it| it.intent.command == "cluster leave" && !matches!(it.end, End::Refused | End::Failed));
         manual
             .filter(|it| !(has_left && it["volumes"].as_array().is_some_and(Vec::is_empty)))
             .find(|it| !stays.contains(&snapshot_key(it)))

@@ -26,6 +26,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "unnamed",
     "bad-tool",
     "own-users",
+    "turns",
 ];
 /// Features of a version that fails.
 pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration"];
@@ -204,6 +205,13 @@ impl StackFile {
             let data = format!("{key}:/data");
             file["services"]["seed"] = self.service(&json!(["true"]), std::slice::from_ref(&data));
             file["services"]["seed"]["deploy"] = json!({"mode": "replicated-job"});
+            if self.has("turns") {
+                let seed = &mut file["services"]["seed"];
+                (seed["deploy"]["replicas"], seed["x-job"]) = (json!(2), json!({"max_concurrent": 1}));
+                if self.has_migration() {
+                    seed["depends_on"] = json!({"migrate": {"condition": "service_completed_successfully"}});
+                }
+            }
             let command =
                 if self.has("crash") || self.has("bad-tool") { json!(["false"]) } else { json!(["sleep", "0.1"]) };
             file["services"]["tool"] = self.service(&command, &[data]);
