@@ -446,9 +446,12 @@ fn unplaced_reason(state: &State, id: &TaskId) -> String {
     if let Some((one, here)) = homes.next()
         && let Some((other, there)) = homes.find(|(_, there)| *there != here)
     {
-        return format!(
-            "volume {one} is on {here} and volume {other} on {there}: take one out of the service, and `orch volume mv` it to the other's node"
-        );
+        let way_out = if state.tracks_requests() {
+            "`orch volume mv` moves one"
+        } else {
+            "take one out of the service, and `orch volume mv` it"
+        };
+        return format!("volume {one} is on {here} and volume {other} on {there}: {way_out} to the other's node");
     }
     let Some(parent) = task.namespace_parents().find_map(|parent| state.tasks.get(parent)) else {
         return Explanation::of(state, id).map_or_else(String::new, |explanation| explanation.to_string());

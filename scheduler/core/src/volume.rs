@@ -95,7 +95,12 @@ impl State {
         let Some(volume) = self.volumes.get(&request.volume) else {
             return Err(Missing::Volume(request.volume.clone()).into());
         };
-        let joined = self.joined_volumes(&request.volume);
+        let mut joined = self.joined_volumes(&request.volume);
+        // A move has one source. The volumes of a service that has not started may be on several nodes, or on none yet.
+        if matches!(request.step, VolumeStep::Move { .. }) && self.tracks_requests() {
+            let is_apart = |other: &Volume| other.pinned != volume.pinned;
+            joined.retain(|name| !self.volumes.get(name).is_some_and(is_apart));
+        }
         // A client of an older version ends its own move with a pin. Any other pin is a person's choice.
         let has_arrived = |node: &NodeId| {
             let is_own = |moving: &VolumeMove| !moving.managed && moving.to == *node;

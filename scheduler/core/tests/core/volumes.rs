@@ -290,3 +290,50 @@ fn changes_that_leave_data_behind_are_warned_of() {
         assert!(warnings.contains(warning), "{warnings}");
     }
 }
+
+/// `db` runs with `data` on `n1`. Its next version also mounts `log`, which is on `n2`, and a new volume.
+fn update_with_volumes_apart() -> (Fleet, String) {
+    let mut fleet = Fleet::new(2);
+    let volumes = "volumes: {data: {}, log: {}, new: {}}";
+    let on = |node| format!("deploy: {{placement: {{constraints: [node.hostname == host-{node}]}}}}");
+    let file =
+        |db: &str, app: &str| format!("services: {{db: {{image: db, {db}}}, app: {{image: app, {app}}}}}\n{volumes}");
+    let (data, log) = ("volumes: ['data:/data']", "volumes: ['log:/log']");
+    up(&mut fleet, &file(&format!("{data}, {}", on("n1")), &format!("{log}, {}", on("n2"))));
+    up(&mut fleet, &file(data, log));
+    fleet.pass(60_000);
+    let text = file("volumes: ['data:/data', 'log:/log', 'new:/new']", log);
+    up(&mut fleet, &text);
+    assert_eq!(fleet.running("db"), [(1, "n1".into())], "the former version serves");
+    (fleet, text)
+}
+
+/// Moves a volume as the managers do, and checks that no other one moves and that no container keeps it.
+fn move_alone(fleet: &mut Fleet, name: &str, from: &str, to: &str) {
+    let apply = |fleet: &mut Fleet, step| {
+        fleet.apply(Command::PlaceVolume(PlaceVolume { volume: name.to_owned(), step })).result.expect("it can move");
+        fleet.settle();
+    };
+    apply(fleet, VolumeStep::Move { to: to.into() });
+    let volume = &fleet.state.volumes[name];
+    let since = volume.moving.as_ref().expect("it moves").since;
+    let copy = Due::Copy {
+        since,
+        from: Some(from.into()),
+        to: to.into(),
+        volumes: [name.to_owned()].into(),
+        by_client: false,
+    };
+    assert_eq!(fleet.state.due_volume_steps(), [copy].into());
+    assert!(volume.users.iter().all(|id| fleet.state.tasks[id].assigned.is_none()), "the copy waits for a container");
+    apply(fleet, VolumeStep::Arrive { since, copies: BTreeMap::new() });
+}
+
+#[test]
+fn move_brings_together_the_volumes_of_a_service() {
+    let (mut fleet, _) = update_with_volumes_apart();
+    move_alone(&mut fleet, "web_log", "n2", "n1");
+    assert_eq!(fleet.running("db"), [(1, "n1".into())]);
+    assert_eq!(fleet.state.volumes["web_new"].pinned, Some("n1".into()), "the next version has started");
+    fleet.replay();
+}

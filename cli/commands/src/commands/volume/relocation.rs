@@ -66,11 +66,14 @@ pub(super) async fn mv(
         printer::message(&format!("volume {name} is on {}", target.hostname));
         return Ok(Exit::Done);
     }
+    let joined = joined_on_its_node(client, &volume).await?;
+    volume.joined.clone_from(&joined);
     if volume.moving_to.is_empty() {
         check_standalone_containers(client, &volume).await?;
         warn_of_anonymous_volumes(client, &volume).await?;
     }
     let volume = place(client, name, &VolumePlacement::Move { node: target.id.clone() }).await?;
+    let volume = ControlVolume { joined, ..volume };
     let source = node(client, &volume.node).await?;
     let (names, from) = (together(&volume).join(", "), &source.hostname);
     printer::message(&format!("moving {names} from {from} to {}; containers that use it are stopped", target.hostname));
@@ -97,6 +100,15 @@ pub(super) async fn mv(
     finish(settings, client, &volume, timeout).await?;
     printer::line(name);
     Ok(Exit::Done)
+}
+
+/// The volumes that a move of this one takes along.
+async fn joined_on_its_node(client: &Client, volume: &ControlVolume) -> Result<Vec<String>> {
+    let mut joined = Vec::new();
+    for name in &volume.joined {
+        joined.extend((get(client, name).await?.node == volume.node).then(|| name.clone()));
+    }
+    Ok(joined)
 }
 
 /// Waits until the managers have copied the volumes of a move. A [`Failure`] says why they have given it up.
