@@ -495,7 +495,10 @@ fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
         let called_off = called_off || is_down && !former.lost && matches!(command, Command::ApplyStack(_));
         // Its lease has stopped it. The simulation checks that no replacement runs before that.
         let has_ended = ended.contains(&former.id) || is_down && before.revision(former.revision).lease_ms.is_some();
-        if !gone || was_assigned || removed || late || called_off || became_job || has_ended {
+        // The move of a volume stops all its containers.
+        let moves = state.volumes.values().any(|it| it.moving.is_some() && it.users.contains(&former.id));
+        let gives_way = moves && (former.assigned == Some(DesiredTask::Paused) || !former.has_process());
+        if !gone || was_assigned || removed || late || called_off || became_job || has_ended || gives_way {
             continue;
         }
         let others = state.service_tasks(&former.stack, &former.service);
