@@ -279,6 +279,10 @@ fn missing_replacement(state: &State, task: &Task) -> Option<Wait> {
     if !task.may_live() || task.hand_over_by.is_some_and(|deadline| deadline <= state.time) {
         return None;
     }
+    // A task that serves moves with its volume instead: its update is taken back.
+    if !task.still_serves() && state.volume_to_copy(task).is_some() {
+        return None;
+    }
     // Without a next task, the slot is no longer wanted.
     let next = state.slot_replica(task)?;
     // Its node has returned, and a user does not want it to serve.

@@ -76,6 +76,12 @@ impl State {
         self.volumes.get(name).is_some_and(|volume| volume.moving.is_some())
     }
 
+    /// A volume of a task that the managers copy as soon as no container has it. No replacement of the task gets a node before that.
+    pub(crate) fn volume_to_copy(&self, task: &Task) -> Option<&Volume> {
+        let mut volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
+        volumes.find(|volume| volume.moving.as_ref().is_some_and(|it| it.managed) && self.tracks_requests())
+    }
+
     /// Carries out a step of a move.
     pub(crate) fn place_volume(
         &mut self,

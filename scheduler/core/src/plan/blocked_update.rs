@@ -46,12 +46,19 @@ fn pairs<'s>(state: &'s State, stack: &'s str, find: impl Fn(&Task) -> Option<(&
     state.stack_tasks(stack).filter_map(pair).collect()
 }
 
-/// Takes back the failed replacements of the serving tasks that must leave their nodes.
+/// Takes back the failed replacements of the serving tasks that must leave their nodes, and those that would wait for a move which
+/// waits for the serving task.
 pub(crate) fn plan_before_relocation(state: &State, stack: &str, moment: Moment) -> Option<Planned> {
     let leaves = |former: &Task| {
         state.is_on_down_node(former) || state.is_on_drained_node(former) || state.must_follow_volume(former)
     };
-    let failed = pairs(state, stack, |former| failed_successor(state, former).filter(|_| leaves(former)));
+    let behind_move = |former: &Task| {
+        let next = successor(state, former).filter(|next| !next.released)?;
+        Some((next, format!("a move of volume {} has interrupted it", state.volume_to_copy(former)?.name)))
+    };
+    let failed = pairs(state, stack, |former| {
+        failed_successor(state, former).filter(|_| leaves(former)).or_else(|| behind_move(former))
+    });
     plan_unattended(state, stack, failed, moment)
 }
 

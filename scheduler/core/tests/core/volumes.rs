@@ -337,3 +337,25 @@ fn move_brings_together_the_volumes_of_a_service() {
     assert_eq!(fleet.state.volumes["web_new"].pinned, Some("n1".into()), "the next version has started");
     fleet.replay();
 }
+
+#[test]
+fn move_takes_the_serving_version_along_while_the_next_one_has_no_node() {
+    let (mut fleet, text) = update_with_volumes_apart();
+    move_alone(&mut fleet, "web_data", "n1", "n2");
+    assert_eq!(fleet.running("db"), [(1, "n2".into())]);
+    up(&mut fleet, &text);
+    assert_eq!(fleet.state.volumes["web_new"].pinned, Some("n2".into()), "the next version has started");
+    fleet.replay();
+}
+
+#[test]
+fn move_does_not_wait_for_a_paused_task_whose_replacement_has_no_node() {
+    let (mut fleet, text) = update_with_volumes_apart();
+    up(&mut fleet, &text.replace(", 'log:/log', 'new:/new'", ""));
+    fleet.pass(60_000);
+    fleet.act(Action::Pause, &["db"]).result.expect("it runs");
+    fleet.settle();
+    up(&mut fleet, &text);
+    move_alone(&mut fleet, "web_data", "n1", "n2");
+    assert_eq!(fleet.running("db"), [(1, "n2".into())]);
+}
