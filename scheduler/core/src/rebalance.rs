@@ -12,6 +12,7 @@ use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
 use crate::admit::{Origin, admit};
 use crate::command::MoveTask;
 use crate::error::{Missing, Refusal, SpecFault};
+use crate::gate::{self, Cache};
 use crate::operation::{Changes, Moment};
 use crate::place::{NodeCheck, domains, local_volumes};
 use crate::plan::{self, Relocation};
@@ -60,11 +61,13 @@ fn best_move(state: &State) -> Option<TaskMove> {
         return None;
     }
     let mut best: Option<(Gain, TaskMove)> = None;
+    let mut cache = Cache::default();
     for (stack, record) in &state.stacks {
         for service in record.services.keys() {
             // The youngest of each node: its connections are the fewest.
             let mut youngest: BTreeMap<&NodeId, &Task> = BTreeMap::new();
-            for task in state.service_tasks(stack, service).filter(|task| why_fixed(state, task).is_none()) {
+            for task in state.service_tasks(stack, service).filter(|task| why_fixed(state, task, &mut cache).is_none())
+            {
                 let Some(node) = &task.node else { continue };
                 let known = youngest.entry(node).or_insert(task);
                 if known.sequence < task.sequence {
@@ -127,7 +130,7 @@ fn gain(
 }
 
 /// Why a task cannot be moved without an interruption; `None` = it can.
-fn why_fixed(state: &State, task: &Task) -> Option<&'static str> {
+fn why_fixed(state: &State, task: &Task, cache: &mut Cache) -> Option<&'static str> {
     let revision = state.revision(task.revision);
     let stack = state.stacks.get(&task.stack)?;
     let is_joined = || state.stack_tasks(&task.stack).any(|other| other.namespace_parents().any(|id| *id == task.id));
@@ -147,6 +150,8 @@ fn why_fixed(state: &State, task: &Task) -> Option<&'static str> {
         Some("it shares a namespace with another container")
     } else if !plan::can_overlap(state, &revision.spec) {
         Some("two containers cannot have its name, address or port")
+    } else if state.tracks_requests() && !task.ungated && gate::lacks_dependency(state, task, cache) {
+        Some("a new container would wait for a service that it depends on")
     } else {
         None
     }
@@ -169,7 +174,7 @@ impl State {
         let Some(task) = self.tasks.get(id).cloned() else { return Err(Missing::Task(id.to_string()).into()) };
         let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
         let obstacle = || NodeCheck::new(self, &task).obstacle(to, node, None);
-        let why = match why_fixed(self, &task) {
+        let why = match why_fixed(self, &task, &mut Cache::default()) {
             Some(why) => Some(why.to_owned()),
             None if task.node.as_ref() == Some(to) => Some("it is there already".to_owned()),
             None => obstacle().map(|obstacle| format!("the node {}", obstacle.on_one())),

@@ -253,6 +253,36 @@ services:
 }
 
 #[test]
+fn rebalancing_does_not_wait_for_a_container_that_cannot_get_ready() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.orch(&["node", "drain", "host2"]).ok();
+    host.stack(
+        "name: web
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}
+  app:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    environment: {NODE: '{{.Node.Hostname}}'}
+    healthcheck: {test: 'test $$NODE = host1', interval: 200ms, retries: 2}
+    depends_on: [db]
+    deploy: {replicas: 2}
+volumes: {data: }",
+    );
+    host.up();
+    host.orch(&["node", "update", "--availability", "active", "host2"]).ok();
+    host.orch(&["container", "stop", "web-db-1"]).ok();
+    assert_eq!(host.orch(&["cluster", "rebalance"]).ok().text(), "", "a new container would wait for db");
+    host.up();
+    let before = hosts.running(1);
+    host.orch(&["cluster", "rebalance"]).fails().says(&["has not moved to host2", "unhealthy"]);
+    assert_eq!(hosts.running(1), before);
+}
+
+#[test]
 fn restore_of_a_backup_from_before_a_move_follows_the_data() {
     let hosts = with_database(2);
     let host = hosts.host(1);

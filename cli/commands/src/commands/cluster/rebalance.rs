@@ -4,11 +4,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
+use orch_api::control::{ApplyResponse, TaskView};
 use orch_api::error::ErrorCode;
 use orch_api::placement::{TaskMoveRequest, TaskMoveView};
+use orch_api::query::TaskQuery;
+use orch_api::request::Expectation;
 use orch_api::routes;
+use orch_spec::request::{Fault, Goal, RequestResult, Services};
 use tokio::time::Instant;
 
+use crate::commands::stack::follow;
 use crate::connect::connect;
 use crate::exit::{Exit, Failure};
 use crate::printer;
@@ -43,7 +48,13 @@ pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit
         let Some(next) = plan(&client).await?.into_iter().next() else { break };
         let request = TaskMoveRequest { node: next.to_node.clone() };
         client.call(&routes::MOVE_TASK, [&next.task], &request).await?;
-        wait_until_replaced(&client, &next).await?;
+        tokio::select! {
+            replaced = wait_until_replaced(&client, &next) => replaced?,
+            Some(fault) = fault_of_replacement(settings, &client, &next) => {
+                let message = format!("{} has not moved to {}: {}", next.container_name, next.to, fault.text);
+                return Err(Failure::new(Exit::Failed, message).hint("the old container keeps running until the new one is ready").into());
+            }
+        }
         printer::line(&text(&next));
         moved += 1;
     }
@@ -53,6 +64,23 @@ pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit
         moved => format!("{moved} tasks moved"),
     });
     Ok(Exit::Done)
+}
+
+/// Waits until the replacement of a task is ready or has failed. `None` also if one of the two tasks is gone.
+async fn fault_of_replacement(settings: &Settings, client: &Client, next: &TaskMoveView) -> Option<Fault> {
+    let TaskView { stack, service, slot, .. } = client.call(&routes::TASK, [&next.task], &()).await.ok()?;
+    let query = TaskQuery { stack: Some(stack.clone()), service: Some(service), node: Some(next.to_node.clone()) };
+    let new = client.call(&routes::TASKS, [], &query).await.ok()?.into_iter().find(|task| task.slot == slot)?;
+    let expected = Expectation {
+        stack,
+        services: Services::Tasks([new.id].into()),
+        goal: Goal::Ready,
+        applied: ApplyResponse::default(),
+    };
+    match follow::quietly(client, settings, expected, |_| false).await.ok()? {
+        (RequestResult::Failed(faults), _) => faults.into_iter().next(),
+        _ => None,
+    }
 }
 
 async fn wait_until_replaced(client: &Client, next: &TaskMoveView) -> Result<()> {
