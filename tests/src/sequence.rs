@@ -7,6 +7,7 @@
 //! (`permission`) what each command may take away. [`Invariant`] lists what it checks.
 
 mod backups;
+mod busy_store;
 mod die_events;
 mod generator;
 mod goal;

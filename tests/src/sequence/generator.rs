@@ -432,7 +432,7 @@ impl Generator {
         }
         self.draw_variables();
         self.is_bound = self.below(3) == 0;
-        match self.below(53) {
+        match self.below(55) {
             0 | 1 => self.steps.extend(self.steps.last().cloned()),
             2 | 3 => self.add_template(UP),
             4 => {
@@ -507,6 +507,13 @@ impl Generator {
                 ["+replicated", "+own-image"].into_iter().for_each(|change| self.edit(change));
                 self.run("orch up --wait");
                 self.steps.push(Step::Lose);
+            }
+            // A removal has looked at what is in use, and then has to wait.
+            38 | 39 => {
+                let (removal, user) =
+                    (self.pick(&[PRUNE, "orch image rm solo"]), self.pick(&[STANDALONE, STANDALONE, UP]));
+                let step = Step::Busy(self.fill(removal), self.delay() / 4, self.fill(user));
+                self.steps.push(step);
             }
             _ => self.add_any(),
         }

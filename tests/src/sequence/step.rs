@@ -40,6 +40,8 @@ pub(super) enum Step {
     Rehearse(Command),
     /// `COMMAND || TIME COMMAND`: the second one starts while the first one runs.
     Both(Command, u64, Command),
+    /// `busy COMMAND || TIME COMMAND`: the same while a colleague loads a large image, so commands wait for the image store.
+    Busy(Command, u64, Command),
     /// `COMMAND |* COMMAND`: the second one is repeated until the first one ends, so it meets each of its phases.
     Throughout(Command, Command),
     /// `kill SIGNAL TIME COMMAND`.
@@ -77,6 +79,7 @@ impl fmt::Display for Step {
             Self::Run(command) => write!(f, "{command}"),
             Self::Rehearse(command) => write!(f, "rehearse {command}"),
             Self::Both(first, delay, second) => write!(f, "{first} || {delay} {second}"),
+            Self::Busy(first, delay, second) => write!(f, "busy {first} || {delay} {second}"),
             Self::Throughout(command, repeated) => write!(f, "{command} |* {repeated}"),
             Self::Kill(signal, delay, command) => write!(f, "kill {signal} {delay} {command}"),
             Self::Crash(delay, command) => write!(f, "crash {delay} {command}"),
@@ -115,7 +118,10 @@ impl Step {
     fn parse(line: &str) -> Option<Self> {
         if let Some((first, rest)) = line.split_once(" || ") {
             let (delay, second) = with_number(rest)?;
-            return Some(Self::Both(Command::parse(first)?, delay, Command::parse(second)?));
+            return Some(match first.strip_prefix("busy ") {
+                Some(first) => Self::Busy(Command::parse(first)?, delay, Command::parse(second)?),
+                None => Self::Both(Command::parse(first)?, delay, Command::parse(second)?),
+            });
         }
         if let Some((command, repeated)) = line.split_once(" |* ") {
             return Some(Self::Throughout(Command::parse(command)?, Command::parse(repeated)?));

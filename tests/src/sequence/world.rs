@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::backups::{Awaited, time_of};
+use super::busy_store::while_loading;
 use super::die_events::Watcher;
 use super::intent::{End, Intent, Outcome};
 use super::observation::{Observation, get, text};
@@ -30,7 +31,6 @@ const UPDATE_TIME: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long nothing must change after an interrupted command: while a restore copies, the API shows nothing of it.
 const QUIET_TIME: Duration = Duration::from_millis(1000);
-
 /// A step that has been carried out.
 #[derive(Debug, Default)]
 pub(super) struct Done {
@@ -151,7 +151,6 @@ impl World {
     /// Carries out a step; `None` if there is nothing to check.
     pub(super) fn take(&mut self, step: &Step, before: &Observation) -> Result<Option<Done>, Finding> {
         let mut done = Done::default();
-        let pause = |ms: &u64| std::thread::sleep(Duration::from_millis(*ms));
         if !matches!(step, Step::Edit { .. }) {
             self.provide_images();
         }
@@ -186,12 +185,10 @@ impl World {
                 vec![self.run(command, before, None)?]
             }
             Step::Kill(signal, delay, command) => vec![self.run(command, before, Some((*signal, *delay)))?],
-            Step::Both(first, delay, second) => std::thread::scope(|scope| {
-                let first = scope.spawn(|| self.run(first, before, None));
-                pause(delay);
-                let second = self.run(second, before, None);
-                Ok(vec![first.join().expect("a command does not panic")?, second?])
-            })?,
+            Step::Both(first, delay, second) => self.run_both(first, *delay, second, before)?,
+            Step::Busy(first, delay, second) => {
+                while_loading(self.hosts.host(first.host), LIMIT, || self.run_both(first, *delay, second, before))??
+            }
             Step::Throughout(command, repeated) => std::thread::scope(|scope| {
                 let (first, begun) = (scope.spawn(|| self.run(command, before, None)), Instant::now());
                 let mut last = self.run(repeated, before, None)?;
@@ -206,7 +203,7 @@ impl World {
                 let host = self.hosts.host(command.host);
                 let agent = host.agent().expect("an agent runs");
                 let outcome = scope.spawn(|| self.run(command, before, None));
-                pause(delay);
+                std::thread::sleep(Duration::from_millis(*delay));
                 host.kill(agent, Signal::SIGKILL);
                 host.start_agent();
                 let outcome = outcome.join().expect("a command does not panic")?;
@@ -218,6 +215,21 @@ impl World {
         };
         self.hint = done.outcomes.iter().find_map(hint);
         Ok(Some(done))
+    }
+
+    fn run_both(
+        &self,
+        first: &Command,
+        delay: u64,
+        second: &Command,
+        before: &Observation,
+    ) -> Result<Vec<Outcome>, Finding> {
+        std::thread::scope(|scope| {
+            let first = scope.spawn(|| self.run(first, before, None));
+            std::thread::sleep(Duration::from_millis(delay));
+            let second = self.run(second, before, None);
+            Ok(vec![first.join().expect("a command does not panic")?, second?])
+        })
     }
 
     fn run(&self, command: &Command, before: &Observation, kill: Option<(Signal, u64)>) -> Result<Outcome, Finding> {
