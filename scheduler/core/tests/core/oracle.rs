@@ -270,7 +270,9 @@ fn tasks_are_created_for_a_reason(before: &State, state: &State, command: &Comma
             services.and_then(|services| services.get(job)).is_some_and(orch_core::Service::is_rolling)
         };
         let stays = |other: &&Task| other.node.as_ref().is_some_and(|node| may_stay(before, node));
-        let mut former = before.slot_tasks(&task.stack, &task.service, task.slot).filter(|other| other.is_replica());
+        // A task whose update is taken back is the replica again.
+        let is_former = |other: &&Task| other.is_replica() || other.hand_over.is_some() && other.has_process();
+        let mut former = before.slot_tasks(&task.stack, &task.service, task.slot).filter(is_former);
         let fails = |other: &Task| state.tasks.get(&other.id).is_some_and(|other| other.failures.len() == 5);
         let fails = before.slot_tasks(&task.stack, &task.service, task.slot).any(fails);
         let is_guest = task.namespace_parents().next().is_some();
