@@ -408,6 +408,10 @@ fn evaluate_start(state: &State, task: &Task, cache: &mut Cache) -> Gate {
         gate.assigned = Some(task.desired);
     } else if !task.released {
         gate.assigned = Some(task.assigned.unwrap_or(DesiredTask::Created));
+        // The task that it replaces stays until it has a container. So a failed creation is tried again before the start is due.
+        if task.status.state == TaskState::Failed && place::replaced(state, task).is_some() && state.tracks_requests() {
+            gate.assigned_generation = task.desired_generation;
+        }
     }
     gate
 }

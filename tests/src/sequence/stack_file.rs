@@ -29,7 +29,7 @@ pub(super) const SETTINGS: &[&str] = &[
     "turns",
 ];
 /// Features of a version that fails.
-pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration"];
+pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration", "no-command"];
 /// Writable bind mounts: `./files`, which snapshots include, and `./loose`, which they do not.
 pub(super) const BINDS: [(&str, &str); 2] = [("included", "files"), ("bound", "loose")];
 /// The folder that `configured` mounts read-only. Its file `version` changes with the stack file.
@@ -132,6 +132,10 @@ impl StackFile {
     fn web(&self, anonymous: &[String]) -> Value {
         let command = if self.has("crash") { json!(["false"]) } else { json!(["httpd", "-f"]) };
         let mut web = self.service(&command, anonymous);
+        // That image has none either, so no container can be created.
+        if self.has("no-command") {
+            (web["image"], web["command"]) = (json!("solo"), Value::Null);
+        }
         if self.has("configured") {
             web["volumes"] = json!([anonymous, &[format!("./{CONFIGURATION}:/{CONFIGURATION}:ro")]].concat());
             web["labels"] = json!({CONFIGURATION: self.version.to_string()});

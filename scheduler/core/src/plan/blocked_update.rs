@@ -10,32 +10,39 @@ use super::{Moment, Planned};
 use crate::gate;
 use crate::state::{HandOver, RolloutState, State, Task};
 
-/// The task that an update has created in the place of a serving one.
+/// The task that an update has created in the place of one that still has its process.
+fn replacement<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+    let is_paused = task.is_retiring() && task.has_process() && task.assigned == Some(DesiredTask::Paused);
+    let is_updated = task.hand_over.is_some() && !task.lost && task.hand_over_by.is_none();
+    let next = (is_updated && (task.still_serves() || is_paused)).then(|| state.slot_replica(task))?;
+    next.filter(|next| task.generation < next.generation)
+}
+
+/// The same in the place of a serving task.
 fn successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    let is_updated = task.still_serves() && task.hand_over.is_some() && !task.lost && task.hand_over_by.is_none();
-    is_updated.then(|| state.slot_replica(task))?.filter(|next| task.generation < next.generation)
+    replacement(state, task).filter(|_| task.still_serves())
 }
 
-/// The replacement of an update that a serving task waits for: it has started beside the task and is not ready, or cannot be created.
+/// The replacement of an update that a task waits for: it has started beside the task and is not ready, or cannot be created.
 fn awaited_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    let next = successor(state, task)?;
-    let is_awaited = match task.hand_over? {
-        HandOver::Ready => !next.is_ready(),
-        HandOver::Prepared => next.status.state == TaskState::Failed,
-    };
-    is_awaited.then_some(next)
+    match task.hand_over? {
+        HandOver::Ready => successor(state, task).filter(|next| !next.is_ready()),
+        HandOver::Prepared => replacement(state, task).filter(|next| next.status.state == TaskState::Failed),
+    }
 }
 
-/// The replacement that a serving task waits for in vain, and the reason.
+/// The replacement that a task waits for in vain, and the reason.
 fn failed_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
-    // With `start-first` the replacement has started beside the task, and has failed by itself.
-    let started_beside = || {
+    let own_failure = || {
+        let next = awaited_successor(state, task)?;
+        if task.hand_over == Some(HandOver::Prepared) {
+            return Some((next, format!("{} could not be created", next.container_name)));
+        }
+        // With `start-first` it may still get ready, unless its update is paused.
         let update = state.stacks.get(&task.stack)?.services.get(&task.service)?.rollout.as_ref()?;
-        let has_failed = task.hand_over == Some(HandOver::Ready) && update.state == RolloutState::Paused;
-        awaited_successor(state, task).filter(|_| has_failed).map(|next| (next, update.message.clone()))
+        (update.state == RolloutState::Paused).then(|| (next, update.message.clone()))
     };
-    (task.is_retiring() && state.has_releases())
-        .then(|| gate::blocked_successor(state, task).or_else(started_beside))?
+    (task.is_retiring() && state.has_releases()).then(|| gate::blocked_successor(state, task).or_else(own_failure))?
 }
 
 /// By the ID of a replacement: the task that serves in its place, and why.
@@ -127,7 +134,7 @@ impl Draft<'_> {
         for (next, (former, why)) in pairs {
             self.retire(&next);
             let task = self.task_mut(&former);
-            (task.desired, task.hand_over) = (DesiredTask::Running, None);
+            (task.desired, task.hand_over) = (task.assigned.unwrap_or(DesiredTask::Running), None);
             let service = task.service.clone();
             // An active update would replace the task again.
             let update = self.stack.services.get_mut(&service).and_then(|it| it.rollout.as_mut());

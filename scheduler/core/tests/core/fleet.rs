@@ -40,6 +40,8 @@ pub(crate) struct Fleet {
     pub(crate) ends: BTreeMap<String, i32>,
     /// Images whose containers exit at once with this code.
     pub(crate) broken: BTreeMap<String, i32>,
+    /// Images whose containers cannot be created.
+    pub(crate) uncreatable: BTreeSet<String>,
     /// Services and images with failing health checks.
     pub(crate) sick: BTreeSet<String>,
     /// Images that declare an anonymous volume.
@@ -79,6 +81,7 @@ impl Fleet {
             hosts: BTreeMap::new(),
             ends: BTreeMap::new(),
             broken: BTreeMap::new(),
+            uncreatable: BTreeSet::new(),
             sick: BTreeSet::new(),
             with_volume: BTreeSet::new(),
             mute: BTreeSet::new(),
@@ -340,11 +343,16 @@ impl Fleet {
         let mut next = now.clone();
         let lives = matches!(now.state, TaskState::Running | TaskState::Paused);
         let behind = now.restart_generation < task.restart_generation;
+        let needs_container = now.state < TaskState::Created || now.state == TaskState::Failed && behind;
         match task.desired {
             DesiredTask::Removed if lives => (next.state, next.exit_code) = (TaskState::Exited, Some(143)),
             DesiredTask::Removed => next.state = TaskState::Removed,
             DesiredTask::Stopped if lives => (next.state, next.exit_code) = (TaskState::Exited, Some(143)),
-            DesiredTask::Created | DesiredTask::Running | DesiredTask::Paused if now.state < TaskState::Created => {
+            DesiredTask::Stopped => {}
+            _ if needs_container && self.uncreatable.contains(&task.spec.image) => {
+                (next.state, next.restart_generation) = (TaskState::Failed, task.restart_generation);
+            }
+            _ if needs_container => {
                 next.state = TaskState::Created;
                 next.container = format!("c{}", task.id);
                 next.anonymous_volumes.extend(self.with_volume.contains(&task.spec.image).then(|| "/data".to_owned()));

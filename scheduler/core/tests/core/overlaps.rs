@@ -30,6 +30,8 @@ struct Game {
     has_served: bool,
     /// The file at the last command.
     sent_file: StackFile,
+    /// Whether the nodes failed to create containers at the last command.
+    was_refusing: bool,
     /// The time of the last command.
     sent_at: u64,
     /// The container that the last command has named.
@@ -53,6 +55,7 @@ impl Game {
             file: StackFile::default(),
             has_served: false,
             sent_file: StackFile::default(),
+            was_refusing: false,
             sent_at: 0,
             container: None,
             sent: Vec::new(),
@@ -68,7 +71,11 @@ impl Game {
             ("return n2", _) => self.link(NodeState::Ready),
             ("version", _) => self.file.version += 1,
             ("web-version", _) => self.file.web_version += 1,
-            ("repair", _) => self.file.features.retain(|it| !FAULTS.contains(&it.as_str())),
+            ("refuse web", _) => drop(self.fleet.uncreatable.insert("web".to_owned())),
+            ("repair", _) => {
+                self.file.features.retain(|it| !FAULTS.contains(&it.as_str()));
+                self.fleet.uncreatable.clear();
+            }
             (_, ("+", feature)) => drop(self.file.features.insert(feature.to_owned())),
             (_, ("-", feature)) => drop(self.file.features.remove(feature)),
             _ if let Ok(count) = step.parse::<u8>() => {
@@ -82,6 +89,7 @@ impl Game {
                 let (container, running) = (container(&self.fleet, step).map(|it| it.id.clone()), self.running_slots());
                 if let Ok(answer) = self.fleet.apply_with(command, goal).result {
                     self.sent.push((step.to_owned(), answer.tracked));
+                    self.was_refusing = !self.fleet.uncreatable.is_empty();
                     (self.sent_file, self.sent_at, self.container) = (self.file.clone(), self.fleet.clock, container);
                 }
                 let removes_stopped = step.starts_with("rm") && !step.contains("-s") && self.container.is_none();
@@ -170,6 +178,8 @@ impl Game {
             return Ok(());
         };
         let can_work = !FAULTS.iter().any(|it| self.sent_file.has(it))
+            && !self.was_refusing
+            && self.fleet.uncreatable.is_empty()
             && !self.has_drain()
             && state.tasks.values().all(|it| it.desired != DesiredTask::Paused);
         match result {

@@ -52,7 +52,8 @@ const COMMANDS: &[&str] = &[
     "scale 1",
 ];
 
-/// Draws a sequence. A number lets the agents take so many steps, and `rest` lets them finish.
+/// Draws a sequence. A number lets the agents take so many steps, and `rest` lets them finish. After `refuse web` they fail to create
+/// its containers, until `repair`.
 pub(super) fn draw(seed: u64) -> Vec<String> {
     let mut dice = Dice(seed);
     let mut pick = |of: &[&'static str]| of[dice.roll(of.len())];
@@ -61,12 +62,14 @@ pub(super) fn draw(seed: u64) -> Vec<String> {
     text.extend(EXTRAS.iter().map(|it| format!("{}{it}; ", pick(&["+", "-", "-", "-", "-"]))));
     text += "up; rest";
     for _ in 0..8 {
-        text += &match pick(&["setting", "fault", "repair", "", "", ""]) {
-            "setting" => format!("; {}{}", pick(&["+", "-"]), pick(SETTINGS)),
-            "fault" => format!("; +{}", pick(FAULTS)),
-            "repair" => "; repair".to_owned(),
-            _ => String::new(),
-        };
+        text +=
+            &match pick(&["setting", "setting", "fault", "fault", "repair", "repair", "refusal", "", "", "", "", ""]) {
+                "refusal" => "; refuse web".to_owned(),
+                "setting" => format!("; {}{}", pick(&["+", "-"]), pick(SETTINGS)),
+                "fault" => format!("; +{}", pick(FAULTS)),
+                "repair" => "; repair".to_owned(),
+                _ => String::new(),
+            };
         let command = pick(COMMANDS).replace(" T", pick(&["", "", " S", " S", " @S", " ^S"]));
         let command = command.replace('S', pick(&["db", "db", "web", "web", "web", "migrate"]));
         text += &format!("; {command}; {}", pick(&["0", "1", "2", "3", "5", "7", "10", "rest", "rest", "rest"]));
