@@ -153,7 +153,8 @@ impl Control {
             now_ms,
             time_ms,
             nonce: random(),
-            request: request::next(),
+            // A manager of 0.2.0 numbers commands without their kinds, and may get the same request.
+            request: request::next(|| self.read(State::tracks_requests).then(|| request::kind_of(&command))),
             initiator: request::initiator(),
             goal,
             command,

@@ -41,6 +41,34 @@ fn apply(host: &Host, version: &str, source: &Value) -> Value {
 }
 
 #[test]
+fn named_request_is_carried_out_once_although_its_agent_restarts() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.up();
+    let db = json!({"image": "busybox", "init": true, "command": ["sleep", "infinity"]});
+    let spec = json!({"name": "shop", "services": {"db": db}});
+    let send = |name: &str| {
+        let body = json!({"spec": spec, "options": {"force_recreate": true}, "goal": "ready"}).to_string();
+        let (socket, header) = (host.path("/run/orch/orch.sock"), [format!("orch-request: {name}")]);
+        let answer = call_at_socket(&socket, ["POST", "/v1/stacks/shop/apply"], &header, &body, WAIT_TIMEOUT).unwrap();
+        serde_json::from_str::<Value>(&answer.body).unwrap()["request"].as_u64().expect("it is accepted")
+    };
+    let restart = || {
+        host.kill_agent();
+        host.start_agent();
+    };
+    // The first plan of an agent also reports the host's routes, in an entry of its own.
+    restart();
+    let first = send("first");
+    assert_eq!(send("first"), first);
+    let second = send("second");
+    restart();
+    assert_eq!(send("second"), second);
+    assert_ne!(first, second);
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
 fn request_to_the_api_gets_the_snapshot_of_before_up_and_the_check_of_paths() {
     let host = Host::with_busybox();
     host.stack(SHOP);
