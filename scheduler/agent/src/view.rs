@@ -48,6 +48,8 @@ pub(crate) fn one(shared: &Arc<Shared>, info: &ContainerInfo) -> ContainerView {
             ..Default::default()
         },
     };
+    // A restart may lie between `info` and the status.
+    let reported_start = status.started_at.and_then(|ms| i64::try_from(ms).ok()?.checked_mul(1_000_000));
     ContainerView {
         id: info.config.id.0.clone(),
         name: info.config.name.clone(),
@@ -68,7 +70,7 @@ pub(crate) fn one(shared: &Arc<Shared>, info: &ContainerInfo) -> ContainerView {
         restarts: status.restarts,
         error: if status.error.is_empty() { info.state.error.clone() } else { status.error },
         created_at: time(Some(caller.created_at)),
-        started_at: time(info.state.started_at),
+        started_at: time(info.state.started_at.max(reported_start)),
         finished_at: time(info.state.finished_at),
         ports: status.ports,
         networks: task.map(|task| networks(task, seen)).unwrap_or_default(),
