@@ -67,6 +67,8 @@ pub(super) fn check_end(outcome: &Outcome, before: &Observation, after: &Observa
     let mut selected = servers().flat_map(|service| after.replicas(stack, service));
     // The web service of a failed version exits by itself.
     let has_started = |it: &Container| it.runs() || it.view["exit_code"] == 1;
+    // It is the last of the orphans that the API's `down` names.
+    let is_kept = outcome.warns_of("are kept: ") && outcome.warns_of("web; --remove-orphans");
     let is_reached = match intent.command.as_str() {
         _ if intent.has_feature("nmae") => true,
         "up" if is_done && !intent.has("--exit-code-from") => {
@@ -77,7 +79,7 @@ pub(super) fn check_end(outcome: &Outcome, before: &Observation, after: &Observa
         "stop" | "kill" => selected.all(|it| !it.runs()),
         // Two folders use the copy. With other services in their files, they could be two projects.
         "down" if stack == "shop-fix" && outcome.warns_of("stays: it was applied from") => true,
-        "down" => selected.all(|it| it.get("service") == "web" && outcome.warns_of("are kept: web")),
+        "down" => selected.all(|it| it.get("service") == "web" && is_kept),
         "rm" if intent.has("-s") => selected.next().is_none(),
         "container run" if intent.has("-d") => {
             after.containers.iter().any(|it| intent.has(&format!("--name {}", it.get("name"))) && it.runs())
