@@ -31,6 +31,7 @@ const UPDATE_TIME: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long nothing must change after an interrupted command: while a restore copies, the API shows nothing of it.
 const QUIET_TIME: Duration = Duration::from_millis(1000);
+
 /// A step that has been carried out.
 #[derive(Debug, Default)]
 pub(super) struct Done {
