@@ -9,8 +9,10 @@ use crate::tidy::repository;
 pub const FIRST: &str = "a386779";
 /// The commit of 0.1.0, the last release without encryption, `x-egress` and stamps of volumes.
 pub const SECOND: &str = "7721473";
-/// The commit of the latest release, 0.2.0.
-pub const LATEST: &str = "5c60ca7";
+/// The commit of 0.2.0, the last release without records of requests and of anonymous volumes.
+pub const THIRD: &str = "5c60ca7";
+/// The commit of the latest release, 0.3.0.
+pub const LATEST: &str = "1369230";
 
 /// The binary of a release. When this machine has none, the test is listed as skipped, and continues with the binary under test.
 ///

@@ -171,8 +171,11 @@ pub(crate) const BATCHES: u32 = 27;
 /// The number of nodes has a limit.
 pub(crate) const NODE_LIMIT: u32 = 27;
 
+/// A container that has a replicated volume by `volumes_from` gets a lease, and a failover waits for it.
+pub(crate) const INHERITED_VOLUMES: u32 = 28;
+
 /// The newest rule of this version. The first release has none.
-pub const NEWEST: u32 = SCHEDULE_CLOCKS;
+pub const NEWEST: u32 = INHERITED_VOLUMES;
 
 impl State {
     /// Whether a rule is in force.

@@ -607,6 +607,11 @@ fn removal_chooses_among_the_copies_of_nodes_of_the_latest_release() {
     remove_copies(released::binary(released::LATEST).as_deref());
 }
 
+#[test]
+fn removal_chooses_among_the_copies_of_nodes_of_the_third_release() {
+    remove_copies(released::binary(released::THIRD).as_deref());
+}
+
 /// `agents`: their executable; `None` = the binary under test.
 fn remove_copies(agents: Option<&std::path::Path>) {
     let hosts = Hosts::with_program(2, agents);
@@ -635,7 +640,16 @@ fn remove_copies(agents: Option<&std::path::Path>) {
 
 #[test]
 fn upgraded_manager_removes_a_volume_under_a_leader_of_the_latest_release() {
-    let Some(former) = released::binary(released::LATEST) else { return };
+    remove_a_volume_under_a_leader_of(released::LATEST);
+}
+
+#[test]
+fn upgraded_manager_removes_a_volume_under_a_leader_of_the_third_release() {
+    remove_a_volume_under_a_leader_of(released::THIRD);
+}
+
+fn remove_a_volume_under_a_leader_of(release: &str) {
+    let Some(former) = released::binary(release) else { return };
     let hosts = Hosts::with_program(3, Some(&former));
     hosts.init();
     for number in [2, 3] {

@@ -146,7 +146,7 @@ fn runtime_that_orch_does_not_provide_is_refused() {
 
 #[test]
 fn stack_that_a_release_ran_without_its_runtime_can_be_removed() {
-    let Some(former) = released::binary(released::LATEST) else { return };
+    let Some(former) = released::binary(released::THIRD) else { return };
     let host = Host::new();
     host.set_program(Some(&former));
     host.start_agent_with(&[]);

@@ -129,8 +129,8 @@ fn removal_of_an_unused_volume_keeps_one_that_a_service_mounts() {
 }
 
 #[test]
-fn time_to_live_spares_an_anonymous_volume_that_the_latest_release_has_left() {
-    let Some(former) = released::binary(released::LATEST) else { return };
+fn time_to_live_spares_an_anonymous_volume_that_the_third_release_has_left() {
+    let Some(former) = released::binary(released::THIRD) else { return };
     let host = Host::new();
     host.set_program(Some(&former));
     host.start_agent();
@@ -160,7 +160,16 @@ fn time_to_live_spares_an_anonymous_volume_that_the_latest_release_has_left() {
 
 #[test]
 fn commands_work_with_an_agent_of_the_latest_release() {
-    let Some(former) = released::binary(released::LATEST) else { return };
+    use_an_agent_of(released::LATEST);
+}
+
+#[test]
+fn commands_work_with_an_agent_of_the_third_release() {
+    use_an_agent_of(released::THIRD);
+}
+
+fn use_an_agent_of(release: &str) {
+    let Some(former) = released::binary(release) else { return };
     let host = Host::new();
     host.set_program(Some(&former));
     host.start_agent();

@@ -50,6 +50,11 @@ fn service_replaces_an_agent_of_the_latest_release() {
     take_over_from(released::binary(released::LATEST).as_deref());
 }
 
+#[test]
+fn service_replaces_an_agent_of_the_third_release() {
+    take_over_from(released::binary(released::THIRD).as_deref());
+}
+
 /// `former`: the executable of the command's agent; `None` = the binary under test.
 fn take_over_from(former: Option<&std::path::Path>) {
     let host = Host::new();
