@@ -99,9 +99,13 @@ fn snapshot_is_one_instant_on_all_hosts_and_volumes_return_to_their_nodes() {
 
 /// Starts the stack, and writes a row that the replica has. Returns the hosts of volume and replica.
 fn replicated(hosts: &Hosts, max_loss: &str) -> (usize, usize) {
+    replicated_stack(hosts, REPLICATED, max_loss)
+}
+
+fn replicated_stack(hosts: &Hosts, stack: &str, max_loss: &str) -> (usize, usize) {
     hosts.load("busybox");
     let host = hosts.host(1);
-    host.stack(REPLICATED);
+    host.stack(stack);
     host.invoke(&["up", "-d", "--wait"]).env("LOSS", max_loss).run().ok();
     exec(host, "db", "echo replicated >/data/rows");
     // The first new one may have begun before the write.
@@ -140,6 +144,40 @@ fn volume_outlives_its_host_whose_data_becomes_a_snapshot() {
     host.orch(&["--copy", "rescue", "up", "-d", "--wait", "--from", &name]).ok();
     host.orch(&["--copy", "rescue", "exec", "-T", "db", "cat", "/data/late"]).ok().prints(&["cut off"]);
     until(WAIT_TIMEOUT, "a new replica", || volume(host, "shop_data")["replica"]["node"] == format!("host{old}"));
+}
+
+/// [`REPLICATED`] with a service that has the volume by `volumes_from`. [`runs_on`] sees both services.
+fn with_sidecar(deploy: &str) -> String {
+    let side = "image: busybox, init: true, command: [sleep, '7654322'], volumes_from: [db]";
+    REPLICATED.replace("services:\n", &format!("services:\n  side: {{{side}, deploy: {deploy}}}\n"))
+}
+
+#[test]
+fn failover_waits_for_the_lease_of_a_service_with_volumes_from() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let (old, new) = replicated_stack(&hosts, &with_sidecar("{}"), "5m");
+    hosts.partition(&[old], &[1, new]);
+    until(FAILOVER_TIMEOUT, "a service runs on the node of the replica", || runs_on(hosts.host(new)));
+    assert!(!runs_on(hosts.host(old)), "two writers");
+    assert_eq!(exec(hosts.host(1), "side", "cat /data/rows"), "replicated");
+}
+
+#[test]
+fn volumes_from_without_a_lease_prevents_the_failover() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let host = hosts.host(1);
+    let (old, new) = replicated_stack(&hosts, &with_sidecar("{x-stop-after-disconnect: false}"), "5m");
+    host.orch(&["volume", "ls"]).ok().says(&["a container without a lease mounts it"]);
+    // The replacement of such a container shows that the shorter lease of db is over.
+    let deploy = "{x-stop-after-disconnect: 8s, replicas: 2, placement: {constraints: [node.role == worker]}}";
+    let clock = format!("{{image: busybox, init: true, command: [sleep, infinity], deploy: {deploy}}}");
+    host.write("clock.yaml", &format!("name: clock\nservices: {{clock: {clock}}}"));
+    host.orch(&["-f", "clock.yaml", "up", "-d", "--wait"]).ok();
+    let clocks = |number| hosts.running(number).keys().filter(|name| name.starts_with("clock")).count();
+    until(WAIT_TIMEOUT, "the node of the volume has one of them", || clocks(old) == 1);
+    hosts.partition(&[old], &[1, new]);
+    until(FAILOVER_TIMEOUT, "the longer lease is over", || clocks(new) == 2);
+    assert!(runs_on(hosts.host(old)) && !runs_on(hosts.host(new)), "two writers");
 }
 
 #[test]

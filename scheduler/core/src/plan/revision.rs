@@ -117,15 +117,37 @@ pub(crate) fn with_service(state: &State, applied: &Revision, spec: &Arc<Service
 
 /// Gives a service with a replicated volume a lease, unless its file has the key: a failover must not start a second writer.
 pub(super) fn with_needed_lease(draft: &Draft<'_>, revision: Revision) -> Revision {
-    let is_replicated = |name: &String| draft.volume(name).is_some_and(|volume| volume.replication.is_some());
     let may_have_lease = draft.state.follows(rules::ADMISSION) && !revision.spec.deploy.mode.is_global();
     let has_chosen = revision.spec.deploy.extensions.contains_key(orch_spec::lease::KEY);
-    if !may_have_lease || has_chosen || !revision.volumes.values().any(is_replicated) {
+    if !may_have_lease || has_chosen || !mounts_replicated_volume(draft, &revision) {
         return revision;
     }
     let mut spec = ServiceSpec::clone(&revision.spec);
     spec.deploy.extensions.insert(orch_spec::lease::KEY.to_owned(), Data::Bool(true));
     with_new_hash(draft.state, Revision { lease_ms: draft.state.new_lease_ms(&spec), spec: Arc::new(spec), ..revision })
+}
+
+/// Whether a service mounts a replicated volume, by its name or by `volumes_from`. The draft has the sources: they are dependencies.
+fn mounts_replicated_volume(draft: &Draft<'_>, revision: &Revision) -> bool {
+    let is_replicated = |name: &String| draft.volume(name).is_some_and(|volume| volume.replication.is_some());
+    let mut pending = vec![revision];
+    let mut seen = std::collections::BTreeSet::new();
+    while let Some(revision) = pending.pop() {
+        if revision.volumes.values().any(is_replicated) {
+            return true;
+        }
+        if !draft.state.follows(rules::INHERITED_VOLUMES) {
+            return false;
+        }
+        for from in revision.spec.volumes_from.iter().filter(|from| !from.container) {
+            if let Some(source) = draft.stack.services.get(&from.source)
+                && seen.insert(&from.source)
+            {
+                pending.push(draft.revision(source.revision));
+            }
+        }
+    }
+    false
 }
 
 /// The definition of a network of the stack; the default network may be implicit.

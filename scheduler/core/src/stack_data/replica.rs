@@ -50,8 +50,35 @@ impl State {
             .collect()
     }
 
+    /// The tasks that mount one of these volumes, by its name or by `volumes_from`.
     fn users<'s>(&'s self, group: &'s [&Volume]) -> impl Iterator<Item = &'s Task> {
-        group.iter().flat_map(|volume| &volume.users).filter_map(|id| self.tasks.get(id))
+        let mut users: Vec<&Task> =
+            group.iter().flat_map(|volume| &volume.users).filter_map(|id| self.tasks.get(id)).collect();
+        if !self.follows(rules::INHERITED_VOLUMES) {
+            return users.into_iter();
+        }
+        let homes: BTreeSet<&NodeId> = group.iter().filter_map(|volume| volume.pinned.as_ref()).collect();
+        let neighbours = homes.into_iter().filter_map(|id| self.nodes.get(id)).flat_map(|node| &node.tasks);
+        let mut heirs: Vec<&Task> = neighbours.filter_map(|id| self.tasks.get(id)).collect();
+        heirs.retain(|task| !self.revision(task.revision).spec.volumes_from.is_empty());
+        // A task that inherits mounts can pass them on.
+        let mut next = 0;
+        while let Some(&source) = users.get(next) {
+            users.extend(heirs.extract_if(.., |task| self.inherits_mounts(task, source)));
+            next += 1;
+        }
+        users.into_iter()
+    }
+
+    /// Whether the `volumes_from` of a task names the container or the service of `source`.
+    fn inherits_mounts(&self, task: &Task, source: &Task) -> bool {
+        self.revision(task.revision).spec.volumes_from.iter().any(|from| {
+            if from.container {
+                from.source == source.container_name
+            } else {
+                from.source == source.service && task.stack == source.stack
+            }
+        })
     }
 
     pub(super) fn due_replica_steps(&self) -> Vec<Due> {

@@ -392,6 +392,25 @@ configs: {{c: {{content: {text}}}}}"
 }
 
 #[test]
+fn service_that_inherits_a_replicated_volume_gets_a_lease_from_rule_28_on() {
+    let text = "services:
+  db: {image: db, volumes: ['data:/d']}
+  backup: {image: side, volumes_from: [db]}
+  archive: {image: side, volumes_from: [backup]}
+  web: {image: web}
+  logs: {image: side, volumes_from: [web]}
+volumes: {data: {x-replicate: 10s}}";
+    for (rules, expected) in [(27, &["db"][..]), (28, &["archive", "backup", "db"])] {
+        let mut fleet = Fleet::with_rules(3, rules);
+        up(&mut fleet, "shop", text);
+        let services = fleet.state.stacks["shop"].services.iter();
+        let leased = services.filter(|(_, service)| fleet.state.revision(service.revision).lease_ms.is_some());
+        assert_eq!(Vec::from_iter(leased.map(|(name, _)| name)), expected);
+        assert_eq!(up(&mut fleet, "shop", text), 0);
+    }
+}
+
+#[test]
 fn removal_of_a_service_warns_of_the_path_that_it_opens() {
     let mut fleet = Fleet::new(1);
     let text = "services:
