@@ -17,7 +17,7 @@ const LENGTH: usize = 40;
 
 const UP: &str = "orch up <-d|-d|--wait|--wait|--wait --snapshot|--rollback>";
 const STANDALONE: &str = "orch container <run -d|run -d|create> --name $solo --init <|--volume /anonymous|--volume $volume:/data> solo sleep infinity";
-const PRUNE: &str = "orch <image prune -f -a|volume prune -f -a|system prune -f -a --volumes>";
+const PRUNE: &str = "orch <image prune -f -a|volume prune -f -a|system prune -f -a --all-volumes>";
 /// Requests are quick enough to be repeated many times during one command.
 const QUICK_PRUNES: &[&str] = &[
     r#"api POST /v1/prune {"containers":false,"images":false,"all_images":false,"volumes":true,"all_volumes":<true|false>} = volume prune <-a|>"#,
@@ -108,7 +108,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
         Setup::Single,
         &[
             "orch volume prune -f <|-a>",
-            "orch system prune -f <|-a> <|--volumes>",
+            "orch system prune -f <|-a> <|--volumes|--all-volumes>",
             "orch <container|network> prune -f",
             "orch image prune -f -a",
             "orch image rm solo",
@@ -186,7 +186,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "api DELETE /v1/networks/$stack_default = network rm $stack_default",
             "api DELETE /v1/containers/$container?force=<true|false>&volumes=false = container rm <-f|> $container",
             "api POST /v1/containers/$container/<start|stop|restart|kill|pause|unpause> {} = container <start|stop|restart|kill|pause|unpause> $container",
-            r#"api POST /v1/prune {"containers":true,"images":true,"all_images":true,"volumes":true,"all_volumes":<true|false>} = system prune --volumes <-a|>"#,
+            r#"api POST /v1/prune {"containers":true,"images":true,"all_images":true,"volumes":true,"all_volumes":<true|false>} = system prune --volumes <--all-volumes|>"#,
         ],
     ),
     (
@@ -225,7 +225,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "orch node drain -d host$host",
             "orch node update host$host --availability active",
             "orch cluster rebalance",
-            "orch system prune -f --all-nodes --volumes <|-a>",
+            "orch system prune -f --all-nodes --volumes <|-a --all-volumes>",
             r#"api POST /v1/volumes/$stack_data/place {"step":"move","node":"host$host"} = volume mv $stack_data"#,
         ],
     ),

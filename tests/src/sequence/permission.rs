@@ -132,7 +132,8 @@ impl Case<'_> {
             "container rm" => intent.has("-v") && intent.names(&store.container),
             "volume prune" => self.is_unused(),
             "system prune" => {
-                intent.has("--volumes") && (self.is_unused() || store.stack.is_empty() && self.is_stopped())
+                let takes_volumes = intent.has("--volumes") || intent.has("--all-volumes");
+                takes_volumes && (self.is_unused() || store.stack.is_empty() && self.is_stopped())
             }
             _ => false,
         };
@@ -156,9 +157,7 @@ impl Case<'_> {
             "volume import" => intent.names(&store.name) && intent.has("-f"),
             "volume prune" => intent.has("-a") && self.is_unused(),
             // It removes the stopped standalone containers first.
-            "system prune" => {
-                intent.has("-a") && intent.has("--volumes") && (self.is_unused() || self.has_only_stopped_users())
-            }
+            "system prune" => intent.has("--all-volumes") && (self.is_unused() || self.has_only_stopped_users()),
             _ => false,
         };
         if is_deleted { Fate::Deleted } else { Fate::Stays }

@@ -213,7 +213,7 @@ fn prune_cleans_all_nodes_and_names_those_that_do_not_answer() {
     let host = hosts.host(1);
     host.down();
     hosts.host(2).orch(&["container", "run", "--name", "old", "busybox", "true"]).ok();
-    let pruned = host.orch(&["system", "prune", "--all-nodes", "--volumes", "-a", "-f"]).ok();
+    let pruned = host.orch(&["system", "prune", "--all-nodes", "--all-volumes", "-a", "-f"]).ok();
     pruned.prints(&["host1: ", "host2: ", " reclaimed"]).says(&["on 2 nodes"]);
     assert_eq!(volumes(host), []);
     let left = hosts.host(2).orch(&["container", "ls", "-a", "-q"]).ok();
@@ -330,7 +330,7 @@ fn move_to_a_node_that_vanishes_is_given_up_and_a_pin_during_it_keeps_all_copies
         let shown = host.orch(&["volume", "inspect", "--node", "host2", "v_d"]).ok().json();
         if shown[0]["stamp"]["phase"] == "aside" { Ok(()) } else { Err(shown.to_string()) }
     });
-    host.orch(&["system", "prune", "-af", "--volumes", "--all-nodes"]);
+    host.orch(&["system", "prune", "-af", "--all-volumes", "--all-nodes"]);
     host.orch(&["volume", "pin", "v_d", "host2"]).ok();
     assert_eq!(read(), "precious");
 }
@@ -579,7 +579,7 @@ fn prune_of_one_node_leaves_a_volume_whose_data_is_on_another() {
     host.orch(&["volume", "prune", "-af"]).ok().says(&["shared is kept for its data on host2"]);
     let file = hosts.host(2).data().join("engine/volumes/shared/data/file");
     assert!(file.exists());
-    host.orch(&["system", "prune", "-af", "--volumes", "--all-nodes"]).ok();
+    host.orch(&["system", "prune", "-af", "--all-volumes", "--all-nodes"]).ok();
     assert_eq!((volumes(host), file.exists()), (Vec::new(), false));
 }
 

@@ -204,7 +204,7 @@ fn prunes_keep_what_a_service_without_containers_needs() {
         "the container is gone",
         || if host.ps().is_empty() { Ok(()) } else { Err(String::new()) },
     );
-    host.orch(&["system", "prune", "-af", "--volumes"]).ok();
+    host.orch(&["system", "prune", "-af", "--all-volumes"]).ok();
     host.orch(&["volume", "prune", "-af"]).ok();
     let image = host.orch(&["image", "ls", "-q"]).ok();
     host.orch(&["image", "rm", image.text()]).fails();

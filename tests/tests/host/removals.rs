@@ -183,7 +183,7 @@ fn prunes_keep_what_a_service_without_containers_needs() {
         || if host.ps().is_empty() { Ok(()) } else { Err(String::new()) },
     );
     host.orch(&["network", "prune", "-f"]).ok();
-    host.orch(&["system", "prune", "-af", "--volumes"]).ok();
+    host.orch(&["system", "prune", "-af", "--all-volumes"]).ok();
     host.invoke(&["system", "prune", "-af", "--volumes"]).called("docker").run().ok();
     host.orch(&["network", "ls"]).ok().prints(&["p_default"]);
     host.orch(&["scale", "a=1"]).ok();
@@ -362,4 +362,22 @@ fn dry_run_of_down_names_only_the_images_that_go() {
     plan(&[]).says(&["would remove image busybox"]);
     host.orch(&["down", "--rmi", "all", "-t", "0"]).ok().says(&["image busybox  Removed"]);
     assert!(!plan(&[]).stderr.contains("image"));
+}
+
+#[test]
+fn system_prune_takes_named_volumes_only_by_their_own_option() {
+    let host = Host::with_busybox();
+    host.stack(&format!("name: p\n{}", file(&["a"], "a: {}")));
+    host.up();
+    host.down();
+    let volumes = || host.orch(&["volume", "ls", "-q"]).ok().text().to_owned();
+    host.orch(&["system", "prune", "-af", "--volumes"]).ok();
+    assert_eq!(volumes(), "p_a");
+    for asking in [["system", "prune", "--all-volumes"], ["volume", "prune", "--all"]] {
+        host.orch(&asking).fails().says(&["Named volumes that no deployed service needs: p_a"]);
+    }
+    assert_eq!(volumes(), "p_a");
+    host.orch(&["system", "prune", "-f", "--all-volumes"]).ok();
+    assert_eq!(volumes(), "");
+    host.leaves_no_trace();
 }

@@ -48,7 +48,7 @@ const OPERATIONS: [(&str, Operation); 9] = [
     ("drain", |bank| bank.drain()),
     ("restore", |bank| bank.restore()),
     ("recovery", |bank| bank.recover()),
-    ("prune", |bank| drop(bank.orch(&["system", "prune", "-f", "-a", "--volumes", "--all-nodes"]))),
+    ("prune", |bank| drop(bank.orch(&["system", "prune", "-f", "-a", "--all-volumes", "--all-nodes"]))),
     ("lost folder", |bank| bank.lose_folder()),
     ("removed node", |bank| bank.remove_node()),
 ];

@@ -654,9 +654,12 @@ pub(crate) enum SystemCommand {
         /// Also remove images that have a name
         #[arg(short = 'a', long)]
         all: bool,
-        /// Also remove unused anonymous volumes; with --all, all unused volumes
+        /// Also remove unused anonymous volumes
         #[arg(long)]
         volumes: bool,
+        /// Also remove all unused volumes, including the named volumes of stacks that are down
+        #[arg(long)]
+        all_volumes: bool,
         /// On all nodes of the cluster
         #[arg(long)]
         all_nodes: bool,

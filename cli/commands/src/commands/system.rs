@@ -61,14 +61,13 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
         SystemCommand::Df { each_volume, format } => {
             disk_use(settings, each_volume || settings.verbose, format == "json").await
         }
-        SystemCommand::Prune { all, volumes, all_nodes, force } => {
+        SystemCommand::Prune { all, volumes, all_volumes, all_nodes, force } => {
             let request = PruneRequest {
                 containers: true,
                 images: true,
                 all_images: all,
-                volumes,
-                // Docker's command never takes named volumes.
-                all_volumes: all && volumes && !settings.dialect.is_docker(),
+                volumes: volumes || all_volumes,
+                all_volumes,
                 build_cache: true,
                 ..PruneRequest::default()
             };
@@ -168,13 +167,16 @@ async fn disk_use(settings: &Settings, verbose: bool, as_json: bool) -> Result<E
 async fn remove_unused(settings: &Settings, request: &PruneRequest, all_nodes: bool, force: bool) -> Result<Exit> {
     let images = if request.all_images { "unused images" } else { "images without a name" };
     let volumes = match (request.volumes, request.all_volumes) {
-        (true, true) => ", unused volumes",
+        (true, true) => ", unused named and anonymous volumes",
         (true, false) => ", anonymous volumes",
         (false, _) => "",
     };
     let nodes = if all_nodes { " on all nodes" } else { "" };
     let question =
         format!("Remove {images}, the build cache{volumes} and stopped containers that belong to no stack{nodes}?");
+    if !force && request.all_volumes {
+        prune::print_named(&connect(settings)?, all_nodes).await?;
+    }
     if !force && !confirmed(settings.dialect, &question) {
         return printer::declined(settings.dialect, "answer y, or use -f");
     }

@@ -60,6 +60,9 @@ pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<E
         }
         VolumeCommand::Prune { all, force } => {
             let volumes = if all { "all unused volumes" } else { "unused anonymous volumes" };
+            if !force && all {
+                prune::print_named(&client, false).await?;
+            }
             if !force && !confirmed(settings.dialect, &format!("Remove {volumes}?")) {
                 return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
             }

@@ -1,6 +1,6 @@
 //! Removal of unused objects together with the volumes that stacks left behind, on this host or on all nodes of a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use futures_util::future::join_all;
@@ -9,12 +9,44 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
+use orch_spec::assignment::Holder;
 
 use super::remove;
 use crate::commands::prune::report;
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::units::size;
+
+/// Lists the named volumes that a prune of all volumes may take, before the question.
+pub(crate) async fn print_named(client: &Client, all_nodes: bool) -> Result<()> {
+    let nodes = if all_nodes {
+        client.call(&routes::NODES, [], &()).await?.into_iter().map(|node| node.id).collect()
+    } else {
+        vec![client.call(&routes::INFO, [], &()).await?.node]
+    };
+    let mut names = BTreeSet::new();
+    for answer in join_all(nodes.iter().map(|node| unneeded_names(client, node))).await {
+        match answer {
+            Ok(found) => names.extend(found),
+            Err(error) => printer::message(&format!("warning: the volumes of a node cannot be listed: {error}")),
+        }
+    }
+    if !names.is_empty() {
+        printer::message(&format!(
+            "Named volumes that no deployed service needs: {}",
+            Vec::from_iter(names).join(", ")
+        ));
+    }
+    Ok(())
+}
+
+/// The named volumes of a node that no deployed service needs.
+async fn unneeded_names(client: &Client, node: &str) -> Result<Vec<String>, ClientError> {
+    let keeps = |holder: &Holder| matches!(holder, Holder::Service(_));
+    let mut volumes = client.send(routes::NODE_VOLUMES.with([], &()).on_node(node)).await?;
+    volumes.retain(|volume| !volume.anonymous && !volume.held_by.iter().any(keeps));
+    Ok(volumes.into_iter().map(|volume| volume.name).collect())
+}
 
 /// Removes unused objects of the connected node and prints them.
 pub(crate) async fn here(client: &Client, request: &PruneRequest) -> Result<()> {
