@@ -10,6 +10,7 @@ mod attach;
 mod auto_update;
 mod blocked_update;
 mod change;
+mod credentials;
 mod desired;
 mod diff;
 mod down;

@@ -420,3 +420,24 @@ fn stopped_stack_starts_again_with_the_same_containers() {
     host.down();
     host.leaves_no_trace();
 }
+
+#[test]
+fn plan_names_a_changed_password_without_its_values() {
+    let host = Host::with_busybox();
+    let file = |version: u8| {
+        let environment = format!("{{DB_PASSWORD: tuna{version}, URL: 'pg://app:cod{version}@db', LEVEL: {version}}}");
+        let command = format!("[sh, -c, 'exec sleep infinity', tuna{version}]");
+        format!("services: {{db: {{image: busybox, init: true, command: {command}, environment: {environment}}}}}")
+    };
+    host.stack(&file(1));
+    host.up();
+    host.stack(&file(2));
+    for command in [&["plan"][..], &["plan", "--format", "json"], &["up", "--dry-run"]] {
+        let shown = host.orch(command).transcript();
+        let reasons = "environment DB_PASSWORD changed; environment LEVEL changed (1 → 2); environment URL changed";
+        assert!(shown.contains(reasons), "{shown}");
+        assert!(["tuna", "cod1", "cod2"].iter().all(|password| !shown.contains(password)), "{shown}");
+    }
+    host.down();
+    host.leaves_no_trace();
+}

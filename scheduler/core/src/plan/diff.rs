@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use orch_spec::model::ServiceSpec;
 use serde_json::Value;
 
+use super::credentials::Credentials;
 use crate::state::Revision;
 
 /// Maximum length of a displayed value, in characters.
@@ -92,6 +93,7 @@ fn reduced(spec: &ServiceSpec) -> Value {
 }
 
 fn compare_specs(old: &ServiceSpec, new: &ServiceSpec, reasons: &mut Reasons) {
+    let credentials = Credentials::of([old, new]);
     let (old, new) = (reduced(old), reduced(new));
     let (Value::Object(old), Value::Object(new)) = (&old, &new) else { return };
     let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
@@ -102,10 +104,10 @@ fn compare_specs(old: &ServiceSpec, new: &ServiceSpec, reasons: &mut Reasons) {
             (Value::Object(old), Value::Object(new)) if !is_variant(old) && !is_variant(new) => {
                 let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
                 for name in names {
-                    compare_value(&format!("{key} {name}"), old.get(name), new.get(name), reasons);
+                    compare_value(&format!("{key} {name}"), old.get(name), new.get(name), &credentials, reasons);
                 }
             }
-            _ => compare_value(key, Some(old), Some(new), reasons),
+            _ => compare_value(key, Some(old), Some(new), &credentials, reasons),
         }
     }
 }
@@ -115,13 +117,23 @@ fn is_variant(map: &serde_json::Map<String, Value>) -> bool {
     map.len() == 1 && map.values().all(|value| value.is_object())
 }
 
-fn compare_value(what: &str, old: Option<&Value>, new: Option<&Value>, reasons: &mut Reasons) {
+fn compare_value(
+    what: &str,
+    old: Option<&Value>,
+    new: Option<&Value>,
+    credentials: &Credentials<'_>,
+    reasons: &mut Reasons,
+) {
     if old == new || (is_nothing(old) && is_nothing(new) && !what.starts_with("environment ")) {
         return;
     }
+    let is_hidden = [old, new].into_iter().flatten().any(|value| credentials.may_be_in(what, &plain(value)));
     let change = match (old, new) {
         // Whole structures are hard to read, and the file shows them.
         (old, new) if [old, new].into_iter().flatten().any(is_structure) => "changed".to_owned(),
+        (None, _) if is_hidden => "added".to_owned(),
+        (_, None) if is_hidden => "removed".to_owned(),
+        _ if is_hidden => "changed".to_owned(),
         (None, Some(new)) => format!("added ({})", show(new)),
         (Some(old), None) => format!("removed (was {})", show(old)),
         (old, new) if is_nothing(old) => format!("set ({})", new.map_or_else(String::new, show)),
