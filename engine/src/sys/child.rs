@@ -201,17 +201,18 @@ impl Child<'_> {
                 Ok(())
             }
             Op::Fresh { kind, options, attrs, target, place, inherit_mode, terminals } => {
-                // The mode of the image's own directory; one created here has no meaningful mode.
+                // The mode of the image's own directory; one that a start has created has no meaningful mode.
                 let covered = if *inherit_mode { self.existing(target)? } else { None };
                 let mode = match covered {
                     Some(covered) => {
                         let mode = raw::fstat(covered)?.st_mode & 0o7777;
                         raw::close(covered);
-                        Some(mode)
+                        if is_placeholder(mode) { None } else { Some(mode) }
                     }
                     None => None,
                 };
-                let target = self.below_root(self.target(target, *place)?)?;
+                let place = if *inherit_mode && *place == Place::Directory { Place::Placeholder } else { *place };
+                let target = self.below_root(self.target(target, place)?)?;
                 let tree = fresh(kind, options, mode, *attrs)?;
                 if *terminals || *kind == c"mqueue" {
                     self.give_to_owner(tree)?;
@@ -252,7 +253,7 @@ impl Child<'_> {
     fn target(&self, path: &CStr, place: Place) -> Sys<RawFd> {
         let (flags, resolve) = match place {
             Place::Ordinary => (libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW, IN_ROOT | NO_SYMLINKS),
-            Place::Directory => (libc::O_PATH | libc::O_DIRECTORY, IN_ROOT | NO_MAGICLINKS),
+            Place::Directory | Place::Placeholder => (libc::O_PATH | libc::O_DIRECTORY, IN_ROOT | NO_MAGICLINKS),
             Place::File | Place::Replaceable => (libc::O_PATH, IN_ROOT | NO_MAGICLINKS),
         };
         match beneath::open(self.root, path, flags, 0, resolve) {
@@ -261,13 +262,11 @@ impl Child<'_> {
         }
         match place {
             Place::Ordinary => make_directories(self.root, path.to_bytes(), resolve),
-            Place::Directory | Place::File => {
-                let make = |path: &CStr| {
-                    if place == Place::File {
-                        self.make_file(path)
-                    } else {
-                        make_directories(self.root, path.to_bytes(), resolve)
-                    }
+            Place::Directory | Place::Placeholder | Place::File => {
+                let make = |path: &CStr| match place {
+                    Place::File => self.make_file(path),
+                    Place::Placeholder => make_directories_with(self.root, path.to_bytes(), resolve, PLACEHOLDER_MODE),
+                    _ => make_directories(self.root, path.to_bytes(), resolve),
                 };
                 // A link leads into a missing folder, as /etc/localtime does in slim images.
                 make(path).or_else(|errno| {
@@ -656,6 +655,20 @@ impl Child<'_> {
 /// mkdir -p inside a root, mode 0755; returns a handle of the last directory. Each directory is created in and opened from the handle of
 /// its parent without following links, so that swapping a component for a link makes it fail and never escape.
 fn make_directories(root: RawFd, path: &[u8], resolve: u64) -> Sys<RawFd> {
+    make_directories_with(root, path, resolve, 0o755)
+}
+
+/// The mode of a [`Place::Placeholder`]. The sticky bit is its mark: it has no effect where only the owner can write. The mode of the
+/// tmpfs itself would open a folder in a volume or on the host to all users.
+const PLACEHOLDER_MODE: u32 = 0o1755;
+
+/// A parent's set-group-ID bit or default ACL may have changed the other bits.
+fn is_placeholder(mode: u32) -> bool {
+    mode & (libc::S_ISVTX | libc::S_IWGRP | libc::S_IWOTH) == libc::S_ISVTX
+}
+
+/// [`make_directories`] with this mode for the last directory.
+fn make_directories_with(root: RawFd, path: &[u8], resolve: u64, last_mode: u32) -> Sys<RawFd> {
     let flags = libc::O_PATH | libc::O_DIRECTORY;
     // The parent usually exists.
     let cut = path.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
@@ -673,7 +686,8 @@ fn make_directories(root: RawFd, path: &[u8], resolve: u64) -> Sys<RawFd> {
         let next = match beneath::open(root, prefix.as_cstr()?, flags, 0, resolve) {
             Err(Errno::ENOENT) => {
                 let name = Name::new(&path[start..end])?;
-                match raw::mkdirat(here, name.as_cstr()?, 0o755) {
+                let mode = if end == path.len() { last_mode } else { 0o755 };
+                match raw::mkdirat(here, name.as_cstr()?, mode) {
                     Ok(()) | Err(Errno::EEXIST) => {}
                     Err(errno) => return Err(errno),
                 }

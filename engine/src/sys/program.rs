@@ -13,6 +13,8 @@ pub(crate) enum Place {
     Ordinary,
     /// A directory; links are followed inside the root.
     Directory,
+    /// As `Directory`, but a missing one is created as a placeholder, whose mode no later start takes for the image's.
+    Placeholder,
     /// Anything but a directory; links are followed inside the root.
     File,
     /// As `File`, but a dangling link in its place is replaced, as Docker's init layer does for /etc/resolv.conf.

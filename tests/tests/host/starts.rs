@@ -309,3 +309,28 @@ fn next_command_after_run_with_rm_finds_no_container_even_if_the_removal_is_slow
         assert_eq!(list(), "");
     }
 }
+
+#[test]
+fn tmpfs_has_the_same_mode_at_each_start() {
+    let host = Host::with_busybox();
+    host.stack(
+        "
+services:
+  app:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    read_only: true
+    tmpfs: [/new/cache, /data/cache, '/own:mode=700', /etc]
+    volumes: ['data:/data', {type: tmpfs, target: /long}]
+volumes: {data: {}}
+",
+    );
+    for command in [&["up", "-d"][..], &["restart"], &["up", "-d", "--force-recreate"]] {
+        host.orch(command).ok();
+        let modes = host.exec("app", "echo $(stat -c %a /new/cache /data/cache /long /own /etc /new)");
+        assert_eq!(modes, "1777 1777 1777 700 755 755", "after {command:?}");
+    }
+    host.orch(&["down", "-v"]).ok();
+    host.leaves_no_trace();
+}
