@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::cluster::Hosts;
 use crate::host::Host;
+use crate::host_kind::USER;
 use crate::machine::Place;
 use crate::segment::{Segment, address};
 use crate::server::Server;
@@ -74,6 +75,19 @@ impl Servers {
         folder
     }
 
+    /// Gives a server an ordinary user with the laptop's key, and the group `orch` without members. Its /etc/group is /run/group.
+    pub fn add_user(&self, number: usize, name: &str) {
+        let key = self.laptop().folder().join(".ssh/id_ed25519.pub");
+        let script = format!(
+            "install -d -o {USER} /run/home; install -m 644 {} /run/home/key
+            echo '{name}:*:{USER}:{USER}::/run/home:/bin/sh' >>/run/passwd
+            (grep -v ^orch: /etc/group; echo orch:x:4243:) >/run/group
+            mount --bind /run/group /etc/group; mount --bind /dev/null /etc/gshadow",
+            key.display()
+        );
+        self.hosts.host(number).sh(Place::Host, &script);
+    }
+
     /// Puts an executable on all servers, as an earlier installation would have.
     pub fn install(&self, program: &Path) {
         for server in &self.hosts.hosts[..self.hosts.hosts.len() - 1] {
@@ -82,7 +96,7 @@ impl Servers {
     }
 }
 
-/// Starts an sshd whose sessions have the folders of this host's orch.
+/// Starts an sshd whose sessions of root have the folders of this host's orch.
 fn serve(host: &Host, key: &Path) -> Server {
     let mut environment = Command::new("true");
     host.prepare(&mut environment);
@@ -93,7 +107,7 @@ fn serve(host: &Host, key: &Path) -> Server {
         .collect();
     // The parent folders are world-writable, which StrictModes refuses.
     let config = format!(
-        "HostKey /run/host_key\nAuthorizedKeysFile {}\nPermitRootLogin prohibit-password\nStrictModes no\nUsePAM no\nPidFile /run/sshd.pid\nSetEnv {}\n",
+        "HostKey /run/host_key\nAuthorizedKeysFile {} key\nPermitRootLogin prohibit-password\nStrictModes no\nUsePAM no\nPidFile /run/sshd.pid\nMatch User root\nSetEnv {}\n",
         key.display(),
         variables.join(" ")
     );

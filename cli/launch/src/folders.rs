@@ -15,18 +15,48 @@ pub const DEFAULT_RUN_DIR: &str = "/run/orch";
 /// The group whose members may use root's agent, from /etc/group: a static binary cannot use the name services of the C library.
 #[must_use]
 pub fn orch_group() -> Option<Gid> {
-    let text = std::fs::read_to_string("/etc/group").ok()?;
-    let line = text.lines().find(|line| line.split(':').next() == Some("orch"))?;
-    line.split(':').nth(2)?.parse().ok().map(Gid::from_raw)
+    entry("/etc/group", 0, "orch")?.get(2)?.parse().ok().map(Gid::from_raw)
+}
+
+/// The fields of the line of /etc/group or /etc/passwd that has this value in this column.
+fn entry(file: &str, column: usize, value: &str) -> Option<Vec<String>> {
+    let text = std::fs::read_to_string(file).ok()?;
+    let line = text.lines().find(|line| line.split(':').nth(column) == Some(value))?;
+    Some(line.split(':').map(str::to_owned).collect())
+}
+
+fn has_orch_group() -> bool {
+    orch_group().is_some_and(|group| getegid() == group || getgroups().is_ok_and(|groups| groups.contains(&group)))
+}
+
+/// Whether the user has become a member of the group `orch` after the login of this process.
+#[must_use]
+pub fn has_joined_since_login() -> bool {
+    let Some(group) = entry("/etc/group", 0, "orch") else { return false };
+    // An account of a directory service has no line.
+    let account = entry("/etc/passwd", 2, &geteuid().to_string());
+    let Some(user) = account.map(|fields| fields[0].clone()).or_else(|| std::env::var("USER").ok()) else {
+        return false;
+    };
+    !has_orch_group() && group.get(3).is_some_and(|members| members.split(',').any(|member| member == user))
+}
+
+/// Whether root has an agent on this host, and commands go to the user's own only because the user has no access to it.
+#[must_use]
+pub fn passes_over_root_agent() -> bool {
+    let is_chosen = variable("ORCH_DATA_DIR").is_some() || variable("ORCH_RUN_DIR").is_some();
+    // Root's agent may be restarting.
+    let has_root_agent = Path::new(DEFAULT_RUN_DIR).join("orch.sock").exists() || Path::new(DEFAULT_DATA_DIR).exists();
+    has_root_agent && !is_chosen && !uses_root_agent()
 }
 
 /// Whether commands go to root's agent. For members of its group they do so also while it is down, so that they never see another set of
 /// containers.
 fn uses_root_agent() -> bool {
-    let is_member = |group: Gid| getegid() == group || getgroups().is_ok_and(|groups| groups.contains(&group));
     geteuid().is_root()
         || access(&Path::new(DEFAULT_RUN_DIR).join("orch.sock"), AccessFlags::W_OK).is_ok()
-        || orch_group().is_some_and(is_member)
+        || has_orch_group()
+        || has_joined_since_login()
 }
 
 /// Whether this is one of root's default folders, and this user cannot write to it.

@@ -183,3 +183,22 @@ fn guide_of_maintenance_runs_as_shown_and_a_drain_without_it_says_what_it_waits_
     host.orch(&["volume", "mv", "shop_data", if server == "host1" { "host2" } else { "host1" }]).ok();
     drain.exits_within(WAIT_TIMEOUT).ok();
 }
+
+#[test]
+fn user_by_ssh_reaches_the_agent_of_root_or_learns_of_the_group() {
+    let servers = Servers::new(1);
+    let server = servers.hosts.host(1);
+    let laptop = servers.laptop();
+    servers.add_user(1, "ann");
+    add(&servers, &[1], &["--name", "prod"]).ok();
+    let sharing = "ControlMaster auto\\nControlPath /run/ssh-%%C\\nControlPersist 10m\\n";
+    let login = format!("ann@{}", address(1));
+    laptop.bash(&format!("printf '{sharing}' >>.ssh/config; ssh {login} true >/dev/null 2>&1")).run().ok();
+    let list = || laptop.orch(&["--host", &format!("ssh://{login}"), "node", "ls"]);
+    list().fails().says(&["members of the group `orch`"]);
+
+    // The shared connection lacks the new group.
+    server.sh(Place::Host, "sed 's/^orch:.*/&ann/' /run/group >/run/new; cat /run/new >/run/group");
+    list().ok().prints(&[&address(1).to_string()]);
+    assert_eq!(server.agents().len(), 1);
+}

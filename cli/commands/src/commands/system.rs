@@ -1,5 +1,6 @@
 //! `system …` and `explain`.
 
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -209,9 +210,34 @@ async fn docker_socket(settings: &Settings, state: Option<&str>, tcp: Option<Doc
     Ok(Exit::Done)
 }
 
+/// A client on another machine means the server's agent, and would take a new one of its user for that.
+fn ensure_agent_of_server(settings: &Settings) -> Result<()> {
+    let Err(error) = crate::connect::probe(&settings.socket) else { return Ok(()) };
+    if orch_launch::folders::is_closed_default(&settings.run_dir) && orch_launch::folders::has_joined_since_login() {
+        // A shared ssh connection keeps the groups of its login. sg(1) gives a member the group, and returns only if it is missing.
+        let program = crate::ssh::quoted(&std::env::current_exe()?.to_string_lossy());
+        let _ =
+            std::process::Command::new("sg").args(["orch", "-c", &format!("exec {program} system dial-stdio")]).exec();
+        let message = format!("this login is older than your membership of the group `orch`: {error}");
+        return Err(Failure::new(Exit::Failed, message)
+            .hint("log in again; `ssh -O exit HOST` ends a shared connection")
+            .into());
+    }
+    if orch_launch::folders::passes_over_root_agent() {
+        let hint = "run `sudo usermod -aG orch USER` there, or log in as root; to use an agent of your own, start it there first";
+        return Err(Failure::new(Exit::Failed, "only members of the group `orch` may use root's agent on this host")
+            .hint(hint)
+            .into());
+    }
+    Ok(())
+}
+
 /// Forwards bytes in both directions until the agent closes the connection. The end of standard input ends only the request; the last
 /// response may still be in transfer.
 async fn dial_stdio(settings: &Settings) -> Result<Exit> {
+    if settings.host.is_none() {
+        ensure_agent_of_server(settings)?;
+    }
     // An agent that changes its role or version is back in a moment. No other one must start meanwhile, and only root could start one.
     let deadline = std::time::Instant::now() + AGENT_RESTART_TIMEOUT;
     let may_return = || {
