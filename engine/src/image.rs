@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <root>/refs.json                   the images and their names: the root of all references
-//! <root>/refs.copy.json              a copy, in case that file is damaged
+//! <root>/refs.copy.json              a copy, in case that file is damaged, and the space for a removal on a full disk
 //! <root>/blobs/sha256/<hex>[.zst]    configurations, manifests, layers as received
 //! <root>/layers/<id>/fs              an unpacked layer: a lower directory for overlayfs
 //! <root>/layers/<id>/layer.json      its chain id, diff id and size

@@ -17,7 +17,7 @@ use crate::storage_kind::StorageKind;
 pub(crate) enum Act<'a> {
     /// A new file.
     Create(&'a Path),
-    /// Bytes appended to it.
+    /// Bytes written to it.
     Write(&'a Path),
     /// fsync of a file.
     SyncFile(&'a Path),
@@ -161,6 +161,28 @@ impl Disk {
         }
         self.rename(&temporary, path)?;
         self.sync_dir(path.parent().unwrap_or(Path::new("/")))
+    }
+
+    /// [`Self::replace`] without a new block or inode, if `spare` is at least as long as the content. `spare` gets the former content.
+    pub(crate) fn replace_by_spare(&self, path: &Path, spare: &Path, bytes: &[u8]) -> io::Result<()> {
+        if fs::metadata(spare)?.len() < bytes.len() as u64 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.overwrite(spare, bytes)?;
+        self.sync_file(spare)?;
+        // Not every file system can exchange files.
+        let exchange = || crate::rename::exchange(spare, path).or_else(|_| fs::rename(spare, path));
+        self.act(Act::Rename(spare, path), exchange)?;
+        self.sync_dir(path.parent().unwrap_or(Path::new("/")))
+    }
+
+    /// Changes an existing file in place. A power cut may leave parts of both contents.
+    pub(crate) fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let mut file = File::options().write(true).open(path)?;
+        self.act(Act::Write(path), || {
+            file.write_all(bytes)?;
+            file.set_len(bytes.len() as u64)
+        })
     }
 }
 

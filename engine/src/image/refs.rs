@@ -208,9 +208,17 @@ impl Refs {
         let sum = Some(sum_of(&images));
         let file = RefsFile { version: REFS_VERSION, images: &images, sum, is_rebuilt: self.is_rebuilt };
         let bytes = serde_json::to_vec(&file)?;
-        disk.replace(&Self::path(root), &bytes)?;
-        // The list is saved; the copy is best effort.
-        disk.write(&Self::copy_path(root), &bytes).ok();
+        let path = Self::path(root);
+        let copy = Self::copy_path(root);
+        match disk.replace(&path, &bytes) {
+            // A removal frees space only after this step. Its list is shorter, and so fits into the blocks of the copy.
+            Err(full) if matches!(full.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                disk.replace_by_spare(&path, &copy, &bytes).map_err(|_| full)?;
+            }
+            other => other?,
+        }
+        // The list is saved; the copy is best effort. It keeps its blocks, which another program could take on a full disk.
+        disk.overwrite(&copy, &bytes).or_else(|_| disk.write(&copy, &bytes)).ok();
         Ok(())
     }
 

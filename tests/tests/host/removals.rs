@@ -381,3 +381,24 @@ fn system_prune_takes_named_volumes_only_by_their_own_option() {
     assert_eq!(volumes(), "");
     host.leaves_no_trace();
 }
+
+#[test]
+fn removals_free_space_on_a_disk_without_a_free_block() {
+    let host = Host::with_busybox();
+    for name in ["one", "two"] {
+        orch_tests::image::root_archive(&host.folder().join("root.tar"), &[("name", name)]);
+        host.orch(&["image", "import", "root.tar", name]).ok();
+    }
+    host.move_to_small_disk();
+    host.orch(&["container", "run", "--name", "stopped", "busybox", "true"]).ok();
+    let data = host.data().display().to_string();
+    let free_blocks = || host.sh(Place::Host, &format!("stat -f -c %a {data}")).trim().parse::<u64>().unwrap();
+    for removal in [["image", "rm", "one"], ["image", "prune", "-af"], ["system", "prune", "-af"]] {
+        host.sh(Place::Host, &format!("cat /dev/zero >>{data}/filler || true"));
+        assert_eq!(free_blocks(), 0);
+        host.orch(&removal).ok();
+        assert!(free_blocks() > 100, "after {removal:?}");
+    }
+    host.stop_agent();
+    assert!(host.images().is_empty());
+}
