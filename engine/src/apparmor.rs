@@ -161,8 +161,14 @@ fn label(process: &str) -> Option<String> {
     let label = ["apparmor/current", "current"]
         .iter()
         .find_map(|file| std::fs::read_to_string(format!("{folder}/{file}")).ok())?;
-    let label = label.trim_end_matches(['\n', '\0']);
-    names(label).next().filter(|name| !name.is_empty() && *name != "unconfined").map(str::to_owned)
+    confining_part(label.trim_end_matches(['\n', '\0']))
+}
+
+/// A label without its mode, and without `unconfined`, which the kernel stacks on a profile by itself.
+fn confining_part(label: &str) -> Option<String> {
+    let stacked = names(label).next()?.split("//&");
+    let profiles: Vec<&str> = stacked.filter(|name| !name.is_empty() && *name != "unconfined").collect();
+    if profiles.is_empty() { None } else { Some(profiles.join("//&")) }
 }
 
 /// The default profile's text. It allows what a service needs and denies changes to the host: mounts, kernel settings in /proc and /sys,
@@ -191,6 +197,9 @@ profile {name} flags=(attach_disconnected,mediate_deleted) {{
   ptrace (readby, tracedby) peer=orch,
   ptrace (readby, tracedby) peer={own},
   ptrace (read, trace, readby, tracedby) peer={name},
+  # With apparmor_restrict_unprivileged_unconfined, as on Ubuntu, the kernel stacks the profile on the label of an unconfined agent.
+  signal (send, receive) peer=\"{name}//&unconfined\",
+  ptrace (read, trace, readby, tracedby) peer=\"{name}//&unconfined\",
   unix,
 
   # Everything in /proc but the folders of processes. Of /proc/sys only what System V shared memory is set by can be written.
@@ -226,6 +235,13 @@ mod tests {
     fn profile_names_are_parsed_without_their_mode() {
         let text = "orch-default (enforce)\n/usr/bin/man (complain)\nwith (brackets) (enforce)\n";
         assert_eq!(names(text).collect::<Vec<_>>(), ["orch-default", "/usr/bin/man", "with (brackets)"]);
+    }
+
+    #[test]
+    fn exec_takes_the_profiles_of_a_stacked_label() {
+        assert_eq!(confining_part("unconfined"), None);
+        assert_eq!(confining_part("orch-default//&unconfined (mixed)").as_deref(), Some("orch-default"));
+        assert_eq!(confining_part("one//&two (enforce)").as_deref(), Some("one//&two"));
     }
 
     #[test]
