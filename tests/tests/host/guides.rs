@@ -145,3 +145,18 @@ fn guide_from_swarm_runs_as_shown() {
     orch_tests::docker_client::install(&host);
     guide::run(&host, "docs/guides/swarm.md");
 }
+
+#[test]
+fn recipe_for_a_job_of_several_steps_ends_as_its_tests_do() {
+    let page = include_str!("../../../docs/ci.md");
+    let section = page.split_once("## A job of several steps\n\n```sh\n").unwrap().1;
+    let recipe = section.split_once("```").unwrap().0;
+    let host = Host::with_busybox();
+    host.stack("services: {db: {image: busybox, init: true, command: [sleep, infinity]}}");
+    let orch = orch_tests::binary::binary().display().to_string();
+    for code in [0, 1] {
+        let script = format!("set -e; orch() {{ '{orch}' \"$@\"; }}; make() {{ return {code}; }}\n{recipe}");
+        host.bash(&script).env("GITHUB_ENV", "variables").run().code(code);
+        assert_eq!(host.folder().join("report/ps.json").exists(), code != 0);
+    }
+}
