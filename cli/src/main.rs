@@ -24,6 +24,10 @@ fn main() -> ExitCode {
         Some(first) if first == dns_holder::COMMAND => dns_holder::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == repository_process::COMMAND => repository_process::main(),
         Some(first) if first == tunnel_process::COMMAND => tunnel_process::main(&arguments.collect::<Vec<_>>()),
-        _ => orch_commands::main(Daemon { run_agent: agent::run, check_host: host_check::findings }),
+        _ => orch_commands::main(Daemon {
+            run_agent: agent::run,
+            check_host: host_check::findings,
+            read_backup: |content| Ok(orch_daemon::Backup::decode(content)?.summary()),
+        }),
     }
 }

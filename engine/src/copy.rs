@@ -24,7 +24,6 @@ pub use pack::PathStat;
 
 /// A copy failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum CopyError {
     /// The container's root could not be opened.
     #[error("open the file system of container {container}")]

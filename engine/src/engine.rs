@@ -92,7 +92,6 @@ pub struct EngineConfig {
 
 /// An operation of the engine failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum EngineError {
     /// No such object.
     #[error("no such {kind}: {name}")]

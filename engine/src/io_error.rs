@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("{doing} {path}")]
 pub struct IoError {
     pub doing: &'static str,

@@ -16,7 +16,6 @@ const MAX_CACHED_FILTERS: usize = 64;
 
 /// An invalid or unsupported profile.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum ProfileError {
     /// Not in Docker's JSON format.
     #[error("the profile is not in Docker's format")]

@@ -47,7 +47,6 @@ const SHOWN_KEY_BYTES: usize = 64;
 
 /// An operation on a snapshot failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum SnapshotError {
     /// The folder of a snapshot is not there.
     #[error("the files of volume {key} in the snapshot are missing on this node")]

@@ -19,7 +19,6 @@ pub(crate) const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 
 /// An archive cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum ArchiveError {
     /// The source failed or ended early.
     #[error("cannot read the archive at byte {offset}")]

@@ -37,7 +37,6 @@ const INCOMPLETE_VOLUME_PREFIX: &str = ".new-";
 
 /// A volume operation failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum VolumeError {
     /// No such volume.
     #[error("no such volume: {name}")]

@@ -5,7 +5,6 @@ use orch_oci::ImageConfig;
 
 /// An invalid instruction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("invalid change {instruction:?}: {reason}")]
 pub struct ChangeError {
     pub instruction: String,

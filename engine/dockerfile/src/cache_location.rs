@@ -26,7 +26,6 @@ pub struct CacheTarget {
 
 /// An unusable cache location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum CacheLocationError {
     /// A service that orch does not use.
     #[error("caches of the type {0} are not supported: the build goes on without this one")]

@@ -64,7 +64,6 @@ pub fn peek<R: BufRead>(mut source: R, wanted: usize) -> io::Result<(Vec<u8>, Pe
 }
 
 /// A decompressed stream. All formats may consist of several concatenated streams; all are read.
-#[allow(missing_docs, reason = "the variants are those of `Compression`")]
 pub enum Decoder<R: BufRead> {
     Plain(R),
     Gzip(Box<MultiGzDecoder<R>>),

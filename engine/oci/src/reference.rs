@@ -21,7 +21,6 @@ pub struct Reference {
 
 /// An invalid reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("invalid image reference {reference:?}: {reason}")]
 pub struct ReferenceError {
     /// The reference (its beginning, if it is very long).

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// Why an image could not be pulled.
 #[derive(Debug, Clone, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot pull {image}")]
 pub struct PullError {
     /// The image as it was asked for.
@@ -30,7 +29,6 @@ impl PullError {
 
 /// One refused or failed request. The error of an operation has it as its source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Failure {
     /// The host's configuration blocks the registry, or a damaged file mentions it.
     #[error("{0}")]

@@ -23,7 +23,6 @@ const MAX_PARALLEL_UPLOADS: usize = 3;
 
 /// Why an image could not be pushed.
 #[derive(Debug, Clone, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot push {image}")]
 pub struct PushError {
     pub image: String,

@@ -21,7 +21,6 @@ const ANSWER: &str = "the answer to a search";
 
 /// Why a search failed.
 #[derive(Debug, Clone, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot search for {term:?}")]
 pub struct SearchError {
     pub term: String,

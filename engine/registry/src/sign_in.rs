@@ -16,7 +16,6 @@ use crate::transport::Request;
 
 /// Why a login was not accepted.
 #[derive(Debug, Clone, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("cannot log in to {server}")]
 pub struct LoginError {
     /// As in the login.

@@ -27,7 +27,6 @@ pub struct Registry {
 
 /// A requested device cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum CdiError {
     /// No file describes it.
     #[error("there is no CDI device {name}: {reason}")]

@@ -15,7 +15,6 @@ pub(super) const ENGINE_LEAF_GROUP: &str = "engine";
 
 /// A control group operation failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum CgroupError {
     /// A file could not be read.
     #[error("cannot read {}", path.display())]

@@ -26,7 +26,6 @@ const LOCK_FILE: &str = "lock";
 
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum DataDirError {
     /// Another engine uses it.
     #[error("{path} is in use by another orch (pid {holder})")]

@@ -31,7 +31,6 @@ const READER_STACK_BYTES: usize = 256 << 10;
 
 /// A shim could not be reached or replied with an error.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LinkError {
     /// It could not be started.
     #[error("start the shim for {group:?}")]

@@ -10,7 +10,6 @@ use crate::tar_reader::ArchiveError;
 
 /// An image operation failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum ImageError {
     /// No image has this name or id.
     #[error("no such image: {0}")]
@@ -57,7 +56,6 @@ pub enum ImageError {
 
 /// An archive of images cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LoadError {
     /// The archive itself is unreadable.
     #[error("cannot read the archive of images")]
@@ -87,7 +85,6 @@ pub enum LoadError {
 
 /// An image cannot be transferred.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum TransferError {
     /// An inconsistent offer.
     #[error("the description of image {id} {reason}")]

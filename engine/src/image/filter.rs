@@ -21,7 +21,6 @@ pub struct PruneFilter {
 
 /// An invalid filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("invalid filter {filter:?}: {reason}")]
 pub struct FilterError {
     pub filter: String,

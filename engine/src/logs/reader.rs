@@ -33,7 +33,6 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A log could not be read.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("read the log in {directory}")]
 pub struct LogError {
     /// The container's directory.

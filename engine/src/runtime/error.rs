@@ -9,7 +9,6 @@ use crate::seccomp;
 
 /// An invalid or impossible configuration.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum PrepareError {
     /// An invalid value.
     #[error("{field}: {problem}")]
@@ -51,7 +50,6 @@ impl PrepareError {
 
 /// A user or group could not be resolved.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum UserError {
     /// The image's file does not have the name.
     #[error("{kind} {name:?} is not in the image's {file}")]
@@ -80,7 +78,6 @@ pub enum UserError {
 
 /// A process could not be started.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LaunchError {
     /// The control group could not be set up.
     #[error("cannot set up the control group")]

@@ -9,7 +9,6 @@ use crate::runtime::{ExecPlan, LaunchError, LaunchPlan, LaunchTimes, Launched, L
 
 /// A fatal error of the shim.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("{doing}")]
 pub struct ShimError {
     pub doing: &'static str,

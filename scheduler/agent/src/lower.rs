@@ -94,7 +94,6 @@ fn way_to_image(image: &str) -> String {
 
 /// Why no container can be created for a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LowerError {
     /// The service conflicts with the image's defaults.
     #[error("{0}")]

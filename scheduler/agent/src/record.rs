@@ -31,7 +31,6 @@ pub struct LocalTask {
 
 /// Could not read or write a record.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 #[error("{doing} {path}")]
 pub struct RecordError {
     /// `write`, `read`, `remove`.

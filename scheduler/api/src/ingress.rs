@@ -91,7 +91,6 @@ pub struct IngressView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
-#[allow(missing_docs, reason = "see the view")]
 pub struct IngressUpdate {
     pub http_port: Option<u16>,
     pub https_port: Option<u16>,

@@ -94,7 +94,6 @@ pub struct StartTimes {
 
 /// The stored configuration of a container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the engine's `ContainerConfig` describes the fields")]
 pub struct RuntimeConfig {
     pub image_id: String,
     pub process: Process,
@@ -119,7 +118,6 @@ pub struct RuntimeConfig {
 
 /// The command of a container, and its user.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the engine's `ProcessConfig` describes the fields")]
 pub struct Process {
     pub args: Vec<String>,
     pub env: Vec<String>,
@@ -135,7 +133,6 @@ pub struct Process {
 
 /// A mount of a container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the engine's `Mount` describes the fields")]
 pub struct Mount {
     pub target: String,
     pub kind: MountKind,
@@ -145,7 +142,6 @@ pub struct Mount {
 /// The source of a mount.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "the engine's `MountKind` describes the variants")]
 pub enum MountKind {
     Bind {
         source: String,
@@ -172,7 +168,6 @@ pub enum MountKind {
 
 /// The limits of a container; `None` is the kernel's default.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the engine's `Resources` describes the fields")]
 pub struct Limits {
     pub nano_cpus: Option<u64>,
     pub cpu_period: Option<u64>,

@@ -438,7 +438,6 @@ pub struct StatsDetails {
 /// What a network interface has received (`rx`) and sent (`tx`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[expect(missing_docs, reason = "the kernel's names")]
 pub struct InterfaceStats {
     pub rx_bytes: u64,
     pub rx_packets: u64,

@@ -8,7 +8,6 @@ use crate::routes;
 
 /// A change of the state of one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the variants are the commands of these names")]
 pub enum Operation {
     Start,
     Stop,

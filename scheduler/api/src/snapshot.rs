@@ -134,7 +134,6 @@ pub struct SnapshotRequest {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "the comments of the variants describe the fields")]
 pub enum SnapshotAction {
     /// Take one. `before_up`: it is for `undo`.
     Create {

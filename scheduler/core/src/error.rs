@@ -373,15 +373,12 @@ pub enum Missing {
 pub enum Clash {
     /// Host and path belong to another service.
     #[error("{route} is a route of service {service} of stack {stack}")]
-    #[allow(missing_docs, reason = "the message describes the fields")]
     Route { route: String, stack: String, service: String },
     /// A host has one source of certificates.
     #[error("all routes of {host} need the same `tls`, and service {service} of stack {stack} has another")]
-    #[allow(missing_docs, reason = "the message describes the fields")]
     Tls { host: String, stack: String, service: String },
     /// A service publishes a port of the ingress.
     #[error("port {port}/tcp is needed by the ingress and by service {service} of stack {stack}")]
-    #[allow(missing_docs, reason = "the message describes the fields")]
     IngressPort { port: u16, stack: String, service: String },
     /// A port that is already published on the host.
     #[error("port {port}/{protocol} of {wants} is already published by {has}")]

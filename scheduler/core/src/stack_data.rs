@@ -38,7 +38,6 @@ use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPhase, Stack, St
 
 /// A step that the leader has to carry out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the comments of the variants describe the fields")]
 pub enum Due {
     /// Exchange the volumes of a restore, and then [`DataCommand::Exchanged`].
     Exchange { id: String },

@@ -4,7 +4,6 @@ use orch_spec::log_driver::{DRIVERS, OptionError};
 
 /// A driver cannot start. A server that is down is not such an error.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DriverError {
     #[error("unknown log driver {name}: there are json-file, local, none, {}", DRIVERS.join(", "))]
     Unknown { name: String },

@@ -52,7 +52,6 @@ pub struct LogDriver {
 
 /// A server and the way to talk to it. Containers with equal destinations share a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the types describe the fields")]
 pub struct Destination {
     pub format: Format,
     pub address: Address,
@@ -62,7 +61,6 @@ pub struct Destination {
 
 /// The format of messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "named as the drivers and their options")]
 pub enum Format {
     Fluentd { sub_second: bool, request_ack: bool },
     Gelf { compression: Compression, level: u32 },
@@ -74,7 +72,6 @@ pub enum Format {
 
 /// `syslog-format`; `Local`, the default, is RFC 3164 without the host's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "named as the values")]
 pub enum SyslogFormat {
     Local,
     Rfc3164,
@@ -84,7 +81,6 @@ pub enum SyslogFormat {
 
 /// `gelf-compression-type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "named as the values")]
 pub enum Compression {
     Gzip,
     Zlib,
@@ -105,7 +101,6 @@ pub struct Tls {
 /// Lines of a container that will never reach their server. The container may be gone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[allow(missing_docs, reason = "as in `Origin`")]
 pub struct DroppedLines {
     pub container: String,
     pub name: String,

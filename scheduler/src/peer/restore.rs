@@ -14,12 +14,11 @@ use orch_api::clock;
 use orch_api::cluster::PORT;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::quorum::Quorum;
-use orch_cluster_backup::Backup;
 use orch_core::{State, Volume};
 use orch_identity::authority::{Authority, NODE_LIFE, Request};
 use orch_identity::certificate::Subject;
 use orch_identity::moved::MovedManagers;
-use orch_identity::{Authorities, Identity, ManagerAddress, Membership, write_private};
+use orch_identity::{Identity, ManagerAddress, Membership, write_private};
 use orch_spec::assignment::NodeId;
 use orch_spec::role::Role;
 
@@ -27,6 +26,7 @@ use super::Host;
 use super::entry::{self, INVITATION_FILE, failed};
 use super::interface::is_own;
 use super::renewal::millis;
+use crate::backup_content::Backup;
 use crate::control::Control;
 use crate::disk::Directory;
 use crate::disk::remove_folder;
@@ -217,7 +217,7 @@ impl Staging {
         let invitation = Invitation { id: only.install(state), cluster: cluster.clone() };
         self.write_log(&invitation, term, state)?;
         let authority =
-            Authority::read(&state.security.authority, &state.security.authority_key).map_err(|e| issue(&e))?;
+            Authority::read(&state.security.authority, &state.security.authority_key.0).map_err(|e| issue(&e))?;
         let request = identity.request().map_err(|e| issue(&e))?;
         let request = Request::read(&request).map_err(|e| issue(&e))?;
         let subject = Subject { name: node.0.clone(), role: Role::Manager, cluster: cluster.clone() };
@@ -226,7 +226,9 @@ impl Staging {
             seconds => Duration::from_secs(seconds),
         };
         let certificate = authority.issue(&subject, &request, now, life).map_err(|e| issue(&e))?;
-        identity.keep_certificate(&certificate, &Authorities::of(&state.security)).map_err(|e| issue(&e))?;
+        identity
+            .keep_certificate(&certificate, &super::renewal::authorities_of(&state.security))
+            .map_err(|e| issue(&e))?;
         let text = serde_json::to_vec(&invitation).map_err(|e| issue(&e))?;
         write_private(&self.folder.join("identity").join(INVITATION_FILE), &text).map_err(|e| issue(&e))?;
         let membership = Membership {

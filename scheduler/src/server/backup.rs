@@ -12,9 +12,9 @@ use orch_api::backup::{BackupSchedule, BackupsView, RestoreQuery, Restored};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_cluster_backup::Backup;
 
 use super::{Asked, Body, Refused, Reply};
+use crate::backup_content::Backup;
 use crate::peer::forward::{Leader, to_leader};
 use crate::peer::heartbeat::LastHeartbeats;
 use crate::peer::leader::backups::{self, ScheduleError};

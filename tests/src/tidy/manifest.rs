@@ -18,8 +18,8 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-core", &["orch-spec", "orch-stamp"]),
     ("orch-kubernetes", &["orch-spec"]),
     ("orch-api", &["orch-spec", "orch-stamp"]),
-    ("orch-identity", &["orch-api", "orch-core", "orch-spec"]),
-    ("orch-cluster-backup", &["orch-core"]),
+    ("orch-identity", &["orch-api", "orch-spec"]),
+    ("orch-cluster-backup", &[]),
     (
         "orch-scheduler",
         &[
@@ -65,7 +65,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-stamp",
         ],
     ),
-    ("orch-launch", &["orch-spec"]),
+    ("orch-launch", &["orch-cluster-backup", "orch-spec"]),
     (
         "orch-commands",
         &[
@@ -171,7 +171,8 @@ pub const IMPURE: &[&str] = &[
 const CLIENTS: &[&str] = &["orch-commands", "orch-docker"];
 
 /// The parts of the daemon, which no client may reach, directly or not: it would compile after them, and its tests would link them.
-const DAEMON: &[&str] = &["orch-agent", "orch-daemon", "orch-engine", "orch-netd", "orch-scheduler", "raft"];
+const DAEMON: &[&str] =
+    &["orch-agent", "orch-core", "orch-daemon", "orch-engine", "orch-netd", "orch-scheduler", "raft"];
 
 /// One package of the workspace.
 #[derive(Debug, Clone, Default)]

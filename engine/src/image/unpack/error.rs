@@ -8,7 +8,6 @@ use crate::tar_reader::{ArchiveError, Entry};
 
 /// A layer cannot be unpacked.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum UnpackError {
     /// The archive is unreadable.
     #[error(transparent)]

@@ -1,5 +1,4 @@
 //! What the leader asks of a node for snapshots, and what a node asks of its process for repositories.
-#![allow(missing_docs, reason = "the comments of the variants describe the fields")]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

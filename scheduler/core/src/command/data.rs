@@ -12,7 +12,6 @@ use crate::state::{CopiedFiles, KnownBackup, Replica, StackSnapshot};
 /// See [`Command::Data`](super::Command::Data). `id` is that of a [`StackSnapshot`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "the comments of the variants describe the fields")]
 pub enum DataCommand {
     /// Record a stack as it is, before its nodes copy its volumes. Without a name, the copies are for `up --from now`.
     Begin { id: String, stack: String, naming: Option<Naming> },

@@ -4,7 +4,6 @@ use super::Hint;
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DataFault {
     #[error("stack {stack} has no snapshot {name}")]
     Unknown { stack: String, name: String },

@@ -7,7 +7,6 @@ use super::Hint;
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ProtectionFault {
     #[error("this host is in no cluster")]
     NoCluster,

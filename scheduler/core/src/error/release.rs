@@ -4,7 +4,6 @@ use super::Hint;
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ReleaseFault {
     #[error("stack {stack} has no release {number}")]
     Unknown { stack: String, number: u64 },

@@ -87,7 +87,6 @@ pub struct Backend {
 
 /// The port inside a task for one published port. See [`MeshPortAssignment`] for the fields.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "see the type")]
 pub struct OwnTarget {
     pub host_ip: Option<IpAddr>,
     pub published: u16,

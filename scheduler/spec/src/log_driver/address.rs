@@ -9,7 +9,6 @@ const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// A host and port, the path of a socket of either type, or a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "named as the protocols")]
 pub enum Address {
     Udp(String, u16),
     Tcp(String, u16),

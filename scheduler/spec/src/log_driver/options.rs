@@ -14,7 +14,6 @@ const QUEUE_WORDS: [&str; 9] =
 
 /// An option is invalid or missing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the message describes the fields")]
 #[error("log option {option}: {why}")]
 pub struct OptionError {
     pub option: String,

@@ -8,7 +8,6 @@ use orch_template::{Error, Form, Template};
 
 /// A container on its host. `stack` and `service` are empty for a standalone one.
 #[derive(Debug, Clone, Default)]
-#[allow(missing_docs, reason = "the names describe the fields")]
 pub struct Origin {
     pub id: String,
     pub name: String,

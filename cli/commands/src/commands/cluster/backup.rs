@@ -10,8 +10,9 @@ use orch_api::client::Client;
 use orch_api::cluster::ClusterView;
 use orch_api::query::{ContainerListQuery, HolderQuery};
 use orch_api::routes;
-use orch_cluster_backup::Backup;
 use orch_cluster_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
+use orch_cluster_backup::summary::{Reservation, Summary};
+use orch_launch::Daemon;
 
 use super::{parse_duration, wait_for_membership};
 use crate::args::{ClusterBackup, ClusterRestore};
@@ -33,7 +34,7 @@ fn is_stdio(path: &Path) -> bool {
 }
 
 /// Writes the state of the cluster to a file.
-pub(super) async fn backup(settings: &Settings, args: &ClusterBackup) -> Result<()> {
+pub(super) async fn backup(settings: &Settings, args: &ClusterBackup, daemon: Daemon) -> Result<()> {
     if let Some(every) = &args.every {
         return schedule(settings, args, every).await;
     }
@@ -52,7 +53,7 @@ pub(super) async fn backup(settings: &Settings, args: &ClusterBackup) -> Result<
         None => passphrase(args.passphrase_file.as_deref(), true)?,
     };
     let content = download(&connect(settings)?).await?;
-    let about = Backup::decode(&content)?;
+    let about = (daemon.read_backup)(&content)?;
     let file = age::encrypt(&content, key.map_or(Lock::Passphrase(&passphrase), Lock::Key));
     if to_stdout {
         let mut stdout = std::io::stdout().lock();
@@ -61,10 +62,10 @@ pub(super) async fn backup(settings: &Settings, args: &ClusterBackup) -> Result<
         output_file::write(output, &file).with_context(|| format!("write {}", output.display()))?;
     }
     if !settings.quiet {
-        let (stacks, index) = (about.state.stacks.len(), about.state.index);
+        let (stacks, index) = (about.stacks.len(), about.index);
         printer::message(&format!(
             "backed up cluster {} at index {index}: {stacks} stacks, {} bytes",
-            about.state.cluster,
+            about.cluster,
             file.len()
         ));
     }
@@ -191,29 +192,26 @@ fn ask(prompt: &str) -> Result<String, Failure> {
 }
 
 /// A backup has the addresses of containers without a stack, but not the containers. Those that this host had may be gone.
-async fn release_addresses_of_lost_containers(client: &Client, backup: &Backup, restored: &Restored) -> Result<()> {
+async fn release_addresses_of_lost_containers(client: &Client, backup: &Summary, restored: &Restored) -> Result<()> {
     let containers = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?;
-    for (name, network) in &backup.state.networks {
-        for (holder, reservation) in &network.reservations {
-            let was_here = !backup.state.security.is_open()
-                || reservation.node.as_ref().is_none_or(|node| node.0 == restored.node);
-            if was_here && !containers.iter().any(|container| container.id == *holder) {
-                client.call(&routes::RELEASE_ADDRESS, [name.as_str()], &HolderQuery { holder: holder.clone() }).await?;
-            }
+    for Reservation { network, holder, node } in &backup.reservations {
+        let was_here = !backup.is_of_cluster || node.as_ref().is_none_or(|node| *node == restored.node);
+        if was_here && !containers.iter().any(|container| container.id == *holder) {
+            client.call(&routes::RELEASE_ADDRESS, [network.as_str()], &HolderQuery { holder: holder.clone() }).await?;
         }
     }
     Ok(())
 }
 
 /// Starts this host with the state of a backup.
-pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Result<()> {
-    let (content, backup) = decrypt(args)?;
+pub(super) async fn restore(settings: &Settings, args: &ClusterRestore, daemon: Daemon) -> Result<()> {
+    let (content, backup) = decrypt(args, daemon)?;
     let client = connect(settings)?;
     let present = client.call(&routes::CLUSTER, [], &()).await?;
     let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
-    let known = volumes.iter().filter(|volume| backup.state.volumes.contains_key(&volume.name));
+    let known = volumes.iter().filter(|volume| backup.volumes.contains_key(&volume.name));
     // A folder is data if it has a live stamp, or if the backup knows of no data either.
-    let has_data = |name: &String| backup.state.security.is_open() || backup.state.volumes[name].data.is_some();
+    let has_data = |name: &String| backup.is_of_cluster || backup.volumes[name].has_data;
     let known = known.filter(|volume| volume.live().is_some() || !has_data(&volume.name));
     let volumes: Vec<&str> = known.map(|volume| volume.name.as_str()).collect();
     // They cannot be read without a quorum.
@@ -253,7 +251,7 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore) -> Resul
     Ok(())
 }
 
-fn decrypt(args: &ClusterRestore) -> Result<(Vec<u8>, Backup)> {
+fn decrypt(args: &ClusterRestore, daemon: Daemon) -> Result<(Vec<u8>, Summary)> {
     let name = args.file.display();
     let file = if is_stdio(&args.file) {
         let mut bytes = Vec::new();
@@ -282,7 +280,7 @@ fn decrypt(args: &ClusterRestore) -> Result<(Vec<u8>, Backup)> {
         refused(&error).hint(hint)
     })?;
     // Checked before the agent is asked, which may have to be started.
-    let backup = Backup::decode(&content).map_err(|error| refused(&error))?;
+    let backup = (daemon.read_backup)(&content).map_err(|error| refused(&error))?;
     Ok((content, backup))
 }
 

@@ -1,30 +1,28 @@
 //! What a restore will do, said before it begins.
 
 use orch_api::cluster::ClusterView;
-use orch_cluster_backup::Backup;
+use orch_cluster_backup::summary::Summary;
 
 use crate::cells::timestamp;
 
 /// The effects of restoring a backup on a host that is now in `present`, with these stacks and the data of these volumes.
-pub(super) fn effects(backup: &Backup, present: &ClusterView, stacks: &[String], volumes: &[&str]) -> Vec<String> {
-    let state = &backup.state;
+pub(super) fn effects(backup: &Summary, present: &ClusterView, stacks: &[String], volumes: &[&str]) -> Vec<String> {
     let mut effects =
-        vec![format!("the state returns to {}; no copy of a volume is touched", timestamp(Some(state.changed_at())))];
+        vec![format!("the state returns to {}; no copy of a volume is touched", timestamp(Some(backup.changed_at)))];
     let hostname = |node: &str| {
         let known = present.versions.iter().find(|version| version.node == node);
         known.map_or(node.to_owned(), |version| version.hostname.clone())
     };
-    if present.open && present.id == state.cluster {
+    if present.open && present.id == backup.cluster {
         let others = present.members.iter().filter(|member| member.node != present.node);
-        let (known, unknown): (Vec<_>, Vec<_>) =
-            others.partition(|member| state.security.members.contains_key(&member.node.as_str().into()));
+        let (known, unknown): (Vec<_>, Vec<_>) = others.partition(|member| backup.members.contains(&member.node));
         let names = |members: &[&orch_api::cluster::PeerView]| {
             members.iter().map(|member| hostname(&member.node)).collect::<Vec<_>>().join(", ")
         };
         if !unknown.is_empty() {
             effects.push(format!("nodes that have joined since must leave and join again: {}", names(&unknown)));
         }
-        if present.authority != hex::encode(orch_api::tls::digest(&state.security.authority)) {
+        if present.authority != hex::encode(orch_api::tls::digest(&backup.authority)) {
             let nodes = if known.is_empty() {
                 String::new()
             } else {
@@ -35,38 +33,36 @@ pub(super) fn effects(backup: &Backup, present: &ClusterView, stacks: &[String],
             ));
         }
     }
-    if state.security.is_open() {
+    if backup.is_of_cluster {
         effects.push("clients and tokens that were revoked since are valid again; newer ones are not".to_owned());
     }
-    let newer: Vec<&str> = stacks.iter().filter(|name| !state.stacks.contains_key(*name)).map(String::as_str).collect();
+    let newer: Vec<&str> = stacks.iter().filter(|name| !backup.stacks.contains(*name)).map(String::as_str).collect();
     if !newer.is_empty() {
         effects
             .push(format!("the containers of these stacks are removed, and their volumes stay: {}", newer.join(", ")));
     }
-    let used = state.volumes.values().filter(|volume| !volume.users.is_empty() && volume.has_own_files());
-    for volume in used.filter(|volume| !state.security.is_open() && !volumes.contains(&volume.name.as_str())) {
+    let used = backup.volumes.iter().filter(|(_, volume)| volume.needs_files);
+    for (name, _) in used.filter(|(name, _)| !backup.is_of_cluster && !volumes.contains(&name.as_str())) {
         let fate =
             if present.open || !stacks.is_empty() { "its service waits" } else { "with --force it starts empty" };
-        effects.push(format!("this host has no data of volume {}: {fate}", volume.name));
+        effects.push(format!("this host has no data of volume {name}: {fate}"));
     }
-    if present.encrypted == Some(true) && !state.encryption.is_wanted {
+    if present.encrypted == Some(true) && !backup.is_encrypted {
         effects.push(
             "encryption between nodes ends: it began later; `orch cluster encryption on` starts it again".to_owned(),
         );
     }
-    if present.backups.is_some() && state.backups.is_none() {
+    if present.backups.is_some() && !backup.has_scheduled_backups {
         effects.push(
             "scheduled backups end: they began later; `orch cluster backup --every` starts them again".to_owned(),
         );
     }
-    let unfinished = state.volumes.values().filter(|volume| volume.moving.is_some() || volume.removing);
-    effects.extend(unfinished.map(|volume| {
-        let work = if volume.removing { "removal" } else { "move" };
-        format!("the {work} of volume {} that was in progress ends; its newest copy is used", volume.name)
+    let unfinished = backup.volumes.iter().filter(|(_, volume)| volume.is_moving || volume.is_removing);
+    effects.extend(unfinished.map(|(name, volume)| {
+        let work = if volume.is_removing { "removal" } else { "move" };
+        format!("the {work} of volume {name} that was in progress ends; its newest copy is used")
     }));
-    let services = state.stacks.values().flat_map(|stack| stack.services.iter().map(move |service| (stack, service)));
-    let scheduled = services.filter(|(_, (_, service))| state.revision(service.revision).spec.schedule().is_some());
-    let scheduled: Vec<String> = scheduled.map(|(stack, (name, _))| format!("{}_{name}", stack.name)).collect();
+    let scheduled = &backup.scheduled_jobs;
     if !scheduled.is_empty() {
         effects.push(format!("schedules continue from now, and repeat no run: {}", scheduled.join(", ")));
     }
