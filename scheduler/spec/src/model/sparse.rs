@@ -13,7 +13,7 @@ use super::{ServiceSpec, StackSpec};
 pub fn service<S: Serializer>(spec: &ServiceSpec, to: S) -> Result<S::Ok, S::Error> {
     match to.is_human_readable() {
         true => set_fields(spec).map_err(S::Error::custom)?.serialize(to),
-        false => spec.serialize(to),
+        false => Serialize::serialize(spec, to),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Reads a service from JSON through a `Value`: the large derived reader is compiled once, and the last of two equal keys counts.
+//! Reads a service through a `Value`: the large derived reader is compiled once, and the last of two equal keys counts.
+//! A binary format, which cannot hold a `Value`, has the service as a text of JSON.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,17 +10,26 @@ use super::ServiceSpec;
 // `Self::serialize` and `Self::deserialize` are the inherent functions that `#[serde(remote = "Self")]` derives.
 impl Serialize for ServiceSpec {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(self, to)
+        if to.is_human_readable() {
+            return Self::serialize(self, to);
+        }
+        to.serialize_str(&to_text(self).map_err(serde::ser::Error::custom)?)
     }
 }
 
 impl<'de> Deserialize<'de> for ServiceSpec {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        match from.is_human_readable() {
-            true => from_json(&Value::deserialize(from)?).map_err(D::Error::custom),
-            false => Self::deserialize(from),
-        }
+        let value = if from.is_human_readable() {
+            Value::deserialize(from)?
+        } else {
+            String::deserialize(from)?.parse().map_err(D::Error::custom)?
+        };
+        from_json(&value).map_err(D::Error::custom)
     }
+}
+
+fn to_text(spec: &ServiceSpec) -> serde_json::Result<String> {
+    serde_json::to_string(spec)
 }
 
 fn from_json(value: &Value) -> Result<ServiceSpec, serde_path_to_error::Error<serde_json::Error>> {
