@@ -80,7 +80,7 @@ fn time(text: &str, now: i64) -> Option<i64> {
         return Some(time.as_millisecond());
     }
     // Without a time zone, that of this machine.
-    let local = text.parse::<DateTime>().ok()?.to_zoned(TimeZone::system()).ok()?;
+    let local = text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::system()).ok()?;
     Some(local.timestamp().as_millisecond())
 }
 

@@ -73,8 +73,7 @@ pub use self::trust::*;
 
 /// The OpenAPI 3.1 document of all routes but those between nodes. `UPDATE_EXPECT=1 cargo test -p orch-api --lib` rewrites it.
 pub fn openapi_document() -> String {
-    let compressed: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/openapi.json.gz"));
-    std::io::read_to_string(flate2::bufread::GzDecoder::new(compressed)).expect("build.rs has compressed a text")
+    include_str!("../openapi.json").to_owned()
 }
 
 /// All routes.

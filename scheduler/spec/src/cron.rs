@@ -137,7 +137,7 @@ impl Cron {
     /// skipped time does not count and a repeated one counts twice.
     #[must_use]
     pub(crate) fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        let mut date = after.to_zoned(zone.clone()).date();
+        let mut date = after.to_zoned_datetime(zone.clone()).date();
         for _ in 0..SEARCH_DAYS {
             if self.matches_date(date)
                 && let Some(found) = self.next_on(date, after, zone)
@@ -220,7 +220,7 @@ mod tests {
         let mut time: Timestamp = after.parse().unwrap();
         let next = || {
             time = cron.next(time, &zone).unwrap();
-            time.to_zoned(zone.clone()).strftime("%a %Y-%m-%d %H:%M %z").to_string()
+            time.to_zoned_datetime(zone.clone()).strftime("%a %Y-%m-%d %H:%M %z").to_string()
         };
         std::iter::repeat_with(next).take(count).collect()
     }

@@ -44,7 +44,7 @@ pub(super) fn parse_time(flag: &str, text: &str) -> Result<String, Failure> {
         return Ok(at.to_string());
     }
     let local = text.parse::<jiff::civil::DateTime>().ok();
-    if let Some(at) = local.and_then(|at| at.to_zoned(jiff::tz::TimeZone::system()).ok()) {
+    if let Some(at) = local.and_then(|at| at.to_zoned_datetime(jiff::tz::TimeZone::system()).ok()) {
         return Ok(at.timestamp().to_string());
     }
     let ago = text.parse::<orch_spec::model::Duration>().ok();

@@ -53,7 +53,7 @@ fn time(format: SyslogFormat, ns: i64, zone: &TimeZone) -> String {
         SyslogFormat::Rfc5424 => "1 %FT%T%:z",
         SyslogFormat::Rfc5424Micro => "1 %FT%T%.6f%:z",
     };
-    let time = Timestamp::from_nanosecond(ns.into()).unwrap_or_default().to_zoned(zone.clone());
+    let time = Timestamp::from_nanosecond(ns.into()).unwrap_or_default().to_zoned_datetime(zone.clone());
     time.strftime(pattern).to_string().replace("+00:00", "Z")
 }
 

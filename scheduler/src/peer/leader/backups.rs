@@ -267,7 +267,7 @@ fn file_name(prefix: &str, time: u64) -> String {
 /// The time in a file's name.
 fn time_of(name: &str, prefix: &str) -> Option<u64> {
     let time = DateTime::strptime(TIME_FORMAT, name.strip_prefix(prefix)?.strip_suffix(SUFFIX)?).ok()?;
-    u64::try_from(time.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second()).ok()
+    u64::try_from(time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp().as_second()).ok()
 }
 
 /// The backups of a cluster in a folder, the latest first.
