@@ -102,7 +102,23 @@ impl Backup {
 
 #[cfg(test)]
 mod tests {
+    use orch_cluster_backup::age::{PrivateKey, Unlock, decrypt};
+
     use super::*;
+
+    /// The example of the specification of age.
+    const EXAMPLE_KEY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
+
+    #[test]
+    fn backups_of_release_0_1_0_open() {
+        let key: PrivateKey = EXAMPLE_KEY.parse().expect("a key file");
+        let by_key = decrypt(include_bytes!("../cluster-backup/testdata/0.1.0-key.age"), Unlock::Key(&key));
+        let file = include_bytes!("../cluster-backup/testdata/0.1.0-passphrase.age");
+        for content in [by_key, decrypt(file, Unlock::Passphrase("correct horse"))] {
+            let summary = Backup::decode(&content.expect("it opens")).expect("a backup").summary();
+            assert_eq!((summary.cluster.as_str(), summary.index), ("06d1b2b6e8798df76cf452267ed7d4a0", 5));
+        }
+    }
 
     #[test]
     fn backup_of_a_later_version_is_refused_with_the_reason() {

@@ -8,6 +8,7 @@
 mod applier;
 pub mod arrival;
 pub mod auto_update;
+pub mod backup_content;
 mod before_upgrade;
 pub mod certificates;
 pub mod control;

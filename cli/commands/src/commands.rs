@@ -216,7 +216,7 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
         Command::Build(_) | Command::Image(ImageCommand::Build(_)) => crate::trace::begin("build"),
         _ => {}
     }
-    let mut result = runtime.block_on(dispatch(command, settings));
+    let mut result = runtime.block_on(dispatch(command, settings, daemon));
     runtime.block_on(crate::trace::send(!matches!(result, Ok(Exit::Done | Exit::Code(0)))));
     if let (Err(error), Some(services)) = (&result, services)
         && let Some(stack) = missing_stack::not_started(error, settings, &services)
@@ -270,7 +270,7 @@ fn changes_existing_stack(command: &Command) -> bool {
     )
 }
 
-async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
+async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     if changes_existing_stack(&command) {
         stack::copy::check_copy(settings).await?;
     }
@@ -362,7 +362,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<Exit> {
         Command::Network(command) => network::run(settings, command).await,
         Command::Cluster(ClusterCommand::Upgrade(args)) => servers::upgrade::run(settings, &args).await,
         Command::Node(NodeCommand::Add(args)) => servers::add::run(settings, &args).await,
-        Command::Cluster(command) => cluster::run(settings, command).await,
+        Command::Cluster(command) => cluster::run(settings, command, daemon).await,
         Command::Node(command) => node::run(settings, command).await,
         Command::Service(command) => service::run(settings, command).await,
         Command::Ingress(command) => ingress::run(settings, command).await,

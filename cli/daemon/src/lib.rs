@@ -15,3 +15,5 @@ pub mod repository_process;
 mod rootless;
 pub mod tunnel_process;
 mod unix_socket;
+
+pub use orch_scheduler::backup_content::Backup;

@@ -8,6 +8,7 @@ pub mod folders;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use orch_cluster_backup::summary::Summary;
 use orch_spec::model::ByteSize;
 
 pub use folders::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
@@ -28,6 +29,8 @@ pub struct Daemon {
     pub run_agent: fn(&AgentOptions) -> anyhow::Result<()>,
     /// Checks whether this host can run an agent with this data directory. The process must have one thread.
     pub check_host: fn(&std::path::Path) -> Vec<Finding>,
+    /// Reads the decrypted content of a backup. Only the daemon knows the replicated state.
+    pub read_backup: fn(&[u8]) -> anyhow::Result<Summary>,
 }
 
 /// Result of one check of `system doctor`.
@@ -43,7 +46,7 @@ pub struct Finding {
     pub remedy: String,
 }
 
-#[allow(missing_docs, reason = "clap would show the comment as the description of the command")]
+// No doc comment: clap would show it as the description of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub struct AgentOptions {
     /// Folder of persistent state; without root ~/.local/share/orch

@@ -1,83 +1,8 @@
-//! Backups: the whole replicated state at one index, in an encrypted file.
+//! What commands and managers share of the backups of a cluster's state: their encryption ([`age`]), and a [`summary`] of their content.
 //!
-//! The content is one line with the format's version, then a raft snapshot as in the control log ([`encode_snapshot`]). [`age`] encrypts it.
-//! Deliberately absent: passphrases. Commands encrypt and decrypt with them, so that they never reach an agent; scheduled backups
-//! are encrypted for a public key.
+//! Deliberately absent: the state itself, so that the commands compile without it; and passphrases. Commands encrypt and decrypt with
+//! them, so that they never reach an agent; scheduled backups are encrypted for a public key.
 #![forbid(unsafe_code)]
 
 pub mod age;
-
-use orch_core::State;
-use orch_core::snapshot::{decode_snapshot, encode_snapshot};
-
-/// The beginning of the first line; the number of the version follows.
-const TITLE: &str = "orch backup ";
-/// The version that is written.
-const VERSION: u32 = 1;
-
-/// Why a decrypted file is no backup that this version can read.
-#[derive(Debug, thiserror::Error)]
-pub enum BackupError {
-    /// Another kind of file.
-    #[error("it is not a backup of orch")]
-    Foreign,
-    /// A later format.
-    #[error("it was written by a later version of orch (format {0})")]
-    Newer(u32),
-    /// The state.
-    #[error("it cannot be read: {0}")]
-    Unreadable(String),
-}
-
-/// The content of a backup.
-#[derive(Debug)]
-pub struct Backup {
-    /// The term of the last entry.
-    pub term: u64,
-    /// The state.
-    pub state: State,
-}
-
-impl Backup {
-    /// Encodes a state, whose last entry has this term.
-    pub fn encode(term: u64, state: &State) -> Vec<u8> {
-        [format!("{TITLE}{VERSION}\n").into_bytes(), encode_snapshot(state.index, term, state)].concat()
-    }
-
-    /// Decodes a backup.
-    ///
-    /// # Errors
-    /// See [`BackupError`].
-    pub fn decode(content: &[u8]) -> Result<Self, BackupError> {
-        let end = content.iter().take(TITLE.len() + 16).position(|byte| *byte == b'\n').ok_or(BackupError::Foreign)?;
-        let title = std::str::from_utf8(&content[..end]).ok().and_then(|line| line.strip_prefix(TITLE));
-        match title.and_then(|version| version.parse().ok()) {
-            Some(VERSION) => {}
-            Some(newer) => return Err(BackupError::Newer(newer)),
-            None => return Err(BackupError::Foreign),
-        }
-        let (_, term, state) =
-            decode_snapshot(&content[end + 1..]).map_err(|error| BackupError::Unreadable(error.to_string()))?;
-        Ok(Self { term, state })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backup_of_a_later_version_is_refused_with_the_reason() {
-        let mut state = State::new("c");
-        state.skip(7);
-        let content = Backup::encode(3, &state);
-        let Backup { term, state: found } = Backup::decode(&content).expect("a backup");
-        assert_eq!((term, found), (3, state.clone()));
-        let refused = |content: &[u8]| Backup::decode(content).expect_err("no backup").to_string();
-        assert!(refused(b"orch backup 2\n{}").contains("later version of orch (format 2)"));
-        state.members.rules = orch_core::rules::NEWEST + 1;
-        assert!(refused(&Backup::encode(3, &state)).contains("install a newer one"));
-        assert!(refused(b"PK\x03\x04").contains("not a backup"));
-        assert!(refused(&content[..content.len() - 1]).contains("cannot be read"));
-    }
-}
+pub mod summary;

@@ -5,7 +5,6 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use orch_api::cluster::AuthorityCertificates;
 use orch_api::session::AuthorityPhase;
 use orch_api::tls::Credentials;
-use orch_core::Security;
 
 use crate::certificate::generation;
 
@@ -22,16 +21,6 @@ impl Authorities {
     /// A single CA.
     pub fn only(authority: &[u8]) -> Self {
         Self { trusted: vec![authority.to_vec()], links: Vec::new() }
-    }
-
-    /// Those of the replicated state.
-    pub fn of(security: &Security) -> Self {
-        let mut all = Self::only(&security.authority);
-        if let Some(former) = &security.predecessor {
-            all.links = vec![former.link.clone(), former.certificate.clone()];
-            all.trusted.extend(former.trusted.then(|| former.certificate.clone()));
-        }
-        all
     }
 
     /// The number of the cluster's CAs before the first one.

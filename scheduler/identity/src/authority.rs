@@ -3,7 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use orch_api::tls::{MANAGER_NAME, node_name};
-use orch_core::security::SecretBytes;
 use orch_spec::role::Role;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -114,8 +113,8 @@ impl Authority {
     ///
     /// # Errors
     /// [`AuthorityError::Read`].
-    pub fn read(certificate: &[u8], key: &SecretBytes) -> Result<Self, AuthorityError> {
-        let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key.0.as_slice())).map_err(AuthorityError::Read)?;
+    pub fn read(certificate: &[u8], key: &[u8]) -> Result<Self, AuthorityError> {
+        let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key)).map_err(AuthorityError::Read)?;
         let certificate = CertificateDer::from(certificate.to_vec());
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(AuthorityError::Read)?;
         Ok(Self { certificate, issuer })
@@ -127,8 +126,8 @@ impl Authority {
     }
 
     /// Its private key (PKCS #8).
-    pub fn key(&self) -> SecretBytes {
-        SecretBytes(self.issuer.key().serialize_der())
+    pub fn key(&self) -> Vec<u8> {
+        self.issuer.key().serialize_der()
     }
 
     /// Issues a certificate (DER) for the key of a request. Everything else in the request is ignored.

@@ -2,7 +2,7 @@
 //!
 //! The key is created once and never leaves the host; its certificates are short-lived. [`authority`] issues them, [`certificate`] reads
 //! them, and [`token`] admits a new node. Deliberately absent: the decision who is admitted, which the replicated state makes
-//! ([`orch_core::Security`]).
+//! (`Security` of orch-core).
 #![forbid(unsafe_code)]
 
 mod authorities;

@@ -129,7 +129,7 @@ pub async fn init(host: &Host, control: &Control, request: &InitRequest) -> Resu
         let key = host.peers.identity().key_digest().map_err(|e| failed("make this node's key", &e))?;
         let open = SecurityCommand::Open {
             authority: authority.certificate().to_vec(),
-            key: authority.key(),
+            key: orch_core::security::SecretBytes(authority.key()),
             certificate_life: request.certificate_life,
             first: Candidate { node: node.clone(), key, address: advertise.to_string() },
         };

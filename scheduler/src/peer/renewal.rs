@@ -86,11 +86,11 @@ pub struct Issuer {
 pub fn issuer(control: &Control) -> Result<Issuer, RenewalError> {
     let (authorities, key, life) = control.read(|state| {
         let security = &state.security;
-        let authorities = security.is_open().then(|| Authorities::of(security));
+        let authorities = security.is_open().then(|| authorities_of(security));
         (authorities, security.authority_key.clone(), security.certificate_life)
     });
     let authorities = authorities.ok_or(RenewalError::Closed)?;
-    let authority = Authority::read(&authorities.trusted[0], &key)?;
+    let authority = Authority::read(&authorities.trusted[0], &key.0)?;
     let life = if life == 0 { NODE_LIFE } else { Duration::from_secs(life) };
     Ok(Issuer { authority, authorities, life })
 }
@@ -313,4 +313,16 @@ pub async fn keep(
             }
         }
     }
+}
+
+/// The CAs of the replicated state.
+pub(super) fn authorities_of(security: &orch_core::Security) -> Authorities {
+    let mut all = Authorities::only(&security.authority);
+    if let Some(former) = &security.predecessor {
+        all.links = vec![former.link.clone(), former.certificate.clone()];
+        if former.trusted {
+            all.trusted.push(former.certificate.clone());
+        }
+    }
+    all
 }

@@ -56,7 +56,8 @@ async fn replace(Inject(leader): Inject<Leader>) -> Reply<()> {
     }
     let Issuer { authority, .. } = issuer(control).map_err(|e| failed(&e))?;
     let (next, link) = authority.successor(&cluster, clock::now()).map_err(|e| failed(&e))?;
-    let command = AuthorityCommand::Replace { certificate: next.certificate().to_vec(), key: next.key(), link };
+    let key = orch_core::security::SecretBytes(next.key());
+    let command = AuthorityCommand::Replace { certificate: next.certificate().to_vec(), key, link };
     control.propose(Command::Security(SecurityCommand::Authority(command))).await?;
     Ok(Json(()))
 }

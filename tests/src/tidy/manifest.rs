@@ -356,7 +356,7 @@ mod tests {
         let packages = [
             package("orch-spec", &["serde"]),
             package("orch-core", &["orch-spec"]),
-            package("orch-cluster-backup", &["orch-core"]),
+            package("orch-scheduler", &["orch-core"]),
         ];
         assert_eq!(forbidden_arrows(&packages), Vec::<String>::new());
     }

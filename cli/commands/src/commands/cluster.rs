@@ -34,15 +34,15 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs a `cluster` command.
-pub(super) async fn run(settings: &Settings, command: ClusterCommand) -> Result<Exit> {
+pub(super) async fn run(settings: &Settings, command: ClusterCommand, daemon: orch_launch::Daemon) -> Result<Exit> {
     match command {
         ClusterCommand::Init(args) => init(settings, args).await?,
         ClusterCommand::Join(args) => join(settings, args).await?,
         ClusterCommand::Leave { force } => leave(settings, force).await?,
         ClusterCommand::Recover(args) => quorum::recover(settings, args).await?,
         ClusterCommand::Token(args) => token(settings, args).await?,
-        ClusterCommand::Backup(args) => backup::backup(settings, &args).await?,
-        ClusterCommand::Restore(args) => backup::restore(settings, &args).await?,
+        ClusterCommand::Backup(args) => backup::backup(settings, &args, daemon).await?,
+        ClusterCommand::Restore(args) => backup::restore(settings, &args, daemon).await?,
         ClusterCommand::Info { format } => info(settings, &format).await?,
         ClusterCommand::Ls(list) => {
             let view = connect(settings)?.call(&routes::CLUSTER, [], &()).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use jiff::{SignedDuration, Zoned};
+use jiff::{SignedDuration, ZonedDateTime};
 use orch_api::node::{InterfaceStats, Stats, StatsDetails, Top};
 use orch_api::query::DetailQuery;
 use orch_engine::engine::ProcessInfo;
@@ -100,7 +100,7 @@ fn percent(part: u64, whole: u64) -> String {
 
 /// The time of a start today, or the day of an earlier one.
 fn start(process: &ProcessInfo) -> String {
-    let now = Zoned::now();
+    let now = ZonedDateTime::now();
     let start = now.saturating_sub(SignedDuration::from_millis(age_ms(process).cast_signed()));
     start.strftime(if start.date() == now.date() { "%H:%M" } else { "%b%d" }).to_string()
 }

@@ -1,5 +1,4 @@
 use super::*;
-use crate::Backup;
 
 /// Length of a chunk of the content in the format, bytes.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -89,16 +88,6 @@ fn keys_are_written_as_other_tools_read_them() {
         bech32::encode::<bech32::Bech32>(bech32::Hrp::parse_unchecked("age"), &[0; 32]).expect("it is short");
     for wrong in ["", text, &low_order, &public[..40], &public.replace('z', "y")] {
         assert_eq!(wrong.parse::<PublicKey>(), Err(NoKey), "{wrong}");
-    }
-}
-
-#[test]
-fn backups_of_release_0_1_0_open() {
-    let key: PrivateKey = EXAMPLE_KEY.parse().expect("a key file");
-    let by_key = decrypt(include_bytes!("../../testdata/0.1.0-key.age"), Unlock::Key(&key));
-    for content in [by_key, open(include_bytes!("../../testdata/0.1.0-passphrase.age"))] {
-        let state = Backup::decode(&content.expect("it opens")).expect("a backup").state;
-        assert_eq!((state.cluster.as_str(), state.index), ("06d1b2b6e8798df76cf452267ed7d4a0", 5));
     }
 }
 

@@ -13,12 +13,12 @@ use jiff::tz::TimeZone;
 use orch_api::backup::{BackupSchedule, BackupsView, MadeBackupView};
 use orch_api::clock;
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
-use orch_cluster_backup::Backup;
 use orch_cluster_backup::age::{FORMAT, Lock, PublicKey, encrypt};
 use orch_core::{BackupCommand, Command, MadeBackup, State};
 use orch_identity::write_private;
 use orch_spec::assignment::NodeId;
 
+use crate::backup_content::Backup;
 use crate::control::Control;
 use crate::io_error::IoError;
 use crate::node_name::hostname;
