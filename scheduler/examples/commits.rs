@@ -15,7 +15,7 @@ use bytes::Bytes;
 use orch_core::{Command, NewVolume};
 use orch_scheduler::transport::Transport;
 use orch_scheduler::{Bootstrap, Control, ControlConfig};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 #[derive(Default)]
 struct Switch(Mutex<BTreeMap<NodeId, Control>>);

@@ -20,16 +20,17 @@ use orch_api::cluster::{JoinRequest, PORT};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
 use orch_api::query::SessionQuery;
 use orch_api::routes;
-use orch_api::session::{self, MAX_FRAME, ManagerMessage, SESSION, TABLE_FORMAT};
 use orch_api::tls::node_name;
+use orch_assignment::{
+    Assignment, EncryptionReport, IngressReport, NodeFacts, NodeReport, TaskAssignment, Topic, VolumeReports,
+};
 use orch_identity::{Identity, ManagerAddress};
 use orch_scheduler::peer::link::{Outbox, placed};
 use orch_scheduler::peer::listener::{self, Routers};
 use orch_scheduler::peer::{Host, Lane, Peers, assignments, entry, heartbeat};
-use orch_spec::assignment::{
-    Assignment, DesiredTask, EncryptionReport, IngressReport, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId,
-    TaskState, TaskStatus, Topic, VolumeReports,
-};
+use orch_session::{MAX_FRAME, ManagerMessage, SESSION, TABLE_FORMAT};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -88,16 +89,16 @@ impl Node {
         let query = SessionQuery { number: now_ms(), since: self.assignment.version, format: TABLE_FORMAT, tables };
         let (name, call) = (node_name(&manager.node.0), routes::PEER_SESSION.with([], &query));
         let mut connection = self.peers.upgrade(Lane::Ordinary, &manager.address, &name, call, SESSION).await?;
-        session::write_all(&mut connection, &self.outbox.again()).await?;
+        orch_session::write_all(&mut connection, &self.outbox.again()).await?;
         self.assignment = Assignment { version: self.assignment.version, ..Assignment::default() };
-        while let Some(frame) = session::read_bytes(&mut connection, MAX_FRAME).await? {
+        while let Some(frame) = orch_session::read_bytes(&mut connection, MAX_FRAME).await? {
             self.figures.lock().bytes += size_of::<u32>() + frame.len();
             let has_rows = assignments::is_compressed(&frame) || frame.starts_with(br#"{"rows":"#);
             if has_rows || !self.receive(serde_json::from_slice(&frame)?)? {
                 continue;
             }
             let messages = Vec::from_iter(self.carry_out().into_iter().map(|report| self.outbox.put(report)));
-            session::write_all(&mut connection, &messages).await?;
+            orch_session::write_all(&mut connection, &messages).await?;
         }
         Ok(())
     }

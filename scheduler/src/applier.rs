@@ -7,8 +7,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use orch_assignment::Parts;
 use orch_core::{Changes, Security, State};
-use orch_spec::assignment::{NodeId, Parts};
+use orch_spec::id::NodeId;
 use tokio::sync::watch;
 
 use crate::dispatcher::Dispatcher;

@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use orch_api::clock::now_ms;
 use orch_api::error::chain;
+use orch_assignment::KeyedChain;
 use orch_certificate::acme::{self, Failure};
 use orch_certificate::{Certificate, local};
 use orch_core::{AcmeAccount, Command, IngressCommand, IngressSettings, IssuedCertificate, State};
-use orch_spec::assignment::KeyedChain;
 use orch_spec::ingress::host;
 use orch_spec::model::ContentBytes;
 use tokio::sync::Mutex;

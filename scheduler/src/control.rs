@@ -9,8 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use orch_api::clock::now_ms;
 use orch_api::quorum::LogPosition;
+use orch_assignment::{Assembler, Assignment, Parts};
 use orch_core::{Answer, Command, Entry, State};
-use orch_spec::assignment::{Assembler, Assignment, NodeId, Parts};
+use orch_spec::id::NodeId;
 use orch_spec::request::Goal;
 use tokio::sync::{Semaphore, oneshot, watch};
 

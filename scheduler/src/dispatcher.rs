@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use orch_assignment::Parts;
 use orch_core::{Assignments, Changes, NodeState, State};
-use orch_spec::assignment::{NodeId, Parts};
+use orch_spec::id::NodeId;
 use tokio::sync::watch;
 
 use crate::pace::{Rounds, round_interval};

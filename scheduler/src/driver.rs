@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use orch_api::error::chain;
 use orch_core::Answer;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
 

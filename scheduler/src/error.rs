@@ -1,7 +1,7 @@
 //! Errors of the control plane.
 
 use orch_core::Refusal;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::log::LogError;
 use crate::replica::{Contradiction, Failure, OpenError};

@@ -2,9 +2,9 @@
 
 use orch_api::clock::now_ms;
 use orch_api::ingress::{CertificateState, CertificateView, IngressView, RouteView};
+use orch_assignment::NodeFacts;
 use orch_certificate::Certificate;
 use orch_core::{HostCertificate, NodeState, ServedRoute, State};
-use orch_spec::assignment::NodeFacts;
 use orch_spec::ingress::{KEY, Password, Tls, host, image_port, users};
 
 fn time(milliseconds: u64) -> String {

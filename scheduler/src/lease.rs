@@ -11,7 +11,7 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use orch_api::lease::LeaseGrant;
 use orch_core::State;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use parking_lot::Mutex;
 
 /// An older confirmation renews nothing: the manager has lost its majority, and nodes must look for another leader.

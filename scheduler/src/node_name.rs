@@ -2,7 +2,7 @@
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::State;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 /// A node's host name; its id until it has reported one.
 pub(crate) fn hostname(state: &State, node: &NodeId) -> String {

@@ -2,7 +2,7 @@
 
 use orch_core::security::Member as SecurityMember;
 use orch_core::{Member, MemberRole, NodeRole, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 
 use crate::replica::recovery::continued_index;

@@ -1,6 +1,6 @@
 //! Makes one manager the only voter when the majority of the managers is lost.
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::disk::Disk;
 use crate::error::StartError;

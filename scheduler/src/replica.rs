@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use orch_core::{Member, MemberChange, Members, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use raft::{Config, RawNode, Ready, SnapshotStatus, StateRole};
 

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use orch_api::control::NodeLink;
 use orch_api::error::chain;
 use orch_api::lease::LeaseRenewal;
+use orch_assignment::NodeReport;
 use orch_core::{Command, ReportOrder};
-use orch_spec::assignment::{NodeId, NodeReport, TaskId, TaskStatus};
+use orch_session::NodeLink;
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::TaskStatus;
 use tokio::sync::{mpsc, watch};
 
 use crate::control::Control;
@@ -98,7 +100,7 @@ fn is_step(old: &TaskStatus, new: &TaskStatus) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use orch_spec::assignment::TaskState;
+    use orch_spec::task::TaskState;
 
     fn status(task: &str, state: TaskState, started_at: Option<u64>) -> TaskStatus {
         TaskStatus { task: task.into(), state, started_at, ..TaskStatus::default() }
@@ -126,8 +128,7 @@ mod tests {
         let applied = |version| NodeReport::Applied { version };
         let merged = merge(vec![tasks(&["a"]), applied(1), tasks(&["b"]), applied(2), applied(3)]);
         assert_eq!(merged, [tasks(&["a", "b"]), applied(3)]);
-        let proxy =
-            |version| NodeReport::Ingress(orch_spec::assignment::IngressReport { version, ..Default::default() });
+        let proxy = |version| NodeReport::Ingress(orch_assignment::IngressReport { version, ..Default::default() });
         assert_eq!(merge(vec![tasks(&["a"]), proxy(1), tasks(&["b"]), proxy(2)]), [tasks(&["a", "b"]), proxy(2)]);
     }
 

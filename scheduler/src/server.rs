@@ -48,7 +48,7 @@ use orch_core::{
     Act, Action, Answer, ApplyStack, AttachTask, Command, DetachTask, Down, NetworkDefinition, NewNetwork, NewVolume,
     ReserveAddress, RunOneOff, Scale, SetTaskDesired, State, Task,
 };
-use orch_spec::assignment::{NetworkName, NodeId, TaskId};
+use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{IpamPool, ServiceSpec, StackSpec};
 
 use self::image::{MissingImage, Resolved};

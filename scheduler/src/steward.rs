@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use orch_core::{Command, NodeState, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::control::Control;
 use crate::error::ProposeError;

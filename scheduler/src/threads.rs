@@ -8,8 +8,9 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use orch_api::histogram::Histogram;
 use orch_api::quorum::LogPosition;
+use orch_assignment::Parts;
 use orch_core::{Answer, Members, State};
-use orch_spec::assignment::{NodeId, Parts};
+use orch_spec::id::NodeId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 

@@ -4,7 +4,7 @@
 //! certificate, and the replica compares that with the message.
 
 use bytes::Bytes;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 /// Largest message, bytes: larger ones are sent in parts.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;

@@ -1,9 +1,10 @@
 //! Published ports that a node does not forward, because another program of its host uses them.
 
+use orch_assignment::UNPUBLISHED_SEPARATOR;
 use orch_core::{MeshPort, Node, NodeState, Service, State};
-use orch_spec::assignment::{NodeId, UNPUBLISHED_SEPARATOR};
+use orch_spec::id::NodeId;
 
-/// What a node reports about itself; see [`NodeReport::Underlay`](orch_spec::assignment::NodeReport::Underlay).
+/// What a node reports about itself; see [`NodeReport::Underlay`](orch_assignment::NodeReport::Underlay).
 pub(crate) fn of_node<'n>(id: &NodeId, node: &'n Node) -> impl Iterator<Item = &'n str> {
     let own = node.underlay.get(id).filter(|_| node.state == NodeState::Ready);
     own.into_iter().flat_map(|text| text.split(UNPUBLISHED_SEPARATOR))

@@ -1,6 +1,6 @@
 //! States, IDs and times as listings show them.
 
-use orch_spec::assignment::TaskState;
+use orch_spec::task::TaskState;
 
 /// Name of a state, as in JSON.
 pub(crate) fn state_name(state: TaskState) -> String {

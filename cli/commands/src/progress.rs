@@ -10,7 +10,7 @@ use orch_api::control::{
     NetworkView, ServiceView, StackChange, StackView, TaskView, UpdateState, VolumeView, WaitView,
 };
 use orch_api::service::UpdateView;
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use writer::Phase;
 pub(crate) use writer::{ProgressWriter, Step};

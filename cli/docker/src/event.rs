@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use jiff::Timestamp;
 use orch_api::node::{ContainerEvent, ContainerView, EventQuery};
 use orch_api::routes;
-use orch_spec::assignment::Health;
+use orch_spec::task::Health;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;

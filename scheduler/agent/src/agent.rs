@@ -4,17 +4,17 @@ mod image_source;
 
 use std::sync::Arc;
 
-use orch_api::control::NodeLink;
 use orch_api::exposition::Exposition;
 use orch_api::histogram::Histogram;
 use orch_api::image::NamedImage;
 use orch_api::plane::ControlPlane;
+use orch_assignment::NodeFacts;
 use orch_engine::engine::{Engine, EngineConfig, EngineError};
 use orch_netd::dns::handover::Inherited;
 use orch_netd::dns::{Dns, DnsConfig};
 use orch_netd::{Netd, NetdConfig};
 use orch_registry::Registries;
-use orch_spec::assignment::NodeFacts;
+use orch_session::NodeLink;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use orch_spec::assignment::DesiredTask;
 use orch_spec::model::{RestartPolicy, ServiceSpec};
+use orch_spec::task::DesiredTask;
 
 use crate::record::Records;
 use crate::state::State;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 /// The group of standalone containers. Its shim keeps running as long as the agent, ready for the next container.
 pub const LOCAL_GROUP: &str = "containers";

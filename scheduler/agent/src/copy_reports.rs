@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::{Assignment, NodeReport, VolumeReports};
+use orch_assignment::{Assignment, NodeReport, VolumeReports};
 use orch_stamp::LocalCopy;
 
 /// The named volumes whose files are in the data directory.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::inspect::{ContainerDetails, HealthDetails, ProbeView, StartTimes};
+use orch_assignment::TaskNetwork;
 use orch_engine::engine::ContainerInfo;
-use orch_spec::assignment::{TaskId, TaskNetwork};
+use orch_spec::id::TaskId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};

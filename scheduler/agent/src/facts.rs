@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use orch_api::unenforced::CONTROLLERS;
+use orch_assignment::{NodeFacts, device_labels};
 use orch_engine::cdi::Registry;
-use orch_spec::assignment::{NodeFacts, device_labels};
 
 use crate::Shared;
 use crate::network::cluster;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::image::Healthcheck;
-use orch_spec::assignment::{Health, TaskId};
+use orch_spec::id::TaskId;
+use orch_spec::task::Health;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use orch_assignment::TaskAssignment;
 use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::container::merge::parse_signal;
 use orch_engine::engine::{EngineError, ExecOptions};
-use orch_spec::assignment::{DesiredTask, TaskAssignment, TaskId};
+use orch_spec::id::TaskId;
 use orch_spec::model::HookSpec;
+use orch_spec::task::DesiredTask;
 
 use crate::probe::{finish, read_output};
 use crate::task::has_start_hooks;

@@ -8,9 +8,10 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use orch_assignment::{IngressAssignment, IngressReport, NodeReport};
 use orch_engine::image::ImageConfig;
 use orch_ingress::Proxy;
-use orch_spec::assignment::{IngressAssignment, IngressReport, NodeReport, TaskId};
+use orch_spec::id::TaskId;
 use tokio::net::unix::pipe::Receiver;
 use tokio::sync::mpsc;
 

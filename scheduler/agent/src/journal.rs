@@ -6,7 +6,7 @@ use std::sync::Arc;
 use orch_api::node::ContainerEvent;
 use orch_engine::config::{ContainerConfig, ContainerId};
 use orch_engine::engine::{Event, EventKind};
-use orch_spec::assignment::Health;
+use orch_spec::task::Health;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use orch_api::lease::{Lease, LeaseRenewal};
+use orch_assignment::TaskAssignment;
 use orch_engine::lease::{HostLease, boot_time_ms};
-use orch_spec::assignment::TaskAssignment;
 use tokio::sync::watch;
 
 use crate::{Shared, chain};

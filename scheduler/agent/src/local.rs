@@ -6,14 +6,14 @@ use std::sync::Arc;
 use orch_api::control::{AddressRequest, NetworkConnect};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{ContainerRequest, Created};
+use orch_assignment::{EndpointAssignment, TaskAssignment, TaskNetwork};
 use orch_engine::config::ContainerId;
 use orch_engine::holds::{Hold, Holder};
 use orch_engine::image::{Image, ImageError};
 use orch_engine::volume::FileSystem;
-use orch_spec::assignment::{
-    DesiredTask, EndpointAssignment, NetworkName, PortAssignment, TaskAssignment, TaskId, TaskNetwork,
-};
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::model::{ExposeSpec, MountSource, NamespaceMode, NetworkMode, PortSpec, ServiceSpec};
+use orch_spec::task::{DesiredTask, PortAssignment};
 
 use crate::image::fetch::fetch_named;
 use crate::random::random_id;

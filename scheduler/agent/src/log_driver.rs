@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::exposition::{Exposition, Kind, Labels};
+use orch_assignment::{NodeReport, TaskAssignment, VolumeReports};
 use orch_engine::config::{ContainerConfig, ContainerId};
 use orch_engine::engine::ContainerInfo;
 use orch_logging::DriverError;
-use orch_spec::assignment::{NodeReport, TaskAssignment, VolumeReports};
 use orch_spec::log_driver::{CONTENT_OPTIONS, Origin};
 use orch_spec::model::LoggingSpec;
 use serde::Deserialize;

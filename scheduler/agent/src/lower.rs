@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use orch_assignment::{TaskAssignment, TaskNetwork};
 use orch_engine::config::{
     AppArmor, BlkioLimit, ContainerConfig, ContainerId, ContainerLease, Device, InjectedFile, Logging, Mount,
     MountKind, Namespaces, NetworkNs, ProcessConfig, Resources, Seccomp, Share, UserNamespace,
@@ -12,7 +13,7 @@ use orch_engine::container::merge::{ContainerRequest, MergeError, Merged, merge}
 use orch_engine::image::{Healthcheck, ImageConfig};
 use orch_engine::privilege::Privilege;
 use orch_engine::volume::is_generated_name;
-use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork};
+use orch_spec::id::TaskId;
 use orch_spec::model::{HealthTest, LoggingSpec, MountSource, NamespaceMode, NoDevice, SeccompProfile, ServiceSpec};
 use orch_spec::ready::Ready;
 use orch_spec::swarm;
@@ -490,7 +491,7 @@ fn bind(source: PathBuf) -> MountKind {
 pub fn anonymous_volume(task: &TaskAssignment, target: &str) -> String {
     let fresh = task.one_off || task.stack.is_empty() || task.renew_anonymous_volumes;
     let owner = if fresh { Some(&task.id) } else { task.anonymous_volumes_of.as_ref() };
-    orch_spec::assignment::anonymous_volume(owner, &task.stack, &task.service, task.slot, target)
+    orch_spec::task::anonymous_volume(owner, &task.stack, &task.service, task.slot, target)
 }
 
 /// Whether [`anonymous_volume`] may have made this name.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_engine::config::ContainerId;
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 
 use crate::{Shared, now_ms};
 

@@ -7,8 +7,9 @@ use orch_engine::config::{ContainerId, MountKind};
 use orch_engine::container::Phase;
 use orch_engine::engine::{ContainerInfo, Engine};
 use orch_netd::Netd;
-use orch_spec::assignment::{DesiredTask, Health, NetworkName, TaskId};
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::ready::Ready;
+use orch_spec::task::{DesiredTask, Health};
 use serde::Deserialize;
 
 use crate::health::Probe;

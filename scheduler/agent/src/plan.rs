@@ -7,11 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use orch_api::lease::Lease;
+use orch_assignment::{Assignment, NetworkAssignment, TaskAssignment, TaskNetwork, VolumeAssignment};
 use orch_netd::Prefix;
-use orch_spec::assignment::{
-    Assignment, DesiredTask, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork, TaskState,
-    VolumeAssignment,
-};
+use orch_spec::id::{NetworkName, TaskId};
+use orch_spec::task::{DesiredTask, TaskState};
 use orch_stamp::LocalCopy;
 
 use crate::copy_reports::Copies;

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orch_api::control::NodeLink;
 use orch_engine::config::ContainerId;
 use orch_engine::engine::EventKind;
 use orch_engine::lease::boot_time_ms;
-use orch_spec::assignment::{Health, TaskId};
+use orch_session::NodeLink;
+use orch_spec::id::TaskId;
 use orch_spec::ready::Ready;
+use orch_spec::task::Health;
 use tokio::sync::Semaphore;
 
 use crate::health::{self, Course, Probe};

@@ -9,8 +9,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use orch_assignment::TaskAssignment;
 use orch_engine::duplicate::{self, Content};
-use orch_spec::assignment::{TaskAssignment, TaskId};
+use orch_spec::id::TaskId;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -7,7 +7,7 @@ use orch_engine::config::ContainerId;
 use orch_engine::engine::Engine;
 use orch_engine::logs::entry::LogLine;
 use orch_engine::logs::reader::LogQuery;
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use parking_lot::Mutex;
 
 /// Containers whose lines are kept: more than an update usually starts on one node at a time.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orch_spec::assignment::NodeReport;
+use orch_assignment::NodeReport;
 use tokio::sync::mpsc;
 
 use crate::network::underlay;

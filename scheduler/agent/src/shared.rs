@@ -18,7 +18,7 @@ use orch_api::plane::ControlPlane;
 use orch_engine::engine::Engine;
 use orch_netd::Netd;
 use orch_netd::dns::Dns;
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

@@ -9,11 +9,13 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_assignment::TaskAssignment;
 use orch_engine::config::ContainerId;
 use orch_netd::SandboxId;
 use orch_netd::idle::SynFilter;
-use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId};
+use orch_spec::id::TaskId;
 use orch_spec::ready::Ready;
+use orch_spec::task::{DesiredTask, Health};
 use parking_lot::Mutex;
 use tokio::net::unix::pipe::Receiver;
 use tokio::sync::Notify;

@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use orch_assignment::{Assignment, NetworkAssignment, OverlayAssignment, TaskAssignment};
 use orch_engine::config::ContainerId;
-use orch_spec::assignment::{
-    Assignment, DesiredTask, NetworkAssignment, NetworkName, OverlayAssignment, TaskAssignment, TaskId, TaskState,
-    TaskStatus,
-};
+use orch_spec::id::{NetworkName, TaskId};
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 
 use crate::backoff::Backoff;
 use crate::plan::{NodePlan, Observed, Operation, Resource, awaited_by, plan, resources};
@@ -259,7 +258,7 @@ impl State {
                 let why = failure.unwrap_or(&volume.problem);
                 if !why.is_empty() {
                     (status.state, status.note) = (TaskState::Preparing, why.clone());
-                    status.reason = Some(orch_spec::assignment::StatusReason::AwaitsVolume);
+                    status.reason = Some(orch_spec::task::StatusReason::AwaitsVolume);
                 }
             }
             if self.reported.get(&task.id) != Some(&status) {

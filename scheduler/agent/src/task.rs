@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_assignment::TaskAssignment;
 use orch_engine::config::ContainerId;
-use orch_spec::assignment::{
-    DesiredTask, Health, NetworkName, PublishedPort, TaskAssignment, TaskId, TaskState, TaskStatus,
-};
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::model::{Duration, EffectiveRestart, RestartCondition};
+use orch_spec::task::{DesiredTask, Health, PublishedPort, TaskState, TaskStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::retry_delay::retry_delay;
@@ -431,7 +431,7 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         error_code: error.map(|e| e.code),
         reason: error
             .filter(|e| e.reason == Some(orch_api::error::Reason::PortInUse))
-            .map(|_| orch_spec::assignment::StatusReason::PortInUse),
+            .map(|_| orch_spec::task::StatusReason::PortInUse),
         again: wanted
             && state == TaskState::Failed
             && match container.filter(|it| it.state == ContainerState::Exited) {

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use orch_assignment::{EndpointAssignment, TaskAssignment, TaskNetwork};
 use orch_engine::config::NetworkNs;
 use orch_engine::container::Phase;
 use orch_engine::engine::ContainerInfo;
 use orch_netd::{EndpointConfig, PublishedPort, Sandbox};
-use orch_spec::assignment::{
-    DesiredTask, EndpointAssignment, NetworkName, PortAssignment, TaskAssignment, TaskId, TaskNetwork,
-};
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::model::ServiceSpec;
+use orch_spec::task::{DesiredTask, PortAssignment};
 
 use crate::chain;
 use crate::lower::label;

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_api::node::{Addresses, ContainerView};
+use orch_assignment::{TaskAssignment, TaskNetwork};
 use orch_engine::config::MountKind;
 use orch_engine::engine::ContainerInfo;
-use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork, TaskState};
+use orch_spec::id::TaskId;
+use orch_spec::task::TaskState;
 use serde::Deserialize;
 
 use crate::lower::{CallerData, label};
@@ -39,7 +41,7 @@ pub(crate) fn one(shared: &Arc<Shared>, info: &ContainerInfo) -> ContainerView {
     let seen = state.observed.tasks.get(&task_id);
     let status = match task {
         Some(task) => status(task, seen, now_ms()),
-        None => orch_spec::assignment::TaskStatus {
+        None => orch_spec::task::TaskStatus {
             state: bare_state(info),
             exit_code: info.state.exit_code,
             oom_killed: info.state.oom_killed,

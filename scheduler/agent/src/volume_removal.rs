@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::Pruned;
+use orch_assignment::{Assignment, VolumeReports};
 use orch_engine::holds::Holder;
 use orch_engine::volume::{Removal, VolumeError};
-use orch_spec::assignment::{Assignment, VolumeReports};
 
 use crate::refusal::volume_detail;
 use crate::{Shared, copies};
@@ -148,8 +148,8 @@ async fn wait_until(shared: &Shared, is_reached: impl Fn() -> bool) {
 
 #[cfg(test)]
 mod tests {
+    use orch_assignment::VolumeAssignment;
     use orch_engine::holds::Reason;
-    use orch_spec::assignment::VolumeAssignment;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Changes of a deployed stack, and what becomes of a request.
 
-use orch_spec::assignment::Holder;
+use orch_spec::Holder;
 use orch_spec::request::{Change, Goal, RequestResult};
 use serde::{Deserialize, Serialize};
 

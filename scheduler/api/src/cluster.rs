@@ -364,7 +364,7 @@ pub struct Admission {
 pub struct CertificateRequest {
     /// Request (PKCS #10, base 64), signed by the key that the cluster knows.
     pub request: String,
-    /// The generation of the CA of the sender's present certificate; see [`crate::session::AuthorityPhase`].
+    /// The generation of the CA of the sender's present certificate; see [`AuthorityPhase`].
     #[serde(default)]
     pub generation: Option<u32>,
 }
@@ -410,4 +410,16 @@ pub struct Readmission {
     pub manager_number: u64,
     /// The cluster's id.
     pub cluster: String,
+}
+
+/// The phase of the certificate authority's replacement, as a node's certificates show it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthorityPhase {
+    /// How often the CA was replaced.
+    pub generation: u32,
+    /// Whether the former CA is trusted, too.
+    pub trusts_former: bool,
+    /// Whether the managers wait for the node to confirm its new certificate.
+    #[serde(default)]
+    pub pending: bool,
 }

@@ -1,7 +1,6 @@
-//! Requests and answers of the control plane, and the link between it and one node.
+//! Requests and answers of the control plane.
 //!
-//! Everything here is JSON under `/v1` (the routes are in [`crate::routes`]), but [`NodeLink`], which is how the agent of the same
-//! process is attached.
+//! Everything here is JSON under `/v1` (the routes are in [`crate::routes`]).
 //!
 //! An error is an [`ErrorBody`](crate::error::ErrorBody) whose `code` decides the status.
 
@@ -14,28 +13,15 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use orch_spec::assignment::{Assignment, DesiredTask, NodeReport, PortAssignment, TaskState, TaskStatus};
 use orch_spec::model::{ServiceSpec, StackSpec};
+use orch_spec::task::{DesiredTask, PortAssignment, TaskState, TaskStatus};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
 
 use crate::job::JobView;
-use crate::lease::LeaseRenewal;
 pub use network::{AddressRequest, AddressResponse, NetworkConnect, NetworkCreate, NetworkView};
 pub use orch_spec::request::{Action, Goal, UpOptions};
 pub use state::{NodeState, UpdateState};
 pub use volume::{FailoverView, ReplicaView, VolumeCreate, VolumeMoveView, VolumeView};
-
-/// The connection of one node to the control plane, within one process. Dropping it disconnects the node.
-#[derive(Debug)]
-pub struct NodeLink {
-    /// The node's desired state; the newest one only, so a slow reader skips outdated ones.
-    pub assignments: watch::Receiver<Arc<Assignment>>,
-    /// The node's reports. Bounded: a sender that is faster than the log waits.
-    pub reports: mpsc::Sender<NodeReport>,
-    /// The last renewal of the node's leases; `None` before the first one.
-    pub leases: watch::Receiver<Option<LeaseRenewal>>,
-}
 
 /// Finds out which images a host holds, so that the control plane plans with image ids and never with tags.
 pub trait ImageResolver: Send + Sync + 'static {

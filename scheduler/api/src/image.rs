@@ -1,6 +1,6 @@
 //! Images on their way between hosts.
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{ByteStream, Client, ClientError};

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_spec::assignment::Health;
 use orch_spec::model::{EffectiveRestart, ServiceSpec};
+use orch_spec::task::Health;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 

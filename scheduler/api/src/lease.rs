@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct LeaseGrant {
     /// How long ago a majority has confirmed that it leads, milliseconds. A later leader may have been elected since.
     pub age_ms: u64,
-    /// The renewal needs an assignment with at least this [`lease_removed_at`](orch_spec::assignment::Assignment::lease_removed_at).
+    /// The renewal needs an assignment with at least this `lease_removed_at`.
     pub removed_at: u64,
 }
 

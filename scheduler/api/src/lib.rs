@@ -42,7 +42,6 @@ pub mod routes;
 #[cfg(test)]
 mod schema;
 pub mod service;
-pub mod session;
 pub mod snapshot;
 pub mod status;
 pub mod stream;

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_spec::assignment::{Health, Holder, PublishedPort, StandaloneOptions, TaskState};
+use orch_spec::Holder;
 use orch_spec::model::ServiceSpec;
+use orch_spec::task::{Health, PublishedPort, StandaloneOptions, TaskState};
 use serde::{Deserialize, Serialize};
 
 /// Request to create a standalone container. The service's `image`, `command`, … say what; the keys about replicas and

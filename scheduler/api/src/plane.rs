@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
-use orch_spec::assignment;
 
 use crate::client::Lines;
 use crate::control::{AddressRequest, AddressResponse};
@@ -34,7 +33,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn image_named(&self, name: String) -> BoxFuture<'_, Option<NamedImage>>;
 
     /// Ids and names of the images that services may need later, each with its holder. A worker asks a manager.
-    fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, assignment::Holder)>, ErrorDetail>>;
+    fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, orch_spec::Holder)>, ErrorDetail>>;
 
     /// The images that this node keeps in case another one is lost. Returns when they differ from `known`: never on a worker.
     fn spare_images(&self, known: SpareImages) -> BoxFuture<'_, SpareImages>;
@@ -43,7 +42,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn uncreated_volumes(&self) -> Vec<String>;
 
     /// Removes a volume of this node with its record, or returns what holds it. A worker removes none.
-    fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<assignment::Holder>, ErrorDetail>>;
+    fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<orch_spec::Holder>, ErrorDetail>>;
 
     /// The rules for signatures, with one that was added a moment ago; `None` on a worker to which no manager tells them.
     fn trust_rules(&self) -> BoxFuture<'_, Option<TrustRules>>;

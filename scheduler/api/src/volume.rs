@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use orch_spec::assignment::anonymous_volume;
 use orch_spec::model::{MountSource, StackSpec};
+use orch_spec::task::anonymous_volume;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

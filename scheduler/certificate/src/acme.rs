@@ -13,7 +13,7 @@ use instant_acme::{
     AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error, ExternalAccountKey,
     HttpClient, Identifier, Key, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use orch_spec::assignment::KeyedChain;
+use orch_assignment::KeyedChain;
 use reqwest::Url;
 use reqwest::dns::Resolve;
 use rustls::RootCertStore;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use orch_spec::assignment::KeyedChain;
+use orch_assignment::KeyedChain;
 use orch_spec::model::ContentBytes;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};

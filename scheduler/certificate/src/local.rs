@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use orch_spec::assignment::KeyedChain;
+use orch_assignment::KeyedChain;
 use orch_spec::ingress::host::LOCAL_DOMAINS;
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType, ExtendedKeyUsagePurpose,

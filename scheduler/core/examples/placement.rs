@@ -9,15 +9,17 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use orch_assignment::{NodeFacts, NodeReport};
 use orch_core::{
     ApplyStack, CHECKSUM_INTERVAL, ClusterSettings, Command, Entry, Member, MemberRole, Members, State, UpOptions,
     UpdateNode, UpdateService,
 };
-use orch_spec::assignment::{NodeFacts, NodeId, NodeReport, TaskId, TaskState, TaskStatus};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{
     Constraint, DeployResources, DeploySpec, NanoCpus, NetworkMode, PlacementSpec, ResourceReservations, ServiceSpec,
     StackSpec,
 };
+use orch_spec::task::{TaskState, TaskStatus};
 
 /// Tasks per stack, at most the state machine's limit for one service.
 const TASKS_PER_STACK: usize = 10_000;

@@ -10,7 +10,7 @@ mod routes;
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::NetworkName;
+use orch_spec::id::NetworkName;
 
 pub(crate) use protection::check_inner_ranges;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{NetworkName, TaskId};
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::request::Effect;
 
 use crate::admit::{Admitted, Origin, admit};

@@ -7,9 +7,9 @@ mod task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{
-    Assignment, DesiredTask, NodeId, Parts, TaskAssignment, Topic, VolumeAssignment, VolumeReports,
-};
+use orch_assignment::{Assignment, Parts, TaskAssignment, Topic, VolumeAssignment, VolumeReports};
+use orch_spec::id::NodeId;
+use orch_spec::task::DesiredTask;
 
 use self::names::StackNames;
 use self::networks::Networks;

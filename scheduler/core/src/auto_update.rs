@@ -8,7 +8,7 @@ use crate::plan;
 use crate::state::{
     AutoUpdateCommand, AutoUpdateStep, AutoUpdates, Former, RolloutState, Service, Stack, State, TaggedImage,
 };
-use orch_spec::assignment::DesiredTask;
+use orch_spec::task::DesiredTask;
 
 /// The initiator of its events.
 pub(crate) const INITIATOR: &str = "auto-update";

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, Health, TaskId, TaskState};
+use orch_spec::id::TaskId;
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use crate::state::{NodeState, State, Task, Wait, state_word};
 

@@ -5,7 +5,7 @@
 
 use std::ops::Bound;
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use serde::Serialize;
 
 use crate::identity::id_prefix;

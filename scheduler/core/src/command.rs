@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, NodeReport, TaskId, TaskStatus};
+use orch_assignment::NodeReport;
+use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec, VolumeSpec};
 pub use orch_spec::request::{Action, UpOptions};
 use orch_spec::request::{Change, Goal};
+use orch_spec::task::{DesiredTask, TaskStatus};
 use serde::{Deserialize, Serialize};
 
 pub use self::data::{DataCommand, Naming, RestoreStack, RestoreTarget};

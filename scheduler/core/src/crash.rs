@@ -1,6 +1,7 @@
 //! Records the exits of a task that no user has asked for. A status has only the last one, and only until the next start.
 
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState, TaskStatus};
+use orch_spec::id::TaskId;
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 
 use crate::rules;
 use crate::state::{Crash, State, Task};

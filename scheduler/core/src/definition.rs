@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::FileAssignment;
+use orch_assignment::FileAssignment;
 use orch_spec::model::{
     FileObjectSpec, GrantSpec, MountSource, NetworkAttachment, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
     VolumeSpec,

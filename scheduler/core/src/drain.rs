@@ -1,6 +1,6 @@
 //! What a drain or another change of a node does to tasks, before anyone makes it.
 
-use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 
 use crate::command::{Command, Entry, UpdateNode};
 use crate::job;

@@ -2,9 +2,9 @@
 //!
 //! Each step waits until all nodes that are not down have confirmed the one before. A node that returns gets the present step.
 
-use orch_spec::assignment::{
-    ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeFacts, NodeId, NodeKeys, Row,
-};
+use orch_assignment::{EncryptionAssignment, EncryptionReport, EncryptionStep, NodeFacts, NodeKeys, Row};
+use orch_spec::id::NodeId;
+use orch_spec::network_option::ENCRYPTION_PORT;
 
 use crate::error::ProtectionFault;
 use crate::operation::{Changes, Moment};

@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_spec::assignment::{
-    Backend, DesiredTask, EndpointAssignment, Health, MeshAssignment, MeshPeer, MeshPortAssignment, NetworkName,
-    NodeId, OverlayAssignment, OwnTarget, RemoteEndpoint, Row, ServiceAssignment, TaskId, TaskState, Topic,
+use orch_assignment::{
+    Backend, EndpointAssignment, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OwnTarget,
+    RemoteEndpoint, Row, ServiceAssignment, Topic,
 };
+use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{EndpointMode, ServiceSpec};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use crate::identity;
 use crate::state::{MeshPort, Network, Node, NodeState, Reservation, Serving, State, Task};

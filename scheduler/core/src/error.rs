@@ -11,7 +11,7 @@ pub use self::release::ReleaseFault;
 pub use self::unmet::Unmet;
 use std::net::IpAddr;
 
-use orch_spec::assignment::NetworkName;
+use orch_spec::id::NetworkName;
 use orch_spec::request::SelectionFault;
 
 use crate::state::{MemberRefusal, SecurityFault};

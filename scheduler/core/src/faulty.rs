@@ -5,7 +5,8 @@
 //! another node, or if the node fails several services that fail nowhere else; and not as long as a second node counts as faulty for the
 //! service. All times are log times, and all lists are bounded.
 
-use orch_spec::assignment::{NodeId, TaskId, TaskState, TaskStatus};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::{TaskState, TaskStatus};
 
 use crate::operation::Moment;
 use crate::state::{Node, State, Task};

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, Health, NodeFacts, TaskState};
+use orch_assignment::NodeFacts;
 use orch_spec::model::DependencyCondition;
 use orch_spec::ready;
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use crate::availability::{self, DoubtfulSlots, Unavailable};
 use crate::rules;

@@ -6,7 +6,9 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{Holder, NodeFacts, NodeId, TaskId};
+use orch_assignment::NodeFacts;
+use orch_spec::Holder;
+use orch_spec::id::{NodeId, TaskId};
 
 use crate::rules;
 use crate::state::{

@@ -1,6 +1,6 @@
 //! Ids and digests that are the same on every replica.
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use sha2::{Digest, Sha256};
 
 /// Base 32, lower case, in the order of the digits' values (RFC 4648 §7).

@@ -5,12 +5,12 @@ use std::mem::discriminant;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use orch_spec::assignment::{
-    Backend, DesiredTask, IngressAssignment, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend, RouteKey, Row,
-    TaskState,
+use orch_assignment::{
+    Backend, IngressAssignment, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend, RouteKey, Row,
 };
 use orch_spec::ingress::{Route, Tls, host, image_port};
 use orch_spec::model::{ContentBytes, NetworkMode};
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::error::{Clash, Missing, Refusal};
 use crate::operation::{Changes, Moment};

@@ -1,6 +1,6 @@
 //! Who asked for a change. Events and updates name them.
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::command::{Command, Entry};
 use crate::rules;
@@ -67,7 +67,7 @@ impl State {
 mod tests {
     use std::collections::BTreeSet;
 
-    use orch_spec::assignment::{NodeFacts, NodeReport};
+    use orch_assignment::{NodeFacts, NodeReport};
     use orch_spec::role::Role;
 
     use super::*;

@@ -3,8 +3,8 @@
 //! A task of a job that has ended never starts again: its exit code and log stay, its resources are free, and another run gets a new task.
 //! With `max_concurrent`, tasks wait for their turn without a node or container.
 
-use orch_spec::assignment::{TaskState, TaskStatus};
 use orch_spec::model::ServiceSpec;
+use orch_spec::task::{TaskState, TaskStatus};
 
 use crate::rules;
 use crate::state::{State, Task, Wait};

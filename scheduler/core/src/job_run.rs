@@ -1,6 +1,7 @@
 //! Runs of jobs: their deadline and result, and how many are kept.
 
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::id::TaskId;
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::admit::admit_continuation;
 use crate::command::Down;

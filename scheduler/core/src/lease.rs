@@ -6,7 +6,7 @@
 //! The log decides who may run the task: while the log says that a node is down, no leader renews its lease. The leader measures how long the
 //! last renewal is ago and records that here. It stays true until the log says that the node is back, with any leader.
 
-use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::ServiceSpec;
 
 use crate::error::{Missing, Refusal};
@@ -48,7 +48,7 @@ impl State {
         self.is_cluster() && self.revisions.values().any(|revision| revision.lease_ms.is_some())
     }
 
-    /// Whether the leader may renew the leases of a node. Returns [`Assignment::lease_removed_at`](orch_spec::assignment::Assignment) of the
+    /// Whether the leader may renew the leases of a node. Returns [`Assignment::lease_removed_at`](orch_assignment::Assignment) of the
     /// oldest assignment with which the node may use them: an older one has tasks that may run elsewhere by now.
     pub fn renewable_lease(&self, node: &NodeId) -> Option<u64> {
         let node = self.nodes.get(node).filter(|node| node.observed != NodeState::Down)?;

@@ -1,6 +1,6 @@
 //! What the tunnels between nodes leave of their MTU.
 
-use orch_spec::assignment::NodeFacts;
+use orch_assignment::NodeFacts;
 
 use crate::state::{Network, Node, NodeState, State};
 

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{NetworkName, NodeFacts, NodeId, TaskId};
+use orch_assignment::NodeFacts;
+use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::role::Role;
 
 use crate::command::UpdateNode;

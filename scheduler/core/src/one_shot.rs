@@ -2,8 +2,8 @@
 //!
 //! A *tool* is such a service with a profile. It may reset data, so only a user's request runs it.
 
-use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{RestartCondition, ServiceSpec};
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::prospect::Prospect;
 use crate::state::{Release, Revision, Service, Stack, StackSnapshot, State, Task};

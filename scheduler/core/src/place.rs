@@ -9,8 +9,9 @@ mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{NodeId, PortAssignment, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::ServiceSpec;
+use orch_spec::task::PortAssignment;
 
 pub use obstacle::{Explanation, Obstacle};
 pub(crate) use obstacle::{check_constraints, holds};
@@ -209,12 +210,9 @@ impl<'s> NodeCheck<'s> {
             (orch_spec::egress::KEY, self.revision.limits_egress),
             (orch_spec::log_driver::ABILITY, self.revision.sends_logs),
             (orch_spec::ingress::KEY, !self.revision.routes.is_empty()),
+            (orch_assignment::NodeFacts::ROUTE_KEYS, self.revision.is_on_host() && !self.revision.routes.is_empty()),
             (
-                orch_spec::assignment::NodeFacts::ROUTE_KEYS,
-                self.revision.is_on_host() && !self.revision.routes.is_empty(),
-            ),
-            (
-                orch_spec::assignment::NodeFacts::KEEP_ID,
+                orch_assignment::NodeFacts::KEEP_ID,
                 self.revision.spec.userns_mode == orch_spec::model::NamespaceMode::KeepId,
             ),
             (orch_spec::idle::KEY, self.revision.idle_ms.is_some()),

@@ -4,7 +4,7 @@
 //! other replicas wait. They run again when all containers are replaced, but not when a replica is added. A rolling update runs them before it
 //! replaces the first replica: see [`pre_update`](crate::pre_update).
 
-use orch_spec::assignment::PreStart;
+use orch_assignment::PreStart;
 
 use crate::rules;
 use crate::state::{State, Task};

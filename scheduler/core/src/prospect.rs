@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::DependencyCondition;
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::place::local_volumes;
 use crate::state::{Availability, NodeState, State, Task};

@@ -7,7 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::DesiredTask;
 
 use crate::admit::{Origin, admit};
 use crate::command::MoveTask;

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, NodeId, TaskId, TaskState};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::admit::admit_continuation;
 use crate::dependency::namespace_services;

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, Health, NetworkName, NodeId, NodeReport, TaskId, TaskState, TaskStatus};
+use orch_assignment::NodeReport;
+use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
 use crate::error::Refusal;
 use crate::job;

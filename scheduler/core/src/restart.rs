@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{Duration, EffectiveRestart, RestartCondition, ServiceSpec};
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::dependency;
 use crate::rules;

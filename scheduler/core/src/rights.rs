@@ -10,7 +10,8 @@ mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{FileAssignment, NetworkName};
+use orch_assignment::FileAssignment;
+use orch_spec::id::NetworkName;
 use orch_spec::lan::is_lan_driver;
 use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::network_option::BRIDGE_NAME;

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, Health, TaskId, TaskState};
+use orch_spec::id::TaskId;
 use orch_spec::model::{FailureAction, UpdateOrder};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use crate::admit::{Admitted, Origin, admit, admit_continuation};
 use crate::availability;

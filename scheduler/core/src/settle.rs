@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
+use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::task::DesiredTask;
 
 use crate::endpoint::{Confirmations, DRAIN_GRACE_MS, drain_limit};
 use crate::gate::{self, Cache, Gate};

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use binds::writable_binds;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;
 pub use restore::RestorePlan;

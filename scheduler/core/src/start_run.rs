@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::id::TaskId;
 use orch_spec::schedule::Overlap;
+use orch_spec::task::DesiredTask;
 
 use crate::admit::{Origin, admit};
 use crate::command::{Command, StartRun};

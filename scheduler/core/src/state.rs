@@ -35,7 +35,7 @@ mod wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{NetworkName, NodeId, TaskId};
+use orch_spec::id::{NetworkName, NodeId, TaskId};
 use serde::{Deserialize, Serialize};
 
 pub use authority::{AuthorityCommand, Predecessor};

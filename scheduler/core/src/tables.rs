@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{NetworkName, Row, Table, Topic};
+use orch_assignment::{Row, Table, Topic};
+use orch_spec::id::NetworkName;
 
 /// Rows as they are derived: in any order, and possibly repeated.
 #[derive(Debug, Clone, Default)]

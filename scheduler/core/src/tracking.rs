@@ -7,8 +7,10 @@ mod contrary;
 mod exit;
 mod judge;
 
-use orch_spec::assignment::{DesiredTask, Health, NodeReport, TaskId, TaskState, TaskStatus};
+use orch_assignment::NodeReport;
+use orch_spec::id::TaskId;
 use orch_spec::request::{Goal, RequestResult};
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
 use self::judge::Verdict;
 use crate::command::{Command, Entry};

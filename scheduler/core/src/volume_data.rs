@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, NodeId};
+use orch_spec::id::NodeId;
+use orch_spec::task::DesiredTask;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase, Stamp};
 
 use crate::operation::{Changes, Moment};

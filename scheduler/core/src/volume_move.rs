@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, NodeId};
+use orch_spec::id::NodeId;
+use orch_spec::task::DesiredTask;
 use orch_stamp::{Claim, Expected, Phase};
 
 use crate::command::{PlaceVolume, VolumeStep};

@@ -2,8 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use orch_api::cluster::AuthorityCertificates;
-use orch_api::session::AuthorityPhase;
+use orch_api::cluster::{AuthorityCertificates, AuthorityPhase};
 use orch_api::tls::Credentials;
 
 use crate::certificate::generation;

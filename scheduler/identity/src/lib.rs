@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use orch_api::tls::Credentials;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 use rcgen::{CertificateParams, KeyPair, PublicKeyData};
 use rustls::pki_types::pem::PemObject;

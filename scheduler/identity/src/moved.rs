@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// A manager's move.

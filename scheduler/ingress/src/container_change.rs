@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use orch_spec::assignment::{IngressAssignment, LoginAssignment, RouteAssignment};
+use orch_assignment::{IngressAssignment, LoginAssignment, RouteAssignment};
 use serde::{Deserialize, Serialize};
 
 /// See the module.

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::ingress::RequestLine;
-use orch_spec::assignment::{IngressAssignment, NodeId, TaskId};
+use orch_assignment::IngressAssignment;
+use orch_spec::id::{NodeId, TaskId};
 use serde::de::DeserializeOwned;
 
 use crate::container_change::ContainerChange;

@@ -11,7 +11,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use orch_api::histogram::Histogram;
-use orch_spec::assignment::{IngressAssignment, NodeId};
+use orch_assignment::IngressAssignment;
+use orch_spec::id::NodeId;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,

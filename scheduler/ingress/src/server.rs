@@ -3,8 +3,9 @@
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
+use orch_assignment::IngressAssignment;
 use orch_certificate::{Certificate, local};
-use orch_spec::assignment::{IngressAssignment, NodeId};
+use orch_spec::id::NodeId;
 use orch_spec::ingress::Tls;
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -120,7 +121,7 @@ impl Server {
 mod tests {
     use std::collections::BTreeMap;
 
-    use orch_spec::assignment::{Backend, LoginAssignment, RouteAssignment, RouteBackend};
+    use orch_assignment::{Backend, LoginAssignment, RouteAssignment, RouteBackend};
     use orch_spec::ingress::Route;
 
     use super::*;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use hyper::header::{HeaderName, HeaderValue};
+use orch_assignment::{IngressAssignment, KeyedChain, RouteAssignment, RouteBackend};
 use orch_certificate::Certificate;
-use orch_spec::assignment::{IngressAssignment, KeyedChain, RouteAssignment, RouteBackend};
 use orch_spec::ingress::{IpNet, Route, host};
 use orch_spec::model::ContentBytes;
 

@@ -2,9 +2,9 @@
 
 use schemars::generate::SchemaSettings;
 
-use crate::assignment::{DesiredTask, PortAssignment, TaskStatus};
 use crate::request::{Action, Change, Goal, RequestResult, UpOptions};
 use crate::role::Role;
+use crate::task::{DesiredTask, PortAssignment, TaskStatus};
 
 #[test]
 fn committed_schemas_match_the_types() {

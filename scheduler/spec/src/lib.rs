@@ -11,7 +11,6 @@
 #![forbid(unsafe_code)]
 
 pub mod address_pool;
-pub mod assignment;
 pub mod auto_update;
 mod bind;
 mod check;
@@ -27,6 +26,7 @@ mod impossible;
 mod interpolate;
 pub mod trust;
 pub use interpolate::{Variable, variables};
+pub mod id;
 pub mod idle;
 pub mod ingress;
 pub mod job;
@@ -64,7 +64,8 @@ pub mod span;
 mod suggest;
 pub use suggest::suggest;
 pub mod swarm;
+pub mod task;
 mod words;
 mod yaml;
 
-pub use orch_holder::sent_files;
+pub use orch_holder::{Holder, sent_files};

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+/// The UDP port of WireGuard on every node, next to that of the VXLANs.
+pub const ENCRYPTION_PORT: u16 = 14_790;
+
 /// The MTU of the network's interfaces.
 pub const MTU: &str = "com.docker.network.driver.mtu";
 /// The name of the bridge on the host.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use orch_api::cluster::PeerView;
 use orch_core::State;
 use orch_identity::{ManagerAddress, Membership};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 
 /// The recorded address of a manager: that of the log's managers, or of the cluster's members, or, while the state is unknown or has none,

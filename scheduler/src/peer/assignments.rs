@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use orch_api::query::SessionQuery;
-use orch_api::session::{AssignmentChange, Difference, Gap, MAX_FRAME, ManagerMessage, Rows, TABLE_FORMAT, TaskEdit};
-use orch_spec::assignment::{Assembler, Assignment, Parts, Row, Table, TaskAssignment, Topic};
+use orch_assignment::{Assembler, Assignment, Parts, Row, Table, TaskAssignment, Topic};
+use orch_session::{AssignmentChange, Difference, Gap, MAX_FRAME, ManagerMessage, Rows, TABLE_FORMAT, TaskEdit};
 use parking_lot::Mutex;
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -314,7 +314,8 @@ impl AssignmentReceiver {
 
 #[cfg(test)]
 mod tests {
-    use orch_spec::assignment::{DesiredTask, NetworkAssignment};
+    use orch_assignment::NetworkAssignment;
+    use orch_spec::task::DesiredTask;
 
     use super::*;
 

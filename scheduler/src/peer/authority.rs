@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use orch_api::clock::now_ms;
+use orch_api::cluster::AuthorityPhase;
 use orch_api::error::chain;
-use orch_api::session::AuthorityPhase;
 use orch_core::{AuthorityCommand, Command, SecurityCommand, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use tokio::sync::watch;
 
 use super::forward::Leader;

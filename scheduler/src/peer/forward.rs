@@ -24,7 +24,7 @@ use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::security::Member;
 use orch_core::{Command, Initiator, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 
 use super::guard::{Admitted, LocalUser};

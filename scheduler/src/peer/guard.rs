@@ -13,7 +13,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::tls::whenever_valid;
 use orch_api::{clock, routes};
 use orch_identity::certificate::{Certificate, Validity};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use orch_api::routes;
-use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_core::State;
 use orch_identity::ManagerAddress;
-use orch_spec::assignment::NodeId;
+use orch_session::{Beat, HEARTBEAT};
+use orch_spec::id::NodeId;
 use parking_lot::Mutex;
 
 use super::forward::{Leader, Place, place_in};
@@ -112,7 +112,7 @@ fn interval(nodes: usize, leads: bool) -> Duration {
 pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut connection: Upgraded) {
     // The guard has just admitted the node, so it is a member.
     let (mut is_member, mut place, mut nodes) = (true, Place::Nowhere, 0);
-    while let Ok(Some(beat)) = session::read::<Beat>(&mut connection).await {
+    while let Ok(Some(beat)) = orch_session::read::<Beat>(&mut connection).await {
         let leadership = leader.control.leadership().borrow().clone();
         // While the state is locked, the result of the last heartbeat is used: the thread that changes it may be waiting for a CPU.
         let check = |state: &State| {
@@ -137,7 +137,7 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
         let lease = if counted { leader.control.try_read(renew).flatten() } else { None };
         let interval_ms = u64::try_from(interval(nodes, counted).as_millis()).unwrap_or_default();
         let answer = Beat { number: beat.number, counted, leader: other, lease, interval_ms };
-        if session::write(&mut connection, &answer).await.is_err() {
+        if orch_session::write(&mut connection, &answer).await.is_err() {
             return;
         }
     }
@@ -188,8 +188,8 @@ async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress) -> Option<()> 
         let (began, sent_at) = (Instant::now(), boot_time_ms());
         number += 1;
         let exchange = async {
-            session::write(&mut connection, &Beat { number, ..Beat::default() }).await?;
-            session::read::<Beat>(&mut connection).await
+            orch_session::write(&mut connection, &Beat { number, ..Beat::default() }).await?;
+            orch_session::read::<Beat>(&mut connection).await
         };
         let answer: Beat = tokio::time::timeout(HEARTBEAT_TIMEOUT, exchange).await.ok()?.ok()??;
         answer.lease.into_iter().for_each(|grant| peers.renew_leases(grant.of(sent_at)));

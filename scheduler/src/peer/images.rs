@@ -31,7 +31,7 @@ use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::{NodeState, State, Task};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 use parking_lot::Mutex;
 
@@ -352,7 +352,7 @@ async fn pass(leader: &Leader, node: &NodeId, call: RawCall) -> Result<Response,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use orch_spec::assignment::DesiredTask;
+    use orch_spec::task::DesiredTask;
 
     #[test]
     fn worker_may_pull_images_of_its_own_tasks_and_a_manager_all() {

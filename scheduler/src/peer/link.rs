@@ -11,16 +11,17 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use orch_api::clock::now_ms;
-use orch_api::cluster::PeerView;
-use orch_api::control::NodeLink;
+use orch_api::cluster::{AuthorityPhase, PeerView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::SessionQuery;
 use orch_api::routes;
-use orch_api::session::{self, AuthorityPhase, ManagerMessage, NodeMessage, SESSION};
 use orch_api::tls::{MANAGER_NAME, node_name};
+use orch_assignment::{Assignment, NodeFacts, NodeReport};
 use orch_core::{Report, ReportOrder};
 use orch_identity::ManagerAddress;
-use orch_spec::assignment::{Assignment, NodeFacts, NodeReport, TaskId, TaskState, TaskStatus};
+use orch_session::{ManagerMessage, NodeLink, NodeMessage, SESSION};
+use orch_spec::id::TaskId;
+use orch_spec::task::{TaskState, TaskStatus};
 use orch_stamp::LocalCopy;
 use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -353,7 +354,7 @@ impl Conversation<'_> {
         let (received, mut messages) = mpsc::channel(16);
         // A separate task reads the frames: a read that is cancelled halfway would lose the position in the stream.
         let reading = AbortOnDrop(tokio::spawn(read(reader, received)));
-        session::write_all(&mut writer, &self.outbox.again()).await?;
+        orch_session::write_all(&mut writer, &self.outbox.again()).await?;
         let end = self.talk(&mut writer, &mut messages).await;
         drop(reading);
         end
@@ -370,7 +371,7 @@ impl Conversation<'_> {
                     let Some(report) = report else { return Ok(End::Agent) };
                     let waiting = std::iter::from_fn(|| self.reports.try_recv().ok()).take(AGENT_REPORT_QUEUE);
                     let said = Vec::from_iter([report].into_iter().chain(waiting).map(|it| self.outbox.put(placed(self.peers, it))));
-                    session::write_all(writer, &said).await?;
+                    orch_session::write_all(writer, &said).await?;
                 }
                 message = messages.recv() => match message {
                     None => return Ok(End::Manager),
@@ -408,7 +409,7 @@ fn update_managers(
 }
 
 async fn read(mut reader: impl AsyncRead + Unpin, received: mpsc::Sender<ManagerMessage>) {
-    while let Ok(Some(frame)) = session::read_bytes(&mut reader, session::MAX_FRAME).await {
+    while let Ok(Some(frame)) = orch_session::read_bytes(&mut reader, orch_session::MAX_FRAME).await {
         let Ok(message) = decode(&frame) else { return };
         if received.send(message).await.is_err() {
             return;

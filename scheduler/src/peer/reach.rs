@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 

@@ -14,7 +14,7 @@ use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::{MemberRole, State};
 use orch_identity::{Membership, write_private};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::address::change;

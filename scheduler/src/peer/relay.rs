@@ -17,7 +17,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::route::Server;
 use orch_api::{routes, tls};
 use orch_core::State;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::Deserialize;
 
 use super::cutoff::Cutoff;

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use orch_api::cluster::{CertificateAnswer, CertificateRequest};
-use orch_api::session::AuthorityPhase;
+use orch_api::cluster::{AuthorityPhase, CertificateAnswer, CertificateRequest};
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_api::{clock, routes};
 use orch_core::{AuthorityCommand, Command, SecurityCommand};

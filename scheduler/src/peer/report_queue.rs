@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::{Command, Report, ReportOrder, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use tokio::sync::oneshot;
 
 use super::forward::{Leader, Place};

@@ -19,7 +19,7 @@ use orch_identity::authority::{Authority, NODE_LIFE, Request};
 use orch_identity::certificate::Subject;
 use orch_identity::moved::MovedManagers;
 use orch_identity::{Identity, ManagerAddress, Membership, write_private};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 
 use super::Host;

@@ -9,9 +9,10 @@ use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderValue, Response, StatusCode};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::SessionQuery;
-use orch_api::session::{self, ManagerMessage, NodeMessage};
+use orch_assignment::NodeReport;
 use orch_core::{Report, ReportOrder};
-use orch_spec::assignment::{NodeId, NodeReport};
+use orch_session::{ManagerMessage, NodeMessage};
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -95,7 +96,7 @@ pub async fn serve(leader: Leader, admitted: Admitted, sessions: Sessions, query
 }
 
 async fn read(mut reader: impl AsyncRead + Unpin, said: mpsc::Sender<NodeMessage>) {
-    while let Ok(Some(message)) = session::read(&mut reader).await {
+    while let Ok(Some(message)) = orch_session::read(&mut reader).await {
         if said.send(message).await.is_err() {
             return;
         }
@@ -169,7 +170,7 @@ async fn send_updates(
         let Some(role) = role else { return Ok("the node was removed from the cluster") };
         if role != role_sent {
             role_sent = role;
-            session::write(&mut writer, &ManagerMessage::Role(role.to_string())).await?;
+            orch_session::write(&mut writer, &ManagerMessage::Role(role.to_string())).await?;
         }
         let leads = leadership.borrow_and_update().leader.clone().map_or_else(String::new, |leader| leader.0);
         leaderless_since = if leads.is_empty() { leaderless_since.or_else(|| Some(Instant::now())) } else { None };
@@ -177,7 +178,7 @@ async fn send_updates(
         if known.as_ref() != Some(&present) {
             let (managers, leader, revoked, authority) = present.clone();
             let message = ManagerMessage::Managers { managers, leader, revoked, authority: Some(authority) };
-            session::write(&mut writer, &message).await?;
+            orch_session::write(&mut writer, &message).await?;
             known = Some(present);
         }
         let leader_timeout = leaderless_since.map(|since| (since + LEADERLESS_TIMEOUT).into());
@@ -198,10 +199,10 @@ async fn send_updates(
                             due = tokio::time::Instant::now() + ACKNOWLEDGEMENT_DELAY;
                         }
                     }
-                    Some(number) => session::write(&mut writer, &ManagerMessage::Taken(number)).await?,
+                    Some(number) => orch_session::write(&mut writer, &ManagerMessage::Taken(number)).await?,
                     None => return Ok("its reports are refused: the node has another session, or the control plane has stopped"),
                 },
-                () = tokio::time::sleep_until(due), if unsent.is_some() => session::write_all(&mut writer, unsent.take().as_slice()).await?,
+                () = tokio::time::sleep_until(due), if unsent.is_some() => orch_session::write_all(&mut writer, unsent.take().as_slice()).await?,
                 changed = assignments.changed() => {
                     if changed.is_err() {
                         return Ok("the node has opened another session");
@@ -209,7 +210,7 @@ async fn send_updates(
                     let parts = assignments.borrow_and_update().clone();
                     let mut frames = sender.frames(&parts, rows)?;
                     frames.extend(unsent.take().as_ref().map(encode).transpose()?);
-                    session::write_frames(&mut writer, &frames).await?;
+                    orch_session::write_frames(&mut writer, &frames).await?;
                 }
             }
         }

@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use orch_api::error::ErrorCode;
 use orch_api::routes;
-use orch_api::session::{self, RAFT};
 use orch_api::tls::node_name;
 use orch_core::State;
 use orch_identity::Membership;
-use orch_spec::assignment::NodeId;
+use orch_session::RAFT;
+use orch_spec::id::NodeId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -140,7 +140,7 @@ async fn carry(peers: Peers, control: Option<Control>, to: NodeId, mut queue: mp
         let mut next = Some(first);
         let mut connection = connection;
         while let Some(message) = next {
-            let sending = session::write_bytes(&mut connection, &message);
+            let sending = orch_session::write_bytes(&mut connection, &message);
             if !matches!(tokio::time::timeout(MESSAGE_TIMEOUT, sending).await, Ok(Ok(()))) {
                 break;
             }
@@ -156,7 +156,7 @@ fn drain(queue: &mut mpsc::Receiver<Bytes>) {
 /// Receives another manager's messages until the connection ends. `from` is the name in its certificate.
 pub async fn receive(peers: Peers, control: Control, from: NodeId, mut connection: super::Upgraded) {
     loop {
-        match session::read_bytes(&mut connection, MAX_MESSAGE_BYTES).await {
+        match orch_session::read_bytes(&mut connection, MAX_MESSAGE_BYTES).await {
             Ok(Some(message)) => control.receive(&from, message),
             Ok(None) => break,
             Err(error) => {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use orch_core::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::{Frame, Job, Replica, Unwritten, wire};
 

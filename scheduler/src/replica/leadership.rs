@@ -1,6 +1,6 @@
 //! The current leader, and the role of this replica.
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The leader as this replica knows it.

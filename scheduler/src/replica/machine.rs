@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use orch_core::snapshot::{Unreadable, check_rules};
 use orch_core::{Answer, Changes, Command, MemberChange, Members, Refusal, State};
-use orch_spec::assignment::TaskStatus;
+use orch_spec::task::TaskStatus;
 use raft::eraftpb::{Entry, EntryType};
 
 use crate::replica::record;

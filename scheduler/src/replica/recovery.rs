@@ -2,7 +2,7 @@
 
 use orch_api::quorum::LogPosition;
 use orch_core::snapshot::{Unreadable, encode_snapshot};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use raft::eraftpb::{Entry, HardState};
 
 use super::machine::{self, Committed};

@@ -10,7 +10,7 @@ use orch_api::fan_out::fan_out;
 use orch_api::host_paths::{LocalBind, PathsQuery};
 use orch_api::routes;
 use orch_core::{Availability, Initiator, NodeState, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
 use orch_spec::role::Role;
 

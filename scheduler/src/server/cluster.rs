@@ -21,7 +21,7 @@ use orch_api::tls::digest;
 use orch_api::{clock, routes};
 use orch_core::{Command, MemberRole, Refusal, SecurityCommand, State};
 use orch_identity::Membership;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 
 pub use self::worker::{Worker, worker_routes};

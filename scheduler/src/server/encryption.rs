@@ -3,8 +3,9 @@
 use axum::Json;
 use axum::extract::State as Inject;
 use orch_api::encryption::{EncryptionChange, EncryptionState, EncryptionView, Implementation, NodeEncryption};
+use orch_assignment::{EncryptionStep, NodeFacts};
 use orch_core::{Command, EncryptionCommand, Node, NodeState, ProtectionFault, Refusal, State};
-use orch_spec::assignment::{EncryptionStep, NodeFacts, NodeId};
+use orch_spec::id::NodeId;
 use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::network_option::is_encrypted;
 

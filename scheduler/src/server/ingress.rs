@@ -12,9 +12,9 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::ingress::{CertificateState, CertificateView, IngressUpdate, IngressView, RouteView};
 use orch_api::router::Serve;
 use orch_api::routes;
+use orch_assignment::KeyedChain;
 use orch_certificate::{Certificate, acme};
 use orch_core::{Command, ExternalAccount, IngressCommand, IngressSettings, State};
-use orch_spec::assignment::KeyedChain;
 use orch_spec::ingress::{self, Tls, host};
 use orch_spec::model::{ContentBytes, LIVE_KEYS, StackSpec};
 

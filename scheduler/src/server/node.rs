@@ -8,7 +8,7 @@ use orch_api::query::ForceQuery;
 use orch_api::service::NodeUpdate;
 use orch_core::security::SecurityCommand;
 use orch_core::{Availability, Command, NodeState, Refusal, State, UpdateNode};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 
 use super::{Asked, Body, Injected, Refused, Reply, Server, not_found, propose, view};

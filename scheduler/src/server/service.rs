@@ -12,7 +12,7 @@ use orch_api::job::JobRunResponse;
 use orch_api::query::ServiceQuery;
 use orch_api::service::{NodeVerdict, ServiceDetail, ServiceUpdate, TaskExplanation};
 use orch_core::{Command, Down, Explanation, StartRun, State, Task, UpdateService};
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use orch_spec::model::{Constraint, Duration, FailureAction, ServiceSpec, UpdateOrder};
 
 use super::placement::unknown_to_a_manager;

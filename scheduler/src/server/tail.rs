@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use orch_api::control::{Event as EventView, StackChange};
 use orch_core::{Event, Progress, Service, Stack, State, Task};
-use orch_spec::assignment::{NetworkName, TaskId};
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::request::Goal;
 
 use super::view;
@@ -246,8 +246,8 @@ fn lost(state: &State, since: u64) -> Option<EventView> {
 
 #[cfg(test)]
 mod tests {
+    use orch_assignment::{NodeFacts, NodeReport};
     use orch_core::{Command, Entry, UpdateNode};
-    use orch_spec::assignment::{NodeFacts, NodeReport};
 
     use super::*;
 

@@ -12,8 +12,9 @@ use orch_api::control::{
 use orch_api::service::UpdateView;
 use orch_api::tls::digest;
 use orch_core::{Network, NetworkPhase, Node, NodeState, RevisionId, Rollout, Service, State, Task, Volume};
-use orch_spec::assignment::{DesiredTask, Health, NodeId, PortAssignment, TaskState, TaskStatus};
+use orch_spec::id::NodeId;
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
+use orch_spec::task::{DesiredTask, Health, PortAssignment, TaskState, TaskStatus};
 
 use crate::control::Control;
 use crate::node_name::hostname;

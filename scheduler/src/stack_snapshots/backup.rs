@@ -11,7 +11,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
 use orch_core::{CopiedFiles, DataCommand, KnownBackup, SnapshotPart, StackData, StackSnapshot};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::snapshot::{Cause, LATEST, Policy, same_repo};
 use tokio::sync::RwLock;
 

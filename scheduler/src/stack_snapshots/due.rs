@@ -8,7 +8,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::{ExchangedFolder, Step};
 use orch_core::stack_data::{Due, Sizes};
 use orch_core::{CopiedFiles, DataCommand, Exchange, RestoreKind, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_stamp::LocalCopy;
 use tokio::time::{Instant, sleep};
 

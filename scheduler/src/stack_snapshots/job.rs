@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::{WorkResult, WorkView};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 

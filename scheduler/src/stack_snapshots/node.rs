@@ -9,7 +9,7 @@ use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, chain};
 use orch_api::route::RawCall;
 use orch_api::snapshot::step::{Step, StepReport};
 use orch_api::{routes, tls};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tower::ServiceExt;

@@ -12,7 +12,7 @@ use orch_api::snapshot::{SnapshotView, WorkResult};
 use orch_core::{
     Command, DataCommand, Exchange, RestoreStack, RestoreSummary, RestoreTarget, SnapshotPhase, StackSnapshot, State,
 };
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::job::{Job, interrupted};
 use super::{Data, refused};

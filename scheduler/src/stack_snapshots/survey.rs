@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::Step;
 use orch_core::{DataCommand, NodeState, StackSnapshot, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::Data;
 use super::job::Job;

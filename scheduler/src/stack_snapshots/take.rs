@@ -9,7 +9,7 @@ use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::{Step, Taken, TakenVolume};
 use orch_core::stack_data::Sizes;
 use orch_core::{CopiedFiles, DataCommand, DataFault, Naming, Refusal, StackSnapshot};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::snapshot::DEFAULT_MAX_PAUSE_MS;
 
 use super::job::{Job, interrupted};

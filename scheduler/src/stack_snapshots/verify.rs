@@ -14,11 +14,11 @@ use orch_api::snapshot::{VERIFY_TTL_MS, WorkResult};
 use orch_core::{
     ApplyStack, Command, DataCommand, NodeState, RestoreStack, RestoreTarget, StackSnapshot, State, Task, UpOptions,
 };
-use orch_spec::assignment::{Health, TaskState};
 use orch_spec::copy::{CopyOf, HostPath, seal};
 use orch_spec::model::{Constraint, ConstraintOperator, MountSource, ServiceSpec, StackSpec};
 use orch_spec::request::RequestResult;
 use orch_spec::snapshot::{LATEST, Policy, same_repo};
+use orch_spec::task::{Health, TaskState};
 
 use super::job::Job;
 use super::{Data, Repository, refused};

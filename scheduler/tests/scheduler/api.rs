@@ -9,13 +9,14 @@ use axum::http::{Request, StatusCode};
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use orch_api::control::{
-    ApplyRequest, ApplyResponse, ImageResolver, NodeLink, RunRequest, RunResponse, StackChange, StackView, TaskView,
-    UpOptions,
+    ApplyRequest, ApplyResponse, ImageResolver, RunRequest, RunResponse, StackChange, StackView, TaskView, UpOptions,
 };
 use orch_api::error::ErrorBody;
+use orch_assignment::{NodeFacts, NodeReport};
 use orch_scheduler::{Control, server};
-use orch_spec::assignment::{DesiredTask, NodeFacts, NodeReport, TaskState, TaskStatus};
+use orch_session::NodeLink;
 use orch_spec::model::{Dependency, NetworkAttachment, NetworkSpec, ServiceSpec, StackSpec};
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tower::ServiceExt;
@@ -109,7 +110,7 @@ impl Plane {
 async fn run_assignments(link: &mut NodeLink) {
     loop {
         let assignment = link.assignments.borrow_and_update().clone();
-        let done = |task: &orch_spec::assignment::TaskAssignment| TaskStatus {
+        let done = |task: &orch_assignment::TaskAssignment| TaskStatus {
             task: task.id.clone(),
             state: match task.desired {
                 DesiredTask::Created => TaskState::Created,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use orch_core::{Command, MemberRole, NewVolume};
 use orch_scheduler::transport::Transport;
 use orch_scheduler::{Bootstrap, Control, ControlConfig, Invitation, ProposeError, Standing};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 /// Everything takes a second or two here; a busy machine may need longer.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);

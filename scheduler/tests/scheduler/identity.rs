@@ -14,7 +14,6 @@ use orch_api::query::ForceQuery;
 use orch_api::route::{Route, Rule};
 use orch_api::router::method_filter;
 use orch_api::routes;
-use orch_api::session::{self, Beat, HEARTBEAT};
 use orch_api::tls::{Credentials, MANAGER_NAME, Trust, client_config, node_name};
 use orch_core::security::{Candidate, ClientGrant};
 use orch_core::{Command, SecurityCommand};
@@ -31,6 +30,7 @@ use orch_scheduler::peer::renewal::{Issuer, issuer, renew_there};
 use orch_scheduler::peer::session::Sessions;
 use orch_scheduler::peer::{Lane, Peers};
 use orch_scheduler::server::cluster::{Manager, leader_routes, own_routes, urgent_routes};
+use orch_session::{Beat, HEARTBEAT};
 use orch_spec::role::Role;
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
@@ -342,8 +342,8 @@ async fn heartbeats_are_answered_while_the_ordinary_runtime_is_stalled() {
         host.peers.upgrade(Lane::Urgent, &cluster.address, &name, routes::PEER_HEARTBEAT.with([], &()), HEARTBEAT);
     let mut connection = upgrading.await.expect("it is let in");
     for number in 1..=3 {
-        session::write(&mut connection, &Beat { number, ..Beat::default() }).await.expect("it is taken");
-        let answer = session::read::<Beat>(&mut connection).await.expect("it is read").expect("it is answered");
+        orch_session::write(&mut connection, &Beat { number, ..Beat::default() }).await.expect("it is taken");
+        let answer = orch_session::read::<Beat>(&mut connection).await.expect("it is read").expect("it is answered");
         assert_eq!((answer.number, answer.counted), (number, true));
     }
     assert!(!asking.is_finished(), "a stalled runtime has answered an ordinary request");

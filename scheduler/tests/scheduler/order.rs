@@ -14,7 +14,7 @@ use orch_scheduler::replica::{
     ELECTION_TICKS, Failure, Job, Replica, Settings, Task, VOTER_TIMEOUT_TICKS, Write, encode_command, encode_snapshot,
 };
 use orch_scheduler::{Bootstrap, Invitation, Standing, start};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use raft::StateRole;
 use raft::eraftpb::MessageType;
 

@@ -1,10 +1,11 @@
 //! Turns the power off at every single disk operation: the log opens afterwards, with everything that was acknowledged.
 
+use orch_assignment::{NodeFacts, NodeReport};
 use orch_core::{Command, NewNetwork};
 use orch_scheduler::Control;
 use orch_scheduler::log::{Kind, Log};
 use orch_scheduler::recovery::recover;
-use orch_spec::assignment::{NetworkName, NodeFacts, NodeId, NodeReport};
+use orch_spec::id::{NetworkName, NodeId};
 
 use crate::simulated_disk::{Loss, Random, SimulatedDisk};
 

@@ -9,18 +9,18 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
-use orch_api::control::{
-    ApplyRequest, ApplyResponse, ImageResolver, IndexResponse, NodeLink, NodeView, ServiceView, TaskView,
-};
+use orch_api::control::{ApplyRequest, ApplyResponse, ImageResolver, IndexResponse, NodeView, ServiceView, TaskView};
 use orch_api::error::ErrorBody;
 use orch_api::service::{NodeUpdate, ServiceDetail, ServiceUpdate, TaskExplanation};
+use orch_assignment::{NodeFacts, NodeReport, TaskAssignment};
 use orch_core::{ClusterSettings, Command, NodeState};
 use orch_scheduler::steward::{self, Observation};
 use orch_scheduler::{Control, server};
-use orch_spec::assignment::{DesiredTask, NodeFacts, NodeReport, TaskAssignment, TaskState, TaskStatus};
+use orch_session::NodeLink;
 use orch_spec::model::{
     Constraint, DeploySpec, Duration as SpecDuration, NetworkMode, PlacementSpec, ServiceSpec, StackSpec, UpdateConfig,
 };
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tower::ServiceExt;

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use orch_api::query::SessionQuery;
-use orch_api::session::{ManagerMessage, NodeMessage};
+use orch_assignment::{Assignment, NodeFacts, NodeReport, TaskAssignment};
 use orch_scheduler::peer::assignments::AssignmentReceiver;
 use orch_scheduler::peer::link::Outbox;
-use orch_spec::assignment::{
-    Assignment, DesiredTask, Health, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus,
-};
+use orch_session::{ManagerMessage, NodeMessage};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::HealthTest;
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
 use crate::simulated_disk::Random;
 use crate::world::{Claim, Holder, MS};

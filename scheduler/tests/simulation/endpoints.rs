@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use orch_assignment::Assignment;
 use orch_core::{Serving, State};
-use orch_spec::assignment::{Assignment, NodeId};
+use orch_spec::id::NodeId;
 
 /// The assignments of each node by version; versions that the node has passed are dropped.
 #[derive(Debug, Default)]

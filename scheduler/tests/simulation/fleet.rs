@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use orch_api::session::{ManagerMessage, NodeMessage};
+use orch_assignment::{Assignment, Parts};
 use orch_core::{
     ApplyStack, Assignments, Availability, ClusterSettings, Command, NodeState, ReportOrder, Scale, Serving, State,
     UpOptions, UpdateNode, UpdateService,
@@ -28,9 +28,11 @@ use orch_scheduler::peer::heartbeat::{HEARTBEAT_INTERVAL, LastHeartbeats, Livene
 use orch_scheduler::peer::session::LEADERLESS_TIMEOUT;
 use orch_scheduler::replica::encode_command;
 use orch_scheduler::steward::{self, Observation};
-use orch_spec::assignment::{Assignment, DesiredTask, NodeId, Parts, TaskId, TaskState, TaskStatus};
+use orch_session::{ManagerMessage, NodeMessage};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, load};
 use orch_spec::model::StackSpec;
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 use raft::StateRole;
 
 use super::{Event, MS, SECOND, World};

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 
 use orch_api::lease::{Lease, LeaseGrant};
+use orch_assignment::TaskAssignment;
 use orch_core::lease::KILL_TIME_MS;
-use orch_spec::assignment::{TaskAssignment, TaskState};
+use orch_spec::task::TaskState;
 use raft::StateRole;
 
 use super::{Event, MS, World};

@@ -8,7 +8,7 @@ use orch_identity::Membership;
 use orch_scheduler::replica::machine::{self, Applied, Batch};
 use orch_scheduler::replica::{Job, Replica, Settings, Task, Write, decode_snapshot, encode_snapshot};
 use orch_scheduler::{Bootstrap, Invitation, StartError, start};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::oracle::Oracle;
 use crate::simulated_disk::SimulatedDisk;

@@ -22,11 +22,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use orch_assignment::NodeReport;
 use orch_core::{Command, Members, State};
 use orch_scheduler::replica::Replica;
 use orch_scheduler::replica::machine::{Committed, Content};
 use orch_scheduler::replica::wire::{self, Frame};
-use orch_spec::assignment::{NodeId, NodeReport, TaskId, TaskStatus};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::TaskStatus;
 use raft::eraftpb::MessageType;
 
 use crate::endpoints::Assigned;

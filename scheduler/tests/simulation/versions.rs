@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use orch_core::rules::{DEMOTE_VOTERS, NEWEST};
 use orch_core::{Command, MemberChange, Members};
 use orch_scheduler::replica::machine::{Committed, Content};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::{Event, MS, SECOND, World};
 use crate::simulated_disk::Random;

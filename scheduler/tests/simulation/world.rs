@@ -10,7 +10,7 @@ use orch_core::{Command, NewVolume};
 use orch_scheduler::replica::wire::{self, Frame};
 use orch_scheduler::replica::{ELECTION_TICKS, Failure, Settings, TICK_MS, VOTER_TIMEOUT_TICKS, Work, encode_command};
 use orch_scheduler::{Invitation, Standing, StartError};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use raft::StateRole;
 
 use crate::kind::{Kind, Mode};

@@ -7,7 +7,7 @@ use orch_scheduler::disk::Directory;
 use orch_scheduler::log::{Kind, Log, LogError, Recovered};
 use orch_scheduler::replica::{decode_snapshot, encode_command, encode_snapshot, recovery};
 use orch_scheduler::seal::Seal;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::input::{SEPARATOR, choice, parts};
 use crate::scratch::Scratch;

@@ -14,8 +14,8 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-stamp", &[]),
     ("orch-template", &[]),
     ("orch-duration", &[]),
-    ("orch-spec", &["orch-duration", "orch-holder", "orch-shared-set", "orch-stamp", "orch-template"]),
-    ("orch-core", &["orch-spec", "orch-stamp"]),
+    ("orch-spec", &["orch-duration", "orch-holder", "orch-template"]),
+    ("orch-core", &["orch-assignment", "orch-spec", "orch-stamp"]),
     ("orch-kubernetes", &["orch-spec"]),
     ("orch-api", &["orch-spec", "orch-stamp"]),
     ("orch-identity", &["orch-api", "orch-spec"]),
@@ -24,11 +24,13 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         "orch-scheduler",
         &[
             "orch-api",
-            "orch-cluster-backup",
+            "orch-assignment",
             "orch-certificate",
+            "orch-cluster-backup",
             "orch-core",
             "orch-https",
             "orch-identity",
+            "orch-session",
             "orch-signature",
             "orch-spec",
             "orch-stamp",
@@ -36,6 +38,8 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("orch-docker", &["orch-api", "orch-dockerfile", "orch-spec"]),
+    ("orch-assignment", &["orch-shared-set", "orch-spec", "orch-stamp"]),
+    ("orch-session", &["orch-api", "orch-assignment", "orch-spec"]),
     ("orch-oci", &[]),
     ("orch-dockerfile", &["orch-duration", "orch-oci"]),
     ("orch-engine", &["orch-holder", "orch-oci", "orch-stamp"]),
@@ -45,14 +49,15 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-signature", &["orch-oci", "orch-spec"]),
     ("orch-logging", &["orch-api", "orch-engine", "orch-https", "orch-spec", "orch-template"]),
     ("orch-volume-backup", &["orch-https"]),
-    ("orch-certificate", &["orch-https", "orch-spec"]),
-    ("orch-ingress", &["orch-api", "orch-certificate", "orch-spec"]),
+    ("orch-certificate", &["orch-assignment", "orch-https", "orch-spec"]),
+    ("orch-ingress", &["orch-api", "orch-assignment", "orch-certificate", "orch-spec"]),
     ("orch-netd", &["orch-shared-set"]),
     ("orch-tunnel", &["orch-netd"]),
     (
         "orch-agent",
         &[
             "orch-api",
+            "orch-assignment",
             "orch-build",
             "orch-dockerfile",
             "orch-engine",
@@ -60,6 +65,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-logging",
             "orch-netd",
             "orch-registry",
+            "orch-session",
             "orch-signature",
             "orch-spec",
             "orch-stamp",
@@ -88,6 +94,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         &[
             "orch-agent",
             "orch-api",
+            "orch-assignment",
             "orch-core",
             "orch-docker",
             "orch-engine",
@@ -96,10 +103,11 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "orch-launch",
             "orch-logging",
             "orch-netd",
-            "orch-volume-backup",
             "orch-scheduler",
+            "orch-session",
             "orch-spec",
             "orch-tunnel",
+            "orch-volume-backup",
         ],
     ),
     ("orch", &["orch-commands", "orch-daemon", "orch-engine", "orch-launch"]),
@@ -137,6 +145,7 @@ const TEST_NEEDS: &str = "orch-test-needs";
 /// The crates that must be pure: text and values in, values out.
 pub const PURE: &[&str] = &[
     "orch-spec",
+    "orch-assignment",
     "orch-core",
     "orch-dockerfile",
     "orch-duration",
@@ -171,8 +180,16 @@ pub const IMPURE: &[&str] = &[
 const CLIENTS: &[&str] = &["orch-commands", "orch-docker"];
 
 /// The parts of the daemon, which no client may reach, directly or not: it would compile after them, and its tests would link them.
-const DAEMON: &[&str] =
-    &["orch-agent", "orch-core", "orch-daemon", "orch-engine", "orch-netd", "orch-scheduler", "raft"];
+const DAEMON: &[&str] = &[
+    "orch-agent",
+    "orch-assignment",
+    "orch-core",
+    "orch-daemon",
+    "orch-engine",
+    "orch-netd",
+    "orch-scheduler",
+    "raft",
+];
 
 /// One package of the workspace.
 #[derive(Debug, Clone, Default)]
@@ -403,6 +420,7 @@ mod tests {
     fn an_impurity_behind_two_others_is_found_with_its_path() {
         let graph = Graph::from([
             node("orch-spec", &["parser"]),
+            node("orch-assignment", &[]),
             node("orch-core", &[]),
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),

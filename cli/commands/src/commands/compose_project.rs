@@ -8,8 +8,8 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{ContainerView, StopRequest};
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
 use orch_api::{host_paths, routes};
-use orch_spec::assignment::TaskState;
 use orch_spec::model::StackSpec;
+use orch_spec::task::TaskState;
 
 use crate::exit::{Exit, Failure};
 use crate::printer;

@@ -10,8 +10,8 @@ use orch_api::node::{ContainerView, PruneRequest, StopRequest, WaitQuery};
 use orch_api::operation::Operation;
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
 use orch_api::routes;
-use orch_spec::assignment::TaskState;
 use orch_spec::request::{ActOptions, Action};
+use orch_spec::task::TaskState;
 
 use super::lookup::container_view;
 use super::port_text::{Port, port_text};

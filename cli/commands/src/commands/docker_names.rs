@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use orch_api::control::{StackSummary, TaskView, VolumeView};
 use orch_api::node::{ContainerView, ImageView, Stats};
-use orch_spec::assignment::TaskState;
+use orch_spec::task::TaskState;
 use serde::Serialize;
 
 use super::port_text::{Port, port_text};
@@ -284,7 +284,7 @@ pub(super) struct Actor {
 
 #[cfg(test)]
 mod tests {
-    use orch_spec::assignment::TaskStatus;
+    use orch_spec::task::TaskStatus;
 
     use super::*;
 

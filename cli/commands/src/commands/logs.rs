@@ -6,7 +6,7 @@ use anyhow::Result;
 use orch_api::control::{ServiceView, StackChange};
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::routes;
-use orch_spec::assignment::DesiredTask;
+use orch_spec::task::DesiredTask;
 use tokio::time::Instant;
 
 use super::stack::collector::{Collector, Style};

@@ -10,9 +10,9 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
 use orch_api::request::Expectation;
 use orch_api::routes;
-use orch_spec::assignment::DesiredTask;
 use orch_spec::model::ServiceSpec;
 use orch_spec::request::{ActOptions, Action, Goal, Services};
+use orch_spec::task::DesiredTask;
 use serde_json::json;
 
 use tokio::signal::unix::{SignalKind, signal};

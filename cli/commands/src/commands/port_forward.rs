@@ -9,7 +9,7 @@ use orch_api::control::{StackView, TaskView};
 use orch_api::node::ForwardRequest;
 use orch_api::routes;
 use orch_api::stream::{self, Kind};
-use orch_spec::assignment::{Health, TaskState};
+use orch_spec::task::{Health, TaskState};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -4,7 +4,7 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::routes;
-use orch_spec::assignment::Holder;
+use orch_spec::Holder;
 
 use crate::printer;
 use crate::units::size;

@@ -176,7 +176,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
 
 /// `*:80->8080/tcp` for ports that all nodes publish, as in Swarm.
 fn ports(service: &ServiceView) -> Vec<String> {
-    let text = |port: &orch_spec::assignment::PortAssignment| {
+    let text = |port: &orch_spec::task::PortAssignment| {
         let host = port.host_ip.map_or_else(|| "*".to_owned(), |address| address.to_string());
         let published = match port.host_ports {
             (0, 0) => String::new(),

@@ -8,7 +8,7 @@ use orch_api::control::{ServiceView, StackView, TaskView};
 use orch_api::node::LogQuery;
 use orch_api::routes;
 use orch_api::status::{CrashView, ProblemView};
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 use serde::Serialize;
 
 use super::{named_service, status};

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use orch_agent::boot::starts_at_boot;
 use orch_core::{Act, Action, Command, State};
 use orch_scheduler::peer::forward::Leader;
-use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::id::TaskId;
+use orch_spec::task::DesiredTask;
 
 /// Tasks to start after a boot, by stack.
 fn stopped(state: &State) -> BTreeMap<String, Vec<TaskId>> {

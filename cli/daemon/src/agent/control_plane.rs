@@ -14,12 +14,12 @@ use orch_api::plane::{ControlPlane, SpareImages};
 use orch_api::query::{BlobQuery, HolderQuery, ImageQuery, SourceQuery, TicketQuery};
 use orch_api::routes;
 use orch_api::tls::{MANAGER_NAME, node_name};
+use orch_assignment::NodeReport;
 use orch_core::{Command, ReportOrder};
 use orch_identity::ManagerAddress;
 use orch_scheduler::peer::forward::{Leader, Place};
 use orch_scheduler::peer::link::ClusterInfo;
 use orch_scheduler::peer::{Peers, images};
-use orch_spec::assignment::{self, NodeReport};
 use parking_lot::Mutex;
 
 /// How long a manager may take to read its own state.
@@ -169,7 +169,7 @@ fn detail(error: ClientError) -> ErrorDetail {
 }
 
 impl ControlPlane for ControlPlaneClient {
-    fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, assignment::Holder)>, ErrorDetail>> {
+    fn needed_images(&self) -> BoxFuture<'_, Result<Vec<(String, orch_spec::Holder)>, ErrorDetail>> {
         Box::pin(async move {
             if let Some(leader) = &self.leader {
                 return Ok(leader.control.read(orch_core::State::needed_images));
@@ -182,7 +182,7 @@ impl ControlPlane for ControlPlaneClient {
             match asking.await {
                 // A manager of version 0.1.0 does not know the route.
                 Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Forbidden) => Ok(Vec::new()),
-                answer => Ok(answer?.into_iter().map(|image| (image, assignment::Holder::Stacks)).collect()),
+                answer => Ok(answer?.into_iter().map(|image| (image, orch_spec::Holder::Stacks)).collect()),
             }
         })
     }
@@ -206,9 +206,9 @@ impl ControlPlane for ControlPlaneClient {
         })
     }
 
-    fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<assignment::Holder>, ErrorDetail>> {
+    fn prune_volume(&self, name: String) -> BoxFuture<'_, Result<Vec<orch_spec::Holder>, ErrorDetail>> {
         Box::pin(async move {
-            let Some(leader) = &self.leader else { return Ok(vec![assignment::Holder::Record]) };
+            let Some(leader) = &self.leader else { return Ok(vec![orch_spec::Holder::Record]) };
             let holders = leader.control.read(|state| state.prune_holders(&name, self.peers.node()));
             if !holders.is_empty() {
                 return Ok(holders);
@@ -216,7 +216,7 @@ impl ControlPlane for ControlPlaneClient {
             match leader.propose(Command::RemoveVolume { name: name.clone() }).await {
                 // A user has come since, or another request was first.
                 Err(error) if matches!(error.code, ErrorCode::InUse | ErrorCode::Conflict | ErrorCode::NotFound) => {
-                    return Ok(vec![assignment::Holder::Record]);
+                    return Ok(vec![orch_spec::Holder::Record]);
                 }
                 proposed => proposed?,
             }

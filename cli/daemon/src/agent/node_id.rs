@@ -9,7 +9,7 @@ use orch_identity::Identity;
 use orch_identity::certificate::Certificate;
 use orch_scheduler::Control;
 use orch_scheduler::peer::entry;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::instance;
 

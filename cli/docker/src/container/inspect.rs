@@ -12,8 +12,8 @@ use axum::response::IntoResponse;
 use orch_api::control::NetworkView;
 use orch_api::inspect::{ContainerDetails, HealthDetails};
 use orch_api::node::ContainerView;
-use orch_spec::assignment::Health;
 use orch_spec::model::{EffectiveRestart, RestartCondition};
+use orch_spec::task::Health;
 use serde_json::{Map, Value, json};
 
 use super::endpoint;

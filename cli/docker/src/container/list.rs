@@ -11,8 +11,8 @@ use orch_api::control::NetworkView;
 use orch_api::node::ContainerView;
 use orch_api::query::ContainerListQuery;
 use orch_api::routes;
-use orch_spec::assignment::{Health, PublishedPort};
 use orch_spec::model::ExposeSpec;
+use orch_spec::task::{Health, PublishedPort};
 use serde_json::{Value, json};
 
 use super::endpoint;
@@ -288,7 +288,7 @@ pub(crate) fn seconds(time: &str) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use orch_spec::assignment::TaskState;
+    use orch_spec::task::TaskState;
 
     use super::*;
 

@@ -4,10 +4,10 @@ use orch_api::control::ScaleRequest;
 use orch_api::error::Reason;
 use orch_api::node::ContainerView;
 use orch_api::routes;
-use orch_spec::assignment::StatusReason;
 use orch_spec::model::{RestartCondition, ServiceSpec};
 use orch_spec::request::{ActOptions, Action, RequestResult};
 use orch_spec::swarm;
+use orch_spec::task::StatusReason;
 
 use super::missing;
 use super::state::is_alive;

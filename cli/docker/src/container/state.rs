@@ -1,7 +1,7 @@
 //! The state of a container in Docker's words.
 
 use orch_api::node::ContainerView;
-use orch_spec::assignment::{Health, TaskState};
+use orch_spec::task::{Health, TaskState};
 
 /// Docker's word for a state.
 pub(crate) fn state(view: &ContainerView) -> &'static str {

@@ -10,9 +10,9 @@ use axum::response::IntoResponse;
 use orch_api::control::{NetworkView, TaskView};
 use orch_api::query::TaskQuery;
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DeployMode;
 use orch_spec::swarm;
+use orch_spec::task::{DesiredTask, Health, TaskState};
 use serde_json::{Value, json};
 
 use super::service::Service;

@@ -1,7 +1,7 @@
 //! The state of a task, in Swarm's words.
 
 use orch_api::control::TaskView;
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 pub(super) fn state(task: &TaskView) -> &'static str {
     match task.status.state {

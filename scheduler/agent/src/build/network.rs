@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::control::AddressRequest;
+use orch_assignment::NetworkAssignment;
 use orch_build::{Connection, Failure};
 use orch_engine::config::NetworkNs;
 use orch_netd::dns::SandboxDns;
 use orch_netd::dns::resolv_conf::{self, ResolvOverrides};
 use orch_netd::{EndpointConfig, NetworkId, SandboxConfig, SandboxId};
-use orch_spec::assignment::{NetworkAssignment, NetworkName};
+use orch_spec::id::NetworkName;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_assignment::placeholder::{self, NodeNames};
+use orch_assignment::{TaskAssignment, TaskNetwork, VolumeAssignment};
 use orch_engine::config::{ContainerConfig, ContainerId, Mount};
 use orch_engine::engine::StartSettings;
 use orch_engine::image::Image;
 use orch_netd::dns::resolv_conf;
 use orch_netd::dns::resolv_conf::ResolvOverrides;
-use orch_spec::assignment::{TaskAssignment, TaskId, TaskNetwork, VolumeAssignment};
+use orch_spec::id::TaskId;
 use orch_spec::model::{MountSource, NamespaceMode, NetworkMode};
-use orch_spec::placeholder::{self, NodeNames};
 
 use super::api_socket;
 use super::outcome::TaskFailure;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use orch_assignment::{TaskAssignment, TaskNetwork};
 use orch_netd::{NetworkId, SandboxId};
-use orch_spec::assignment::{NetworkName, TaskAssignment, TaskId, TaskNetwork};
+use orch_spec::id::{NetworkName, TaskId};
 
 use super::outcome::finish;
 use super::sandbox::lower_endpoint;

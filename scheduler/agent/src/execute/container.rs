@@ -4,11 +4,13 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
+use orch_assignment::{TaskAssignment, TaskNetwork};
 use orch_engine::config::{ContainerId, NetworkNs};
 use orch_engine::container::merge::parse_signal;
 use orch_engine::engine::{EngineError, StartSettings};
 use orch_engine::image::ImageError;
-use orch_spec::assignment::{DesiredTask, Health, TaskAssignment, TaskId, TaskNetwork};
+use orch_spec::id::TaskId;
+use orch_spec::task::{DesiredTask, Health};
 
 use super::configuration::{configuration, name_files, standalone_network};
 use super::outcome::{TaskFailure, container_of, finish};

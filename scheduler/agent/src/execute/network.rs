@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_assignment::NetworkAssignment;
 use orch_netd::{NetworkConfig, NetworkId};
 use orch_spec::address_pool::Overlap;
-use orch_spec::assignment::{NetworkAssignment, NetworkName};
+use orch_spec::id::NetworkName;
 use orch_spec::ingress::IpNet;
 use orch_spec::network_option;
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use orch_api::error::Reason;
+use orch_assignment::TaskAssignment;
 use orch_engine::config::ContainerId;
 use orch_engine::engine::EngineError;
 use orch_netd::NetdError;
-use orch_spec::assignment::{TaskAssignment, TaskId};
+use orch_spec::id::TaskId;
 
 use crate::observe::refresh;
 use crate::task::{ContainerState, TaskError};

@@ -7,12 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_assignment::{PreStart, TaskAssignment, TaskNetwork};
 use orch_engine::config::{ContainerId, NetworkNs};
 use orch_engine::container::Phase;
 use orch_engine::engine::EngineError;
 use orch_engine::logs::reader::LogQuery;
-use orch_spec::assignment::{DesiredTask, PreStart, TaskAssignment, TaskId, TaskNetwork};
+use orch_spec::id::TaskId;
 use orch_spec::model::{HookSpec, ServiceSpec};
+use orch_spec::task::DesiredTask;
 
 use super::configuration::configuration;
 use super::outcome::TaskFailure;

@@ -7,11 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use orch_api::error::Reason;
+use orch_assignment::{EndpointAssignment, TaskAssignment};
 use orch_netd::config::{Destination, DnsRules, Hosts, OnBound};
 use orch_netd::port::{PortError, PortOwner};
 use orch_netd::{EndpointConfig, NetdError, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
-use orch_spec::assignment::{EndpointAssignment, NetworkName, PortAssignment, PublishedPort, TaskAssignment, TaskId};
 use orch_spec::egress;
+use orch_spec::id::{NetworkName, TaskId};
+use orch_spec::task::{PortAssignment, PublishedPort};
 
 use super::outcome::TaskFailure;
 use crate::network::names;

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use orch_assignment::{TaskAssignment, VolumeAssignment};
 use orch_engine::holds::Holder;
 use orch_engine::volume::{FileSystem, Removal, VolumeError};
-use orch_spec::assignment::{TaskAssignment, TaskId, VolumeAssignment};
+use orch_spec::id::TaskId;
 use orch_spec::model::MountSource;
 use orch_stamp::{LocalCopy, Phase};
 

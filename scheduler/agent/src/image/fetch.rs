@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use orch_api::client::Lines;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::image::{AssignedSource, BlobStream, Holder, ImageName, ImageOffer, MissingBlob, NamedImage, Ticket};
+use orch_assignment::TaskAssignment;
 use orch_engine::image::{BlobTransfer, Digest, MissingContent, Naming, Offer, TransferError, is_disk_full};
-use orch_spec::assignment::TaskAssignment;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::plane::TrustRules;
+use orch_assignment::Assignment;
 use orch_engine::image::{Digest, Platform, Reference};
 use orch_registry::{Logins, RemoteImage};
 use orch_signature::{Mismatch, pattern};
-use orch_spec::assignment::Assignment;
 
 use super::failure::detail;
 use crate::Shared;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use orch_spec::assignment::{EndpointAssignment, NetworkName};
+use orch_assignment::EndpointAssignment;
+use orch_spec::id::NetworkName;
 use orch_spec::model::DeviceRequest;
 
 use super::*;

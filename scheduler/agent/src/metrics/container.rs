@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_api::exposition::{Column, Exposition, Kind, Labels, counter, gauge};
+use orch_assignment::TaskNetwork;
 use orch_engine::cgroup::{DeviceIo, Measures, Pressure};
 use orch_engine::config::Resources;
 use orch_engine::engine::ContainerInfo;
-use orch_spec::assignment::{Health, TaskId, TaskNetwork};
+use orch_spec::id::TaskId;
+use orch_spec::task::Health;
 
 use super::network::Interface;
 use super::{disk, whole_host};

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use orch_assignment::{
+    Assignment, MeshAssignment, MeshPortAssignment, OverlayAssignment, ServiceAssignment, SharedSet,
+};
 use orch_netd::{
     Backend, DesiredCluster, Mesh, MeshBackend, MeshPort, NetworkId, Overlay, Protocol, RemoteEndpoint, Service,
     Underlay,
 };
-use orch_spec::assignment::{
-    Assignment, MeshAssignment, MeshPortAssignment, NodeId, OverlayAssignment, ServiceAssignment, SharedSet,
-};
+use orch_spec::id::NodeId;
 
 use super::{encryption, underlay};
 use crate::shared::Lowered;
@@ -115,7 +116,7 @@ fn lower_peers(assignment: &Assignment, former: &Lowered, own: &NodeId) -> Vec<I
 }
 
 fn lower_overlay(network: &NetworkId, overlay: &OverlayAssignment, former: &Lowered) -> Overlay {
-    let lower = |endpoint: &orch_spec::assignment::RemoteEndpoint| {
+    let lower = |endpoint: &orch_assignment::RemoteEndpoint| {
         let peer = overlay.peers.binary_search_by_key(&&endpoint.node, |peer| &peer.node).ok()?;
         let (ipv4, ipv6) = match endpoint.ip {
             IpAddr::V4(v4) => (Some(v4), None),
@@ -193,7 +194,7 @@ fn lower_mesh(assignment: &Assignment, mesh: &MeshAssignment, former: &Lowered, 
 /// The containers of the ingress on other nodes, from the translation of the former ones.
 fn lower_containers(
     mut lowered: SharedSet<(Ipv4Addr, IpAddr)>,
-    [former, present]: [&SharedSet<orch_spec::assignment::Backend>; 2],
+    [former, present]: [&SharedSet<orch_assignment::Backend>; 2],
     mesh: &MeshAssignment,
 ) -> SharedSet<(Ipv4Addr, IpAddr)> {
     for changed in former.change_to(present).items() {
@@ -357,7 +358,8 @@ fn note_refused(shared: &Shared, refused: Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use orch_spec::assignment::{MeshAssignment, MeshPeer, NetworkAssignment, NetworkName, OverlayPeer};
+    use orch_assignment::{MeshAssignment, MeshPeer, NetworkAssignment, OverlayPeer};
+    use orch_spec::id::NetworkName;
     use orch_spec::model::EndpointMode;
 
     use super::*;
@@ -384,8 +386,8 @@ mod tests {
         }
     }
 
-    fn backend(address: &str, node: &str, ready: bool) -> orch_spec::assignment::Backend {
-        orch_spec::assignment::Backend::new(ip(address), node.into(), ready)
+    fn backend(address: &str, node: &str, ready: bool) -> orch_assignment::Backend {
+        orch_assignment::Backend::new(ip(address), node.into(), ready)
     }
 
     #[test]
@@ -399,7 +401,7 @@ mod tests {
 
     #[test]
     fn containers_of_the_ingress_are_the_same_whatever_was_translated_before() {
-        let peer = |(node, last): (&str, u8)| orch_spec::assignment::MeshPeer {
+        let peer = |(node, last): (&str, u8)| orch_assignment::MeshPeer {
             node: node.into(),
             underlay: [192, 0, 2, last].into(),
             number: last.into(),
@@ -407,9 +409,8 @@ mod tests {
         };
         let mesh =
             MeshAssignment { peers: Arc::new([("a", 1), ("b", 2)].map(peer).into()), ..MeshAssignment::default() };
-        let containers = [(2, "a", true), (3, "a", false), (3, "b", true), (4, "own", true), (5, "b", true)].map(
-            |(last, node, ready)| orch_spec::assignment::Backend::new([10, 0, 0, last].into(), node.into(), ready),
-        );
+        let containers = [(2, "a", true), (3, "a", false), (3, "b", true), (4, "own", true), (5, "b", true)]
+            .map(|(last, node, ready)| orch_assignment::Backend::new([10, 0, 0, last].into(), node.into(), ready));
         let some = |bits: usize| {
             SharedSet::from_iter((0..5).filter(|it| bits >> it & 1 == 1).map(|it| containers[it].clone()))
         };
@@ -423,7 +424,7 @@ mod tests {
     #[test]
     fn overlay_is_the_same_whatever_was_translated_before() {
         let assignment = |(number, lasts): (u16, &[u8])| {
-            let endpoint = |last: &u8| orch_spec::assignment::RemoteEndpoint {
+            let endpoint = |last: &u8| orch_assignment::RemoteEndpoint {
                 ip: [10, 1, 0, *last].into(),
                 mac: String::new(),
                 node: "b".into(),
@@ -455,7 +456,7 @@ mod tests {
             underlay_mtu: 1400,
             changes_mtu: true,
             peers: vec![OverlayPeer { node: "b".into(), underlay: ip("192.0.2.2") }].into(),
-            endpoints: [orch_spec::assignment::RemoteEndpoint {
+            endpoints: [orch_assignment::RemoteEndpoint {
                 ip: ip("10.1.0.3"),
                 mac: "02:42:0a:01:00:03".into(),
                 node: "b".into(),

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use orch_assignment::{Assignment, EncryptionReport, EncryptionStep, NodeReport};
 use orch_netd::DesiredCluster;
 use orch_netd::cluster::{Clear, EncryptedPeer, Encryption};
 use orch_netd::key::{Key, KeyFiles};
 use orch_netd::wireguard::{EncryptionStatus, Implementation};
-use orch_spec::assignment::{Assignment, ENCRYPTION_PORT, EncryptionReport, EncryptionStep, NodeReport};
+use orch_spec::network_option::ENCRYPTION_PORT;
 use tokio::sync::mpsc;
 
 use crate::Shared;

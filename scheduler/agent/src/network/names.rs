@@ -8,13 +8,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_assignment::{Assignment, NameAssignment, NetworkAssignment, SharedSet, TaskAssignment, TaskNetwork};
 use orch_netd::config::DnsRules;
 use orch_netd::dns::{NetworkRecords, SandboxDns, resolv_conf};
 use orch_netd::{NetworkId, SandboxId};
-use orch_spec::assignment::{
-    Assignment, DesiredTask, NameAssignment, NetworkAssignment, NetworkName, SharedSet, TaskAssignment, TaskId,
-    TaskNetwork,
-};
+use orch_spec::id::{NetworkName, TaskId};
+use orch_spec::task::DesiredTask;
 
 use crate::shared::{OwnNames, ServedNames, ServedNetwork, warn_refused};
 use crate::state::State;
@@ -278,8 +277,8 @@ fn settings(network: &NetworkAssignment) -> NetworkRecords {
 
 #[cfg(test)]
 mod tests {
+    use orch_assignment::EndpointAssignment;
     use orch_netd::dns::{DnsTable, Lookup, RecordKind, Wanted};
-    use orch_spec::assignment::EndpointAssignment;
     use orch_spec::model::{NetworkAttachment, ServiceSpec};
 
     use super::*;

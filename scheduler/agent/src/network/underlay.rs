@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use orch_assignment::{MeshAssignment, UNPUBLISHED_SEPARATOR};
 use orch_netd::UnderlayVerdict;
-use orch_spec::assignment::{MeshAssignment, NodeId, UNPUBLISHED_SEPARATOR};
+use orch_spec::id::NodeId;
 
 use crate::shared::Path;
 use crate::{Shared, chain};

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use orch_engine::config::ContainerId;
-use orch_spec::assignment::{
-    Assignment, DesiredTask, EndpointAssignment, NetworkAssignment, NetworkName, TaskAssignment, TaskId, TaskNetwork,
-    TaskState, VolumeAssignment,
+use orch_assignment::{
+    Assignment, EndpointAssignment, NetworkAssignment, TaskAssignment, TaskNetwork, VolumeAssignment,
 };
+use orch_engine::config::ContainerId;
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::model::{HookSpec, RestartPolicy, ServiceSpec};
+use orch_spec::task::{DesiredTask, TaskState};
 
 use super::{MissingImage, Observed, Operation, Resource, plan};
 use crate::task::{Activity, BACKOFF_FIRST_MS, ContainerState, ObservedContainer, TaskError, status};

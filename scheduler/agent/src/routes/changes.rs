@@ -12,7 +12,7 @@ use orch_engine::config::{ContainerConfig, ContainerId, Resources};
 use orch_engine::copy::ChangeKind;
 use orch_engine::engine::EngineError;
 use orch_engine::image::{DeriveOptions, ImageConfig};
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use orch_spec::model::{MountSource, RestartPolicy, ServiceSpec};
 use serde::Deserialize;
 

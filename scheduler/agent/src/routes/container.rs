@@ -18,7 +18,8 @@ use orch_api::stream::{Frame, Kind, write_frame};
 use orch_engine::config::ContainerId;
 use orch_engine::container::merge::parse_signal;
 use orch_engine::copy::CopyIn;
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::id::TaskId;
+use orch_spec::task::{DesiredTask, TaskState};
 
 use super::session::{attach as attach_session, exit_code, pump_attach, switching, upgrade, wait_until_removed};
 use super::{Answer, Refusal, blocking, find};
@@ -208,7 +209,7 @@ async fn removal(shared: &Arc<Shared>, container: &ContainerId) {
 async fn change(
     shared: Arc<Shared>,
     id: String,
-    to: impl FnOnce(&mut orch_spec::assignment::TaskAssignment),
+    to: impl FnOnce(&mut orch_assignment::TaskAssignment),
     reached: impl Fn(TaskState) -> bool,
 ) -> Answer<()> {
     let container = find(&shared, &id)?;
@@ -311,7 +312,7 @@ pub(super) async fn stop(
     Json(request): Json<StopRequest>,
 ) -> Answer<()> {
     let signal = signal(&request)?;
-    let to = move |task: &mut orch_spec::assignment::TaskAssignment| {
+    let to = move |task: &mut orch_assignment::TaskAssignment| {
         task.desired = DesiredTask::Stopped;
         task.stop_timeout = request.timeout;
         task.stop_signal = signal;
@@ -352,7 +353,7 @@ pub(super) async fn kill(
     if !shared.lock().runs(&container) {
         return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} is not running")).into());
     }
-    let to = |task: &mut orch_spec::assignment::TaskAssignment| {
+    let to = |task: &mut orch_assignment::TaskAssignment| {
         task.desired = DesiredTask::Stopped;
         task.stop_timeout = Some(0);
         task.stop_signal = Some("KILL".to_owned());

@@ -13,8 +13,9 @@ use orch_engine::container::Phase;
 use orch_engine::logs::entry::{LogLine as StoredLine, format_time, parse_time};
 use orch_engine::logs::reader::{LogQuery as EngineQuery, LogReader, Next};
 
+use orch_assignment::TaskAssignment;
 use orch_engine::engine::EngineError;
-use orch_spec::assignment::{TaskAssignment, TaskState};
+use orch_spec::task::TaskState;
 
 use super::{Refusal, blocking, find};
 use crate::task::status;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use orch_api::control::NetworkConnect;
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 
 use super::{Answer, find};
 use crate::{Shared, local};

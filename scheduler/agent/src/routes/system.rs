@@ -13,7 +13,8 @@ use orch_api::{routes, unenforced};
 use orch_engine::engine::EngineError;
 use orch_engine::image::PruneFilter;
 use orch_engine::privilege::Privilege;
-use orch_spec::assignment::{DesiredTask, NodeId, TaskId, TaskState};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::{DesiredTask, TaskState};
 
 use super::{Answer, blocking};
 use crate::image::needs;

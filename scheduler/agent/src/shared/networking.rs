@@ -5,12 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use orch_assignment::{Assignment, EncryptionAssignment, MeshPeer, NameAssignment, SharedSet};
 use orch_netd::cluster::EncryptedPeer;
 use orch_netd::key::Key;
 use orch_netd::{DesiredCluster, NetworkId, Underlay};
-use orch_spec::assignment::{
-    Assignment, EncryptionAssignment, MeshPeer, NameAssignment, NetworkName, SharedSet, TaskId,
-};
+use orch_spec::id::{NetworkName, TaskId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

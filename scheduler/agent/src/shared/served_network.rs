@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use orch_assignment::{NameAssignment, SetChange, SharedSet};
 use orch_netd::dns::{NetworkRecords, RecordKind};
-use orch_spec::assignment::{NameAssignment, NetworkName, SetChange, SharedSet};
+use orch_spec::id::NetworkName;
 
 /// The names that only this node knows.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use orch_netd::{Underlay, UnderlayVerdict};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 /// Delay before the first probe: a node that has joined needs time to create its tunnels.
 const FIRST_PROBE_DELAY: Duration = Duration::from_secs(3);

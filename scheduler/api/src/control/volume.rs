@@ -46,7 +46,7 @@ pub struct VolumeView {
     /// Those services, each as `{"service": NAME}`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
-    pub held_by: Vec<orch_spec::assignment::Holder>,
+    pub held_by: Vec<orch_spec::Holder>,
     /// Node that it is being moved to.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub moving_to: String,

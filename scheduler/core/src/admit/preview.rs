@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::NetworkName;
+use orch_spec::id::NetworkName;
 use orch_spec::request::Change;
 use orch_spec::role::Role;
 

@@ -1,7 +1,7 @@
 //! Refuses plans whose containers would lack a protection that their file asks for: `encrypted` networks, `x-egress` and a `runtime`.
 
 use ipnet::IpNet;
-use orch_spec::assignment::EncryptionStep;
+use orch_assignment::EncryptionStep;
 
 use super::Effects;
 use crate::error::ProtectionFault;

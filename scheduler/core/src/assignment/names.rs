@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_spec::assignment::{DesiredTask, Health, NetworkName, Row, TaskState, Topic};
+use orch_assignment::{Row, Topic};
+use orch_spec::id::NetworkName;
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::task::TaskInputs;
 use crate::state::Serving;

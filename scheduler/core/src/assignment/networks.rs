@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_spec::assignment::{NetworkAssignment, NetworkName, NodeId, OverlayAssignment, Row};
+use orch_assignment::{NetworkAssignment, OverlayAssignment, Row};
+use orch_spec::id::{NetworkName, NodeId};
 use orch_spec::network_option;
 
 use crate::address::Pool;

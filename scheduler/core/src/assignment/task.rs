@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use orch_spec::assignment::{
-    DesiredTask, EndpointAssignment, NetworkName, NodeFacts, OwnTarget, PreStart, TaskAssignment, TaskNetwork, Topic,
-};
+use orch_assignment::{EndpointAssignment, NodeFacts, OwnTarget, PreStart, TaskAssignment, TaskNetwork, Topic};
+use orch_spec::id::NetworkName;
 use orch_spec::model::{EffectiveRestart, EndpointMode};
+use orch_spec::task::DesiredTask;
 
 use crate::state::{Network, Revision, Service, Serving, Stack, State, Task};
 use crate::tables::Rows;

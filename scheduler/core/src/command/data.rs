@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Why a command is refused that concerns encryption or `x-egress`.
 
-use orch_spec::assignment::NetworkName;
+use orch_spec::id::NetworkName;
 use orch_spec::model::UnknownRuntime;
 
 use super::Hint;

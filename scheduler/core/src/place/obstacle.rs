@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use orch_spec::assignment::{NodeFacts, NodeId, TaskId};
+use orch_assignment::NodeFacts;
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{Constraint, ConstraintOperator, ServiceSpec};
 
 use super::{NodeCheck, replaced};

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, NodeFacts, TaskId, TaskState};
+use orch_assignment::NodeFacts;
+use orch_spec::id::TaskId;
+use orch_spec::task::{DesiredTask, TaskState};
 
 use super::draft::Draft;
 use super::order::{order_stops, order_task};

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use orch_assignment::NodeFacts;
 use orch_spec::address_pool::{AddressPool, DEFAULT_SIZE, Overlap};
-use orch_spec::assignment::{NetworkName, NodeFacts, TaskId};
+use orch_spec::id::{NetworkName, TaskId};
 
 use super::draft::Draft;
 use crate::address::Pool;

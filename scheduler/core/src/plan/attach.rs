@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use orch_spec::assignment::{EndpointAssignment, NetworkName, TaskId, TaskNetwork};
+use orch_assignment::{EndpointAssignment, TaskNetwork};
+use orch_spec::id::{NetworkName, TaskId};
 
 use super::allocate::{self, Claim};
 use super::draft::Draft;

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::id::TaskId;
+use orch_spec::task::{DesiredTask, TaskState};
 
 use super::draft::Draft;
 use super::{Moment, Planned};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::id::TaskId;
 use orch_spec::request::{ActOptions, Change, Deployed, DeployedService, Effect, Precondition, Selected, Services};
+use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
 use super::{Moment, Planned, Verb, act, down};

@@ -1,6 +1,7 @@
 //! The desired state of a service, from which its tasks are planned.
 
-use orch_spec::assignment::{DesiredTask, TaskId};
+use orch_spec::id::TaskId;
+use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
 use super::task::{Blueprint, Succession};

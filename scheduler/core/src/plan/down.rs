@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use orch_spec::request::{DownOptions, Selected};
 
 use super::draft::Draft;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, NetworkName, NodeId, TaskId};
+use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::task::DesiredTask;
 
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
 use crate::error::Missing;

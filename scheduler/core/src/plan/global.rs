@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::ServiceSpec;
 
 use super::Verb;

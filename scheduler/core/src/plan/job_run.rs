@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use orch_spec::model::{DeployMode, HookSpec, ResourceReservations, ServiceSpec};
 
 use super::desired::DesiredService;

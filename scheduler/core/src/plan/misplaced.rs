@@ -3,7 +3,8 @@
 //! Nothing is planned here: [`relocate`](crate::relocate) replaces such tasks, whether the file or the node has changed. But the plan must
 //! mention it.
 
-use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::DesiredTask;
 
 use super::Verb;
 use super::desired::DesiredService;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use orch_spec::assignment::NetworkName;
+use orch_spec::id::NetworkName;
 use orch_spec::lan::{self, Lan};
 use orch_spec::model::{StackSpec, VolumeSpec};
 
@@ -162,7 +162,7 @@ fn replace_network(
             && draft.state.follows(crate::rules::AS_COMPOSE)
     });
     let (exited, others): (Vec<_>, Vec<_>) =
-        one_offs.partition(|task| task.status.state == orch_spec::assignment::TaskState::Exited);
+        one_offs.partition(|task| task.status.state == orch_spec::task::TaskState::Exited);
     users.extend(others.iter().map(|task| task.container_name.clone()));
     let exited: Vec<_> = exited.iter().map(|task| task.id.clone()).collect();
     if !users.is_empty() {

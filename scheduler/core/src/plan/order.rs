@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 
 use super::draft::Draft;
 use super::{OperationId, ResourceKind};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use orch_spec::assignment::NetworkName;
+use orch_spec::id::NetworkName;
 use orch_spec::model::{EndpointMode, PublishMode, ServiceSpec};
 
 use super::allocate::{self, Claim};

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{ServiceSpec, UpdateOrder};
+use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
 use super::task::{self, Blueprint, Succession};

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::id::TaskId;
 use orch_spec::model::{RestartCondition, ServiceSpec};
+use orch_spec::task::{DesiredTask, TaskState};
 
 use super::desired::{DesiredService, RecreateReason};
 use super::draft::Draft;
@@ -359,9 +360,8 @@ fn recreate_reason(
     if let Some(parent) = namespace_services(&new.spec).find(|parent| cascade.recreated.contains(*parent)) {
         return at_once_for(format!("it joins a namespace of service {parent}, which is recreated"));
     }
-    let replaced = |name: &&orch_spec::assignment::NetworkName| {
-        draft.network(name).is_none_or(|network| network.displaces(&task.id))
-    };
+    let replaced =
+        |name: &&orch_spec::id::NetworkName| draft.network(name).is_none_or(|network| network.displaces(&task.id));
     if let Some(network) = task.networks().find(replaced) {
         return at_once_for(format!("network {network} is recreated"));
     }

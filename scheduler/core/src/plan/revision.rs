@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_spec::assignment::{FileAssignment, NetworkName};
+use orch_assignment::FileAssignment;
+use orch_spec::id::NetworkName;
 use orch_spec::model::{
     ContentBytes, Data, FileObjectSpec, GrantSpec, LIVE_KEYS, MountSource, NetworkMode, NetworkSpec, ServiceSpec,
     StackSpec,

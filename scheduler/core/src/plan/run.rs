@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_spec::assignment::DesiredTask;
 use orch_spec::model::{PublishMode, ServiceSpec, StackSpec};
+use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
 use super::order::order_task;
@@ -83,7 +83,7 @@ fn applied(state: &State, request: &RunOneOff) -> Result<StackSpec, Refusal> {
     })
 }
 
-fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<orch_spec::assignment::TaskId, Refusal> {
+fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<orch_spec::id::TaskId, Refusal> {
     let resolved = match (&request.spec, draft.stack.services.get(&request.service)) {
         // Its names and files are already resolved.
         (None, Some(service)) => {

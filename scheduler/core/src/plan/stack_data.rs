@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{TaskState, TaskStatus};
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::{self, Policy, When};
+use orch_spec::task::{TaskState, TaskStatus};
 
 use super::Verb;
 use super::draft::Draft;

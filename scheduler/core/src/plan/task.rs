@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use orch_spec::assignment::{
-    DesiredTask, EndpointAssignment, NetworkName, NodeId, PortAssignment, TaskId, TaskNetwork, TaskState,
-};
+use orch_assignment::{EndpointAssignment, TaskNetwork};
+use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{
     MountSource, NamespaceMode, NetworkAttachment, NetworkMode, PortSpec, PublishMode, ServiceSpec,
 };
+use orch_spec::task::{DesiredTask, PortAssignment, TaskState};
 
 use super::allocate::{self, Claim};
 use super::draft::Draft;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{NetworkName, TaskId, TaskState};
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::model::{NetworkMode, ServiceSpec, StackSpec};
+use orch_spec::task::TaskState;
 use orch_spec::{schedule, swarm};
 
 use super::desired::DesiredService;
@@ -253,8 +254,7 @@ pub(crate) fn bring_up(
         resolved.insert(name, revision);
     }
     if options.all_resources && draft.state.follows(rules::AS_COMPOSE) {
-        let networks =
-            spec.networks.iter().map(|(key, it)| (key.clone(), orch_spec::assignment::NetworkName(it.name.clone())));
+        let networks = spec.networks.iter().map(|(key, it)| (key.clone(), orch_spec::id::NetworkName(it.name.clone())));
         objects::ensure_networks(draft, spec, &networks.collect::<BTreeMap<_, _>>(), &endpoints)?;
         let volumes = spec.volumes.iter().map(|(key, it)| (key.clone(), it.name.clone()));
         objects::ensure_volumes(draft, spec, &volumes.collect::<BTreeMap<_, _>>())?;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, NodeFacts, NodeId};
+use orch_assignment::NodeFacts;
+use orch_spec::id::NodeId;
+use orch_spec::task::DesiredTask;
 
 use super::{Now, Problem, ProblemKind};
 use crate::mtu::IPV6_MIN_MTU;

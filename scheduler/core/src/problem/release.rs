@@ -1,6 +1,6 @@
 //! The problems of releases.
 
-use orch_spec::assignment::DesiredTask;
+use orch_spec::task::DesiredTask;
 
 use super::{Now, Problem, ProblemKind, service, why};
 use crate::state::{Crash, Release, ReleaseResult, RolloutState, Stack, State, Task};

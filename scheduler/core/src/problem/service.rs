@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::schedule::Overlap;
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::{Now, Problem, ProblemKind, node};
 use crate::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP};

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path};
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, NodeFacts};
+use orch_assignment::NodeFacts;
 use orch_spec::model::{MountSource, MountSpec, NamespaceMode, NetworkMode, ServiceSpec};
+use orch_spec::task::DesiredTask;
 
 use super::Bound;
 use crate::error::{Forbidden, Refusal};

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::{NodeId, anonymous_volume};
+use orch_spec::id::NodeId;
 use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, VolumeSpec};
+use orch_spec::task::anonymous_volume;
 use orch_spec::{replicate, snapshot, swarm};
 use orch_stamp::Claim;
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
 
 use super::folders::is_within;

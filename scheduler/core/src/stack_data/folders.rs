@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
 use orch_spec::snapshot::{Cause, Policy, move_included};
 

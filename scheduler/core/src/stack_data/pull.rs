@@ -1,6 +1,6 @@
 //! Decides whether a backup is fetched, and by which nodes.
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
 
 use crate::error::{DataFault, Refusal};

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, NodeId};
+use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
+use orch_spec::task::DesiredTask;
 
 use super::Due;
 use crate::error::{DataFault, Refusal};

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::Cause;
+use orch_spec::task::DesiredTask;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
 use super::Sizes;

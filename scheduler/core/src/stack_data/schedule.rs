@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, Health, NodeId, TaskState};
+use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, ServiceSpec};
 use orch_spec::snapshot::{Policy, When};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::folders::is_within;
 use crate::command::ApplyStack;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::model::StackSpec;
 
 use crate::state::{NodeRole, NodeState, SnapshotContent, SnapshotPart, SnapshotPhase, StackSnapshot, State};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{NodeState, State};

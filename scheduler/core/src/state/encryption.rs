@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{EncryptionStep, NodeId};
+use orch_assignment::EncryptionStep;
+use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// See the module.

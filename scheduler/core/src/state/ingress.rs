@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::KeyedChain;
+use orch_assignment::KeyedChain;
 use orch_spec::ingress::{IpNet, host};
 use orch_spec::model::ContentBytes;
 use serde::{Deserialize, Serialize};

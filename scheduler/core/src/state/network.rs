@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use orch_spec::assignment::{NetworkName, NodeId, TaskId};
+use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::lan::Lan;
 use orch_spec::model::{IpamPool, NetworkSpec, VolumeSpec};
 use orch_stamp::{Expected, Phase};

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{EncryptionReport, IngressReport, NodeFacts, NodeId, TaskId};
+use orch_assignment::{EncryptionReport, IngressReport, NodeFacts};
+use orch_spec::id::{NodeId, TaskId};
 use orch_stamp::LocalCopy;
 use serde::{Deserialize, Serialize};
 
@@ -254,7 +255,7 @@ pub struct AnonymousVolume {
 impl AnonymousVolume {
     /// The name of the volume that the first container of its slot gets.
     pub(crate) fn name_of_slot(&self) -> String {
-        orch_spec::assignment::anonymous_volume(None, &self.stack, &self.service, self.slot, &self.path)
+        orch_spec::task::anonymous_volume(None, &self.stack, &self.service, self.slot, &self.path)
     }
 }
 

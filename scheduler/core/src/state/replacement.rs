@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::authority::{AuthorityCommand, Predecessor};
 use super::security::{Security, SecurityFault};

@@ -1,6 +1,6 @@
 //! The records of a replicated volume.
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The replica of a volume.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use serde::{Deserialize, Serialize};
 
 use super::State;

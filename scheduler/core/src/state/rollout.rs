@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use orch_spec::model::{FailureAction, UpdateConfig, UpdateOrder};
 use serde::{Deserialize, Serialize};
 

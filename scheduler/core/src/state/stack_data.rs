@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::assignment::NodeId;
 use orch_spec::copy::CopyOf;
+use orch_spec::id::NodeId;
 use orch_spec::model::{Data, FileObjectSpec, StackSpec};
 use orch_spec::snapshot::Cause;
 use serde::{Deserialize, Serialize};

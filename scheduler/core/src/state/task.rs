@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::{DesiredTask, Health, NetworkName, NodeId, TaskId, TaskNetwork, TaskState, TaskStatus};
+use orch_assignment::TaskNetwork;
+use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 use serde::{Deserialize, Serialize};
 
 use super::revision::RevisionId;
@@ -254,7 +256,7 @@ impl Task {
     }
 
     /// Its endpoints, if it has a network namespace of its own.
-    pub fn endpoints(&self) -> &[orch_spec::assignment::EndpointAssignment] {
+    pub fn endpoints(&self) -> &[orch_assignment::EndpointAssignment] {
         match &self.network {
             Some(TaskNetwork::Endpoints { endpoints, .. }) => endpoints,
             _ => &[],
@@ -262,7 +264,7 @@ impl Task {
     }
 
     /// Ports it publishes.
-    pub fn ports(&self) -> &[orch_spec::assignment::PortAssignment] {
+    pub fn ports(&self) -> &[orch_spec::task::PortAssignment] {
         match &self.network {
             Some(TaskNetwork::Endpoints { ports, .. }) => ports,
             _ => &[],

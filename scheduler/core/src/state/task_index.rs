@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use serde::{Deserialize, Serialize};
 
 use super::Task;

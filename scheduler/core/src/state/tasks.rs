@@ -4,7 +4,7 @@ use std::collections::btree_set;
 use std::ops::{Index, RangeBounds};
 use std::sync::Arc;
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use serde::{Deserialize, Serialize};
 
 use super::{IdMap, Task};

@@ -1,6 +1,6 @@
 //! Timers: log times at which something is checked again although nothing has happened.
 
-use orch_spec::assignment::{NodeId, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 use serde::{Deserialize, Serialize};
 
 use super::State;

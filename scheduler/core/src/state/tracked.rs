@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::assignment::TaskId;
+use orch_spec::id::TaskId;
 use orch_spec::request::{Goal, RequestResult};
 use serde::{Deserialize, Serialize};
 

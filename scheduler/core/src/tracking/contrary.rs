@@ -1,7 +1,7 @@
 //! Notices that a later request has undone what an open one waits for. A later request for the same does not.
 
-use orch_spec::assignment::DesiredTask;
 use orch_spec::request::{Exits, Fault, Goal};
+use orch_spec::task::DesiredTask;
 
 use super::Subject;
 use crate::prospect::Prospect;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::assignment::{DesiredTask, Health, TaskId, TaskState};
+use orch_spec::id::TaskId;
 use orch_spec::request::{Fault, Goal, RequestResult};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::Subject;
 use crate::prospect::{Awaited, Cause, Prospect};

@@ -1,6 +1,7 @@
 //! Nodes that differ in what they can do: platforms, emulators, control groups.
 
-use orch_spec::assignment::{NodeFacts, NodeId, NodeReport};
+use orch_assignment::{NodeFacts, NodeReport};
+use orch_spec::id::NodeId;
 
 use crate::cluster::{counts, up};
 use crate::fleet::Fleet;

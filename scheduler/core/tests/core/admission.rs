@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_assignment::NodeReport;
 use orch_core::security::SecurityCommand;
 use orch_core::{
     Act, Action, AttachTask, AutoUpdateCommand, AutoUpdateStep, Availability, BackupCommand, ChangeObject,
@@ -11,9 +12,10 @@ use orch_core::{
     PutService, Report, ReportOrder, ReserveAddress, RestoreStack, RestoreTarget, RunOneOff, Scale, SetTaskDesired,
     StartRun, State, TaggedImage, TrustCommand, UpOptions, UpdateNode, UpdateService, VolumeStep,
 };
-use orch_spec::assignment::{DesiredTask, NodeId, NodeReport, TaskId};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{ContentBytes, StackSpec};
 use orch_spec::request::{ActOptions, Change, DownOptions, Effect, Services};
+use orch_spec::task::DesiredTask;
 
 use crate::fleet::Fleet;
 use crate::turbulence::Dice;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_assignment::{Backend, NodeReport, RemoteEndpoint, device_labels};
 use orch_core::{
     Availability, Command, Down, Explanation, Hint, NodeState, Refusal, Report, ReportOrder, ReserveAddress,
     RolloutState, Scale, Serving, UpdateNode,
 };
-use orch_spec::assignment::{
-    Backend, DesiredTask, NetworkName, NodeId, NodeReport, RemoteEndpoint, TaskState, TaskStatus, device_labels,
-};
+use orch_spec::id::{NetworkName, NodeId};
 use orch_spec::model::StackSpec;
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 
 use crate::fleet::Fleet;
 use crate::world::stack;
@@ -349,8 +349,8 @@ fn removing_a_node_removes_its_tasks_in_the_same_entry() {
     fleet.settle();
     assert_eq!(counts(&fleet, "app").iter().sum::<usize>(), 3);
     // Later reports are ignored.
-    let facts = orch_spec::assignment::NodeFacts { id: "n3".into(), ..Default::default() };
-    fleet.report(&"n3".into(), orch_spec::assignment::NodeReport::Facts(facts));
+    let facts = orch_assignment::NodeFacts { id: "n3".into(), ..Default::default() };
+    fleet.report(&"n3".into(), orch_assignment::NodeReport::Facts(facts));
     assert_eq!(fleet.state.nodes.len(), 2);
 }
 

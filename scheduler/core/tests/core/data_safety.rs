@@ -19,10 +19,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use orch_assignment::VolumeReports;
 use orch_core::{
     Assignments, Availability, Command, Down, NodeState, PlaceVolume, ReportOrder, State, UpdateNode, VolumeStep,
 };
-use orch_spec::assignment::{NodeId, VolumeReports};
+use orch_spec::id::NodeId;
 use orch_spec::model::StackSpec;
 
 use self::contents::History;
@@ -356,7 +357,7 @@ impl World {
     fn prune(&mut self, place: usize) {
         self.receive(place);
         let host = &mut self.hosts[place];
-        let knows = |it: &orch_spec::assignment::Assignment| it.volume_reports == VolumeReports::Changes;
+        let knows = |it: &orch_assignment::Assignment| it.volume_reports == VolumeReports::Changes;
         let Some(assignment) = host.assignment.clone().filter(knows) else { return };
         for name in VOLUMES.into_iter().filter(|_| host.answers() && host.containers.is_empty()).collect::<Vec<_>>() {
             if assignment.kept_volumes.contains(name) || assignment.volumes.iter().any(|it| it.name == name) {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use orch_assignment::NodeReport;
 use orch_core::{NodeState, Task};
-use orch_spec::assignment::{NodeId, NodeReport, TaskId, TaskState, TaskStatus};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::{TaskState, TaskStatus};
 
 use crate::cluster::{file, up};
 use crate::fleet::Fleet;

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_assignment::{Assignment, NodeFacts, NodeReport, TaskAssignment};
 use orch_core::plan::{self, Moment};
 use orch_core::rules::NEWEST;
 use orch_core::{
     Act, Action, Answer, ApplyStack, Assignments, ClusterSettings, Command, Entry, MemberChange, NodeState, Outcome,
     Refusal, Report, State, Task, UpOptions,
 };
-use orch_spec::assignment::{
-    Assignment, DesiredTask, Health, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus,
-};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{HealthTest, StackSpec};
 use orch_spec::request::Goal;
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
 use crate::oracle;
 
@@ -33,7 +33,7 @@ pub(crate) struct Host {
 pub(crate) struct Fleet {
     pub(crate) state: State,
     pub(crate) assignments: Assignments,
-    assemblers: BTreeMap<NodeId, orch_spec::assignment::Assembler>,
+    assemblers: BTreeMap<NodeId, orch_assignment::Assembler>,
     pub(crate) log: Vec<Entry>,
     pub(crate) hosts: BTreeMap<NodeId, Host>,
     /// Services whose tasks exit as soon as they run, with their exit code.

@@ -1,7 +1,7 @@
 //! Tasks that never run twice: they are replaced when their lease has run out, and not before.
 
 use orch_core::{Command, Hint, NodeState, Refusal, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::cluster::{file, up};
 use crate::fleet::Fleet;

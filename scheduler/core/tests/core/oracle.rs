@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use orch_assignment::NodeReport;
 use orch_core::{Availability, Awaited, Command, Explanation, HandOver, NodeState, Prospect, State, Task, Usage};
-use orch_spec::assignment::{DesiredTask, NodeId, NodeReport, TaskId, TaskState};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::request::{Action, Effect};
+use orch_spec::task::{DesiredTask, TaskState};
 use serde::Serialize;
 
 /// Maximum number of former specifications of a service.

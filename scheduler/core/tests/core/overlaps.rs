@@ -14,8 +14,9 @@ mod operator;
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_core::{Availability, NodeState, Serving, Task};
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::id::TaskId;
 use orch_spec::request::RequestResult;
+use orch_spec::task::{DesiredTask, TaskState};
 
 use self::operator::{FAULTS, StackFile, container, draw, operand, request};
 use crate::fleet::Fleet;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use orch_assignment::{NodeFacts, NodeReport};
 use orch_core::{Command, Now, StartRun};
-use orch_spec::assignment::{NodeFacts, NodeReport, TaskState};
+use orch_spec::task::TaskState;
 
 use crate::cluster::up;
 use crate::fleet::Fleet;

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_assignment::NodeReport;
 use orch_core::{Act, Action, Assignments, AttachTask, Command, DetachTask, Down, Scale, State, Task, UpOptions};
-use orch_spec::assignment::{DesiredTask, Health, NodeReport, TaskState, TaskStatus};
 use orch_spec::model::{DependencyCondition, StackSpec};
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 use proptest::prelude::*;
 
 use crate::world::{World, stack};
@@ -234,7 +235,7 @@ fn check(before: &State, world: &World) {
     assert_eq!(fresh, world.assignment(), "the cached assignment differs from a derived one");
     for task in &fresh.tasks {
         let networks: BTreeSet<_> = fresh.networks.iter().map(|network| &network.name).collect();
-        if let orch_spec::assignment::TaskNetwork::Endpoints { endpoints, .. } = &task.network {
+        if let orch_assignment::TaskNetwork::Endpoints { endpoints, .. } = &task.network {
             assert!(endpoints.iter().all(|endpoint| networks.contains(&endpoint.network)), "a network is missing");
         }
     }

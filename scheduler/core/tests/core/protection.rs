@@ -1,8 +1,10 @@
 //! The steps of the encryption, and nodes whose version lacks a protection of traffic.
 
+use orch_assignment::EncryptionStep::{Off, On, Prepared, Sending};
+use orch_assignment::{EncryptionReport, NodeFacts, NodeReport};
 use orch_core::{Command, EncryptionCommand, MemberChange, NodeState};
-use orch_spec::assignment::EncryptionStep::{Off, On, Prepared, Sending};
-use orch_spec::assignment::{DesiredTask, EncryptionReport, NodeFacts, NodeId, NodeReport};
+use orch_spec::id::NodeId;
+use orch_spec::task::DesiredTask;
 
 use crate::cluster::{counts, file, up};
 use crate::fleet::Fleet;

@@ -8,12 +8,13 @@ use orch_core::{
     Answer, ChangeObject, Command, Down, MemberChange, NewNetwork, NewObject, ObjectKind, PutService, Refusal,
     RolloutState, Scale, Unmet, UpdateNode,
 };
-use orch_spec::assignment::{Health, TaskId};
+use orch_spec::id::TaskId;
 use orch_spec::load::{LoadRequest, ReadError, Source, load};
 use orch_spec::model::{
     ContentBytes, CopyOf, GrantSpec, MountSource, MountSpec, NetworkMode, ServiceSpec, StackSpec, VolumeSpec,
 };
 use orch_spec::swarm;
+use orch_spec::task::Health;
 
 use crate::cluster::{file, images, rollout, up};
 use crate::fleet::Fleet;
@@ -430,7 +431,7 @@ fn new_service_does_not_get_the_anonymous_volumes_of_a_removed_one() {
 #[test]
 fn restored_state_removes_no_anonymous_volume() {
     let mut fleet = Fleet::new(2);
-    crate::protection::set_abilities(&mut fleet, "n2", orch_spec::assignment::NodeFacts::ANONYMOUS_VOLUMES);
+    crate::protection::set_abilities(&mut fleet, "n2", orch_assignment::NodeFacts::ANONYMOUS_VOLUMES);
     fleet.with_volume.insert("db".to_owned());
     up(&mut fleet, "services: {db: {image: db, deploy: {placement: {constraints: [node.hostname == host-n2]}}}}");
     fleet.observe("n2", orch_core::NodeState::Down);

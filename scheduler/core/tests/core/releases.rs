@@ -7,9 +7,10 @@ use orch_core::{
     Answer, Availability, Command, DataCommand, Down, Entry, MemberChange, Naming, NodeState, Refusal, ReleaseResult,
     Scale, StartRun, UpOptions, UpdateNode, rules,
 };
-use orch_spec::assignment::{TaskId, TaskState};
+use orch_spec::id::TaskId;
 use orch_spec::request::Action;
 use orch_spec::snapshot::Cause;
+use orch_spec::task::TaskState;
 
 use crate::fleet::Fleet;
 use crate::protection::set_abilities;

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_core::{Availability, Awaited, Command, Prospect, Scale, State, UpOptions, UpdateNode};
-use orch_spec::assignment::{DesiredTask, TaskId, TaskState};
+use orch_spec::id::TaskId;
 use orch_spec::request::{
     ActOptions, Action, Change, DownOptions, Effect, ExitRule, Exits, Goal, RequestResult, Services,
 };
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::fleet::Fleet;
 use crate::turbulence::Dice;
@@ -138,7 +139,7 @@ fn crash_loop_fails_the_request_unless_other_tasks_are_starting() {
     let mut status = fleet.tasks("web")[0].status.clone();
     status.task = fleet.tasks("web")[0].id.clone();
     (status.state, status.exit_code, status.restarts) = (TaskState::Restarting, Some(3), 5);
-    let report = orch_spec::assignment::NodeReport::Tasks;
+    let report = orch_assignment::NodeReport::Tasks;
     fleet.report(&"n1".into(), report(vec![status.clone()]));
     assert_eq!(result(&fleet, id), "open", "it may need the database");
     status.task = fleet.tasks("db")[0].id.clone();
@@ -318,7 +319,7 @@ fn restart_in_turn_fails_when_a_replica_is_in_a_crash_loop() {
     let mut status = first.status;
     (status.task, status.restart_generation) = (first.id, first.desired_generation);
     (status.state, status.exit_code, status.restarts) = (TaskState::Restarting, Some(3), 5);
-    fleet.report(&"n1".into(), orch_spec::assignment::NodeReport::Tasks(vec![status]));
+    fleet.report(&"n1".into(), orch_assignment::NodeReport::Tasks(vec![status]));
     assert_eq!(result(&fleet, id), "container web-web-1 is in a crash loop: exited (3), restarted 5 times");
 }
 

@@ -7,6 +7,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::sync::Arc;
 
+use orch_assignment::{NodeReport, TaskNetwork};
 use orch_core::rules::NEWEST;
 use orch_core::security::{Candidate, ClientGrant, SecretBytes};
 use orch_core::{
@@ -14,9 +15,10 @@ use orch_core::{
     NewVolume, ObjectKind, ReserveAddress, RunOneOff, Scale, SetTaskDesired, StartRun, UpOptions,
 };
 use orch_core::{Hint, Initiator, MemberChange, Refusal, SecurityCommand};
-use orch_spec::assignment::{DesiredTask, Health, NetworkName, NodeReport, TaskNetwork, TaskState, TaskStatus};
+use orch_spec::id::NetworkName;
 use orch_spec::model::{ContentBytes, StackSpec};
 use orch_spec::role::Role;
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
 use crate::authority;
 use crate::world::{World, stack, stack_with};
@@ -162,7 +164,7 @@ impl Script {
             "node" => {
                 let node = self.world.node.clone();
                 let facts =
-                    orch_spec::assignment::NodeFacts { id: node, hostname: "host-1".to_owned(), ..Default::default() };
+                    orch_assignment::NodeFacts { id: node, hostname: "host-1".to_owned(), ..Default::default() };
                 self.world.report(NodeReport::Facts(facts));
             }
             "status" => self.status(rest),
@@ -458,7 +460,7 @@ impl Script {
                 TaskNetwork::Host => "host".to_owned(),
                 TaskNetwork::Task(id) => format!("of {}", self.world.state.tasks[id].container_name),
                 TaskNetwork::Endpoints { endpoints, .. } => {
-                    let one = |endpoint: &orch_spec::assignment::EndpointAssignment| {
+                    let one = |endpoint: &orch_assignment::EndpointAssignment| {
                         let six = endpoint.ipv6.map_or_else(String::new, |six| format!(" {six}"));
                         format!(
                             "{} {}{six}",

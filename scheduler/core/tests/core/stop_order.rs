@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use orch_assignment::{NodeFacts, NodeReport};
 use orch_core::{Command, UpOptions};
-use orch_spec::assignment::{DesiredTask, NodeFacts, NodeReport, TaskState, TaskStatus};
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 
 use crate::world::{World, stack};
 

@@ -13,8 +13,9 @@ use orch_core::{
     Assignments, Availability, Command, Down, NodeState, RolloutState, Scale, SetTaskDesired, StartRun, State, Task,
     UpdateNode, UpdateService,
 };
-use orch_spec::assignment::{DesiredTask, NodeId, TaskState};
+use orch_spec::id::NodeId;
 use orch_spec::model::StackSpec;
+use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::faulty::fail;
 use crate::fleet::Fleet;

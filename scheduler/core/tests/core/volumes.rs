@@ -8,7 +8,8 @@ use orch_core::{
     Act, Action, Availability, Command, Hint, NodeState, PlaceVolume, Refusal, Scale, UpdateNode, VolumeFault,
     VolumeMoveEnd, VolumeStep,
 };
-use orch_spec::assignment::{NodeId, TaskState};
+use orch_spec::id::NodeId;
+use orch_spec::task::TaskState;
 
 use crate::cluster::up;
 use crate::fleet::Fleet;

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use orch_assignment::{Assignment, NodeFacts, NodeReport, TaskAssignment};
 use orch_core::plan::Moment;
 use orch_core::rules::NEWEST;
 use orch_core::{
     Answer, ApplyStack, Assignments, Command, Entry, Initiator, MemberChange, Outcome, Refusal, State, Task, UpOptions,
 };
-use orch_spec::assignment::{
-    Assignment, DesiredTask, Health, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskState, TaskStatus,
-};
+use orch_spec::id::NodeId;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, load};
 use orch_spec::model::{HealthTest, StackSpec};
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
 /// A file in memory, whatever its path.
 struct Memory<'t>(&'t str);

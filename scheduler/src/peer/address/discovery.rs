@@ -19,7 +19,7 @@ use orch_api::cluster::PeerView;
 use orch_api::tls::node_name;
 use orch_core::NodeState;
 use orch_identity::Membership;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
 

@@ -13,7 +13,7 @@ use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::State;
 use orch_identity::ManagerAddress;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::peer::forward::{Leader, Place};
 use crate::peer::{CallError, Peers, addresses};

@@ -6,7 +6,7 @@ use orch_api::cluster::{JoinRequest, Joined, KnownManagers};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::tls::{MANAGER_NAME, digest};
 use orch_identity::token::JoinToken;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::discovery::contact_managers;
 use super::exchange;

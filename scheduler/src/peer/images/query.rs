@@ -8,7 +8,7 @@ use orch_api::image::NamedImage;
 use orch_api::query::ImagesQuery;
 use orch_api::routes;
 use orch_api::tls::node_name;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use super::{IMAGE_QUERY_TIMEOUT, Source, ready_sources};
 use crate::peer::forward::Leader;

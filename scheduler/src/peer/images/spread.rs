@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 /// How many nodes one source serves. The number of transfers then doubles with each round, and a thousand nodes take nine.
 const RECEIVERS_PER_SOURCE: u32 = 2;

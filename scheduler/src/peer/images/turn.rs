@@ -11,7 +11,7 @@ use orch_api::image::{AssignedSource, Ticket};
 use orch_api::routes;
 use orch_api::tls::node_name;
 use orch_core::{NodeState, State};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 

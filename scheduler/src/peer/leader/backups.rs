@@ -16,7 +16,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_cluster_backup::age::{FORMAT, Lock, PublicKey, encrypt};
 use orch_core::{BackupCommand, Command, MadeBackup, State};
 use orch_identity::write_private;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 
 use crate::backup_content::Backup;
 use crate::control::Control;

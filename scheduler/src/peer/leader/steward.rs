@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use orch_api::error::{ErrorDetail, chain};
 use orch_core::{Command, MemberChange, NodeState, SecurityCommand, State};
 use orch_identity::Membership;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 use tokio::sync::watch;
 
@@ -296,11 +296,7 @@ async fn confirm_leadership(leader: Leader, confirmation: Confirmation) {
 ///
 /// # Errors
 /// The state machine's refusal.
-pub async fn announce(
-    control: &Control,
-    node: &orch_spec::assignment::NodeId,
-    address: &str,
-) -> Result<(), ErrorDetail> {
+pub async fn announce(control: &Control, node: &orch_spec::id::NodeId, address: &str) -> Result<(), ErrorDetail> {
     let (is_empty, known) = control.read(|state| {
         let member = state.members.managers.values().find(|member| member.node == *node);
         (state.members.managers.is_empty(), member.map(|member| member.address.clone()))

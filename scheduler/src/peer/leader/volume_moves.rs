@@ -9,7 +9,7 @@ use std::time::Duration;
 use orch_api::error::{ErrorCode, ErrorDetail, Reason, chain};
 use orch_core::volume_move::Due;
 use orch_core::{Command, CopiedFiles, PlaceVolume, State, VolumeStep};
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_stamp::{Claim, Stamp};
 use tokio::time::{Instant, sleep};
 

@@ -15,7 +15,7 @@ use orch_core::{SecurityCommand, State};
 use orch_identity::authority::Request as CertificateSigning;
 use orch_identity::certificate::Subject;
 use orch_identity::token::secret_digest;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_spec::role::Role;
 
 use super::{Injected, Manager, failed, propose};

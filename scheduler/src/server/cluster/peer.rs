@@ -8,9 +8,9 @@ use orch_api::cluster::KnownManagers;
 use orch_api::control::{AddressRequest, AddressResponse, IndexResponse};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::{ForceQuery, HolderQuery, SessionQuery};
-use orch_api::session::{HEARTBEAT, RAFT, SESSION};
 use orch_core::{Command, Refusal, SecurityCommand};
-use orch_spec::assignment::NodeId;
+use orch_session::{HEARTBEAT, RAFT, SESSION};
+use orch_spec::id::NodeId;
 use serde_json::value::RawValue;
 
 use super::Injected;

@@ -3,8 +3,8 @@
 use orch_api::clock::now_ms;
 use orch_api::job::{JobRunView, JobView, ScheduleView};
 use orch_core::{JobRun, Service, Task};
-use orch_spec::assignment::TaskState;
 use orch_spec::model::ServiceSpec;
+use orch_spec::task::TaskState;
 
 use super::{again, count};
 

@@ -8,7 +8,7 @@ use orch_api::client::Client;
 use orch_api::cluster::ClusterView;
 use orch_api::encryption::{EncryptionChange, EncryptionView, NodeEncryption};
 use orch_api::routes;
-use orch_spec::assignment::ENCRYPTION_PORT;
+use orch_spec::network_option::ENCRYPTION_PORT;
 
 use crate::args::ListFormat;
 use crate::connect::connect;

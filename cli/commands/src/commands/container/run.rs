@@ -408,10 +408,10 @@ impl Mount {
 }
 
 /// The settings that stack files do not have.
-fn options(args: &ContainerRun) -> Result<orch_spec::assignment::StandaloneOptions, Failure> {
+fn options(args: &ContainerRun) -> Result<orch_spec::task::StandaloneOptions, Failure> {
     let mounts: Vec<Mount> = args.mount.iter().map(|text| mount(text)).collect::<Result<_, _>>()?;
     let with_options = mounts.into_iter().filter(|mount| !mount.volume_options.is_empty());
-    Ok(orch_spec::assignment::StandaloneOptions {
+    Ok(orch_spec::task::StandaloneOptions {
         cpuset_mems: args.cpuset_mems.clone(),
         volume_options: with_options.map(|mount| (mount.target(), mount.volume_options)).collect(),
         ..Default::default()

@@ -5,8 +5,8 @@ use orch_api::client::Client;
 use orch_api::control::StackView;
 use orch_api::node::WaitQuery;
 use orch_api::routes;
-use orch_spec::assignment::TaskState;
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, Services};
+use orch_spec::task::TaskState;
 
 use super::change;
 use super::follow::{Follow, follow};

@@ -7,8 +7,8 @@ use orch_api::change::{ChangeRequest, RequestLine};
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{StackChange, TaskView};
 use orch_api::node::{FollowEnd, LogQuery};
-use orch_spec::assignment::TaskState;
 use orch_spec::request::{ActOptions, Action, Change, Effect, ExitRule, Exits, Goal, RequestResult, Services};
+use orch_spec::task::TaskState;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::collector::{Collector, Style};

@@ -7,8 +7,8 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::control::TaskView;
 use orch_api::routes;
-use orch_spec::assignment::DesiredTask;
 use orch_spec::copy::{ADDRESS_VARIABLE, VARIABLE};
+use orch_spec::task::DesiredTask;
 
 use super::list::published_ports;
 use crate::connect::connect;

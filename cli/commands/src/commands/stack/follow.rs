@@ -10,8 +10,8 @@ use orch_api::control::{ApplyResponse, Reachability, StackChange, TaskView};
 use orch_api::node::LogQuery;
 use orch_api::request::Expectation;
 use orch_api::routes;
-use orch_spec::assignment::{Health, StatusReason, TaskState};
 use orch_spec::request::{Fault, Goal, RequestResult, Services};
+use orch_spec::task::{Health, StatusReason, TaskState};
 use tokio::time::Instant;
 
 use super::last_lines::{self, LAST_LINES_MAX, LastLines};

@@ -9,7 +9,7 @@ use orch_api::control::TaskView;
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 

@@ -9,7 +9,7 @@ use orch_api::error::ErrorCode;
 use orch_api::node::ContainerView;
 use orch_api::query::{ContainerListQuery, ImageListQuery};
 use orch_api::routes;
-use orch_spec::assignment::{Health, TaskState};
+use orch_spec::task::{Health, TaskState};
 use serde::Serialize;
 
 use crate::args::{CONTAINER_STATES, Images, Ls, Port, Ps};

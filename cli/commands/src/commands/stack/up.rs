@@ -10,8 +10,8 @@ use orch_api::error::ErrorCode;
 use orch_api::query::ClusterEventQuery;
 use orch_api::release::{ReleaseState, ReleaseView};
 use orch_api::routes;
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::model::DependencyCondition;
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::act::start_goal;
 use super::apply::{apply, apply_request, apply_with_data, images, options, scales};
@@ -324,7 +324,7 @@ pub(super) async fn follow_and_report(
             let why = match (task.status.state, task.status.exit_code) {
                 (TaskState::Failed, _) => format!("failed: {}", task.status.error),
                 (TaskState::Exited | TaskState::Restarting, Some(code @ 1..)) => format!("exited ({code})"),
-                _ if task.status.health == orch_spec::assignment::Health::Unhealthy => "is unhealthy".to_owned(),
+                _ if task.status.health == orch_spec::task::Health::Unhealthy => "is unhealthy".to_owned(),
                 _ => continue,
             };
             failed.push((task.service.clone(), format!("container {} {why}", task.container_name)));

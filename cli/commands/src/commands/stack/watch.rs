@@ -21,9 +21,9 @@ use orch_api::error::ErrorCode;
 use orch_api::node::ExecRequest;
 use orch_api::routes;
 use orch_api::stream::{Kind, read_frame};
-use orch_spec::assignment::{DesiredTask, TaskState};
 use orch_spec::model::{HookSpec, WatchAction};
 use orch_spec::request::{ActOptions, Action, Change, Effect, Services};
+use orch_spec::task::{DesiredTask, TaskState};
 use tokio::sync::mpsc;
 
 use super::apply;

@@ -8,7 +8,7 @@ use orch_api::control::TaskView;
 use orch_api::node::Stats;
 use orch_api::query::{DetailQuery, TaskQuery};
 use orch_api::routes;
-use orch_spec::assignment::TaskState;
+use orch_spec::task::TaskState;
 use serde::Serialize;
 use tokio::sync::watch;
 

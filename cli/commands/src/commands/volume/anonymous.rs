@@ -6,7 +6,7 @@ use std::time::Duration;
 use orch_api::client::Client;
 use orch_api::placement::TaskMoveView;
 use orch_api::routes;
-use orch_spec::assignment::Holder;
+use orch_spec::Holder;
 
 use crate::printer;
 

@@ -9,7 +9,7 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
-use orch_spec::assignment::Holder;
+use orch_spec::Holder;
 
 use super::remove;
 use crate::commands::prune::report;

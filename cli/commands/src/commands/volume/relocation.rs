@@ -12,7 +12,7 @@ use orch_api::error::ErrorCode;
 use orch_api::placement::VolumePlacement;
 use orch_api::query::TaskQuery;
 use orch_api::routes;
-use orch_spec::assignment::DesiredTask;
+use orch_spec::task::DesiredTask;
 
 use crate::commands::stack::follow::{Follow, follow};
 use crate::exit::{Exit, Failure};

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_spec::assignment::StandaloneOptions;
 use orch_spec::model::{
     BlkioConfig, ByteSize, DeviceRequest, DeviceSpec, Duration, ExposeSpec, HealthTest, Healthcheck, LoggingSpec,
     MountSource, MountSpec, NamespaceMode, NanoCpus, PortRange, PortSpec, Protocol, RestartPolicy, SeccompProfile,
     SecurityOptions, ServiceSpec, TmpfsSpec, Ulimit, VolumesFrom,
 };
+use orch_spec::task::StandaloneOptions;
 use serde_json::Value;
 
 use crate::container::request::{self, CreateRequest, HostConfig, Words};

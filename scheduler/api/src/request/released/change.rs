@@ -1,9 +1,9 @@
 //! A change by the routes of orch 0.2.0, whose requests name their services. The client has to resolve the selection itself.
 
-use orch_spec::assignment::TaskState;
 use orch_spec::request::{
     Action, Change, Deployed, DeployedService, DownOptions, Effect, Goal, Precondition, Selected, Services,
 };
+use orch_spec::task::TaskState;
 
 use super::Watch;
 use crate::change::{ChangeResponse, RequestLine};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use orch_spec::assignment::{DesiredTask, Health, TaskState};
 use orch_spec::request::{ExitRule, Exits, Fault, Goal, RequestResult, Services};
+use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use crate::change::{RequestEnd, RequestLine};
 use crate::client::{Client, ClientError, Lines};

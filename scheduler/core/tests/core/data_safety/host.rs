@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use orch_spec::assignment::{
-    Assignment, DesiredTask, NodeFacts, NodeId, NodeReport, TaskAssignment, TaskId, TaskState, TaskStatus,
-};
+use orch_assignment::{Assignment, NodeFacts, NodeReport, TaskAssignment};
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 use orch_stamp::{LocalCopy, Phase, Proof, Stamp};
 
 use super::contents::Content;

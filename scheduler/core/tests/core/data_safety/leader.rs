@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use orch_core::VolumeStep;
 use orch_core::volume_move::Due;
-use orch_spec::assignment::NodeId;
+use orch_spec::id::NodeId;
 use orch_stamp::{Claim, Proof, Stamp};
 
 use super::host::Folder;

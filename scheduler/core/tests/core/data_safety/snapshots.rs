@@ -13,8 +13,9 @@ use orch_core::{
     Command, CopiedFiles, DataCommand, Naming, NodeState, PlaceVolume, Replica, RestoreKind, RestoreStack,
     RestoreTarget, SnapshotPhase, StackSnapshot, VolumeStep,
 };
-use orch_spec::assignment::{NodeId, TaskId, TaskState};
+use orch_spec::id::{NodeId, TaskId};
 use orch_spec::snapshot::Cause;
+use orch_spec::task::TaskState;
 
 use super::contents::Content;
 use super::host::Folder;
@@ -340,7 +341,7 @@ impl World {
         assert!(self.hosts.iter().filter(|host| host.runs()).count() < 2, "S3: the service runs on two hosts");
         let Some((before, contents)) = &self.expected.restored else { return };
         for host in &self.hosts {
-            let is_new = |(id, status): (_, &orch_spec::assignment::TaskStatus)| {
+            let is_new = |(id, status): (_, &orch_spec::task::TaskStatus)| {
                 status.state == TaskState::Running && !before.contains(id)
             };
             for (name, restored) in contents.iter().filter(|_| host.containers.iter().any(is_new)) {

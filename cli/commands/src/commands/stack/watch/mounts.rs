@@ -4,7 +4,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::control::TaskView;
 use orch_api::inspect::MountKind;
 use orch_api::routes;
-use orch_spec::assignment::TaskState;
+use orch_spec::task::TaskState;
 
 use crate::watch::backlog::{Mount, Storage};
 

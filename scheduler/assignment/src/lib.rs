@@ -3,88 +3,38 @@
 //! The control plane derives an [`Assignment`] from its replicated state, and the agent gets it, whole, whenever it changed; it makes the
 //! host match it and answers with [`TaskStatus`] deltas. Both sides are level-triggered: an assignment is complete, so a lost one does no
 //! harm, and a status is absolute, so a repeated one changes nothing. The types live in this crate because `core` makes them and the
-//! agent consumes them, and neither may depend on the other.
+//! agent consumes them, and neither may depend on the other. Clients of the API do not see them.
+#![forbid(unsafe_code)]
 
-mod anonymous;
 mod assembler;
 mod cluster;
 mod encryption;
 mod ingress;
 mod ingress_rows;
-mod options;
 mod parts;
+pub mod placeholder;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use orch_spec::Holder;
+use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::lan::Lan;
+use orch_spec::model::{ContentBytes, EffectiveRestart, ServiceSpec};
+use orch_spec::task::{DesiredTask, PortAssignment, StandaloneOptions, TaskStatus};
 use orch_stamp::{Expected, LocalCopy, Phase};
 use serde::{Deserialize, Serialize};
 
-pub use anonymous::anonymous_volume;
 pub use assembler::Assembler;
 pub use cluster::{
     Backend, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OverlayPeer, OwnTarget, RemoteEndpoint,
     ServiceAssignment,
 };
-pub use encryption::{ENCRYPTION_PORT, EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};
+pub use encryption::{EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};
 pub use ingress::{IngressAssignment, IngressReport, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend};
-pub use options::StandaloneOptions;
-pub use orch_holder::Holder;
 pub use orch_shared_set::{SetChange, SharedSet};
 pub use parts::{Parts, RouteKey, Row, Table, Topic};
-
-use crate::lan::Lan;
-use crate::model::{ContentBytes, EffectiveRestart, ServiceSpec};
-use crate::short_text::ShortText;
-
-macro_rules! text_id {
-    ($(#[$doc:meta])* $name:ident($text:ident)) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[cfg_attr(test, derive(schemars::JsonSchema))]
-        #[serde(transparent)]
-        pub struct $name(pub $text);
-
-        impl $name {
-            /// The text of the id.
-            pub fn as_str(&self) -> &str {
-                self.0.as_str()
-            }
-        }
-
-        impl From<&str> for $name {
-            fn from(text: &str) -> Self {
-                Self(text.into())
-            }
-        }
-
-        impl From<String> for $name {
-            fn from(text: String) -> Self {
-                Self(text.into())
-            }
-        }
-
-        impl std::fmt::Display for $name {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str(self.as_str())
-            }
-        }
-    };
-}
-
-text_id!(
-    /// A node, for its whole life; independent of its address and host name.
-    NodeId(String)
-);
-text_id!(
-    /// A task: one placement of one slot of a service. 25 lower-case base-32 digits, never reused.
-    TaskId(ShortText)
-);
-text_id!(
-    /// A network by its full name (`<stack>_<key>`, or the name the file gives).
-    NetworkName(String)
-);
 
 /// The complete desired state of one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -143,7 +93,7 @@ pub struct Assignment {
     pub ingress: Option<Arc<IngressAssignment>>,
     /// The rules for pulls while no manager answers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub trust: Arc<BTreeSet<crate::trust::TrustRule>>,
+    pub trust: Arc<BTreeSet<orch_spec::trust::TrustRule>>,
     /// Index of the last change of `names`, `services`, `mesh_ports` and of the networks' remote endpoints on this node; 0 on a host that
     /// is alone. The agent answers [`NodeReport::Applied`] with it as soon as name server, load balancer and forwarding have it: a task is
     /// stopped only after every node has removed it from load balancing.
@@ -236,24 +186,6 @@ pub struct VolumeAssignment {
     /// The move that copies it to another node: nothing may write to it. Else empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub held_for: String,
-}
-
-/// The desired state of a task.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum DesiredTask {
-    /// Created, not started (`create`, or waiting for an attach before the start).
-    Created,
-    /// Running; restarted by its policy.
-    #[default]
-    Running,
-    /// Running, frozen.
-    Paused,
-    /// Stopped by request; its restart policy is suspended.
-    Stopped,
-    /// Removed, after a graceful stop. Answered by the state [`TaskState::Removed`], also for a task the node never had.
-    Removed,
 }
 
 /// One task on a node: everything the agent needs, all names resolved.
@@ -422,20 +354,6 @@ pub struct EndpointAssignment {
     pub link_local: Vec<IpAddr>,
 }
 
-/// One published port.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct PortAssignment {
-    /// Address of the host, `None` = all.
-    pub host_ip: Option<IpAddr>,
-    /// First and last port of the host to choose from; (0, 0) = any free one.
-    pub host_ports: (u16, u16),
-    /// Port inside.
-    pub target: u16,
-    /// `tcp`, `udp` or `sctp`.
-    pub protocol: String,
-}
-
 /// A secret or config as a file in a container.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileAssignment {
@@ -477,7 +395,7 @@ pub fn device_labels(names: &[String]) -> BTreeMap<String, String> {
 impl NodeFacts {
     /// The label that lists the architectures which the node emulates, separated by commas.
     pub const EMULATED: &str = "orch.emulated";
-    /// The label that lists the host's [pools of addresses](crate::address_pool), separated by commas.
+    /// The label that lists the host's [pools of addresses](orch_spec::address_pool), separated by commas.
     pub const ADDRESS_POOLS: &str = "orch.address-pools";
     /// The label that names the node's data directory, unless it is the usual one.
     pub const DATA_DIR: &str = "orch.data-dir";
@@ -491,7 +409,7 @@ impl NodeFacts {
     pub const CONFIRMED_STOPS: &str = "confirmed-stops";
     /// In that list: the node answers [`Assignment::anonymous_volumes`].
     pub const ANONYMOUS_VOLUMES: &str = "anonymous-volumes";
-    /// In that list: the node's proxy knows the keys of [`Route::has_newer_keys`](crate::ingress::Route::has_newer_keys), hashed
+    /// In that list: the node's proxy knows the keys of [`Route::has_newer_keys`](orch_spec::ingress::Route::has_newer_keys), hashed
     /// passwords and containers on the network of their host.
     pub const ROUTE_KEYS: &str = "route-keys";
     /// In that list: the node knows `userns_mode: keep-id`.
@@ -539,150 +457,6 @@ impl NameAssignment {
     pub fn named(network: &NetworkName, name: &str) -> impl Fn(&Self) -> std::cmp::Ordering {
         move |it| (&it.network, it.name.as_str()).cmp(&(network, name))
     }
-}
-
-/// How far a task has come. Only moves forward until the container exits; a restart by policy goes back to `Starting`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum TaskState {
-    /// Waits in the control plane for its dependencies, or for the removal of the slot's former task.
-    #[default]
-    Pending,
-    /// Assigned to a node, not yet accepted.
-    Assigned,
-    /// The node prepares its image, volumes and networks.
-    Preparing,
-    /// The container exists.
-    Created,
-    /// Being started.
-    Starting,
-    /// Runs.
-    Running,
-    /// Runs, frozen.
-    Paused,
-    /// Ended, waits for its next start by policy.
-    Restarting,
-    /// Being stopped.
-    Stopping,
-    /// Ended for good; see the exit code.
-    Exited,
-    /// Could not be prepared or started; see the error.
-    Failed,
-    /// Gone from the node.
-    Removed,
-}
-
-/// Health as the probe of the container sees it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum Health {
-    /// No probe.
-    #[default]
-    None,
-    /// Not yet decided.
-    Starting,
-    /// The last probe succeeded.
-    Healthy,
-    /// `retries` probes in a row failed.
-    Unhealthy,
-}
-
-/// The complete status of one task, sent whenever it changes and after every reconnect.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct TaskStatus {
-    /// The task.
-    pub task: TaskId,
-    /// How far it is.
-    pub state: TaskState,
-    /// The container, once it exists (64 hex digits).
-    pub container: String,
-    /// Its init process on the host, while it runs.
-    pub pid: Option<i32>,
-    /// Image it was made from.
-    pub image_id: String,
-    /// Exit code of the last run.
-    pub exit_code: Option<i32>,
-    /// The kernel's OOM killer ended the last run.
-    pub oom_killed: bool,
-    /// When it last killed a process while the container kept running, in milliseconds since the epoch.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub memory_kill_at: Option<u64>,
-    /// See [`Health`].
-    pub health: Health,
-    /// Output of the last failed probe, cut.
-    pub health_output: String,
-    /// Starts by policy so far.
-    pub restarts: u32,
-    /// The generation of `restart` that has been carried out.
-    pub restart_generation: u64,
-    /// Why it failed, for people.
-    pub error: String,
-    /// Docker's code for that failure: 125, 126, 127.
-    pub error_code: Option<i32>,
-    /// The cause of its `error` or `note`, as far as clients distinguish it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<StatusReason>,
-    /// It failed, and its node tries it again by its restart policy.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub again: bool,
-    /// The present step while it is being prepared, for people. Changes with the step, not with its progress.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub note: String,
-    /// Milliseconds since the epoch.
-    pub created_at: Option<u64>,
-    /// See `created_at`.
-    pub started_at: Option<u64>,
-    /// See `created_at`.
-    pub finished_at: Option<u64>,
-    /// Ports as they are published.
-    pub ports: Vec<PublishedPort>,
-    /// Where its container mounts anonymous volumes, also those that only its image declares.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub anonymous_volumes: Vec<String>,
-    /// The TCP ports that its image exposes, if a route needs them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image_ports: Option<Vec<u16>>,
-    /// It counts as running, but has had no process since `finished_at`: the next connection starts it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub sleeping: bool,
-    /// How often it has fallen asleep.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub sleeps: u64,
-    /// Only in a node's report: this status is newer than that [`TaskAssignment::unconfirmed_stop`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schemars(skip))]
-    pub confirmed_stop: Option<u64>,
-}
-
-/// See [`TaskStatus::reason`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum StatusReason {
-    /// A port of the host is in use.
-    PortInUse,
-    /// It waits for the data of a volume.
-    AwaitsVolume,
-    /// Any reason of a later version.
-    #[serde(other)]
-    Other,
-}
-
-/// A port as it is published.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct PublishedPort {
-    /// Address of the host; `0.0.0.0` or `::` for all.
-    pub host_ip: String,
-    /// Port of the host.
-    pub published: u16,
-    /// Port inside.
-    pub target: u16,
-    /// `tcp`, `udp` or `sctp`.
-    pub protocol: String,
 }
 
 /// What a node reports about itself.
@@ -749,7 +523,7 @@ pub enum NodeReport {
     /// The state of its encryption. Sent only for an [`Assignment::encryption`], so older managers never get it.
     Encryption(EncryptionReport),
     /// A log driver has dropped lines. Sent only to managers that ask for reports of volumes: older ones cannot read it.
-    LogsDropped(crate::log_driver::DroppedLines),
+    LogsDropped(orch_spec::log_driver::DroppedLines),
     /// Nodes that packets of containers do not reach properly, and why; always the complete list. The entry of the reporting node itself
     /// names the ports that it does not publish because another program uses them, separated by [`UNPUBLISHED_SEPARATOR`]: managers of the
     /// first release know no other report for it.

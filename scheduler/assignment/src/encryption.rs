@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeId;
 
-/// The UDP port of WireGuard on every node, next to that of the VXLANs.
-pub const ENCRYPTION_PORT: u16 = 14_790;
-
 /// How far a cluster encrypts. Nodes at neighbouring steps reach each other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{NetworkName, NodeId, SharedSet};
-use crate::model::EndpointMode;
+use orch_spec::model::EndpointMode;
 
 /// The part of a network that extends to other nodes: a VXLAN with static forwarding and neighbour entries. Nothing is learnt or
 /// flooded: only the entries listed here exist.

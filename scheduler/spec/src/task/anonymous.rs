@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-use super::TaskId;
+use crate::id::TaskId;
 
 /// The name of an anonymous volume: 64 hex digits, derived from the slot and the path, so that the next container of the slot keeps the
 /// data (Compose's rule). `owner` is the task that has started with an empty one instead.

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_spec::assignment::{DesiredTask, TaskAssignment, TaskId};
+use orch_assignment::TaskAssignment;
+use orch_spec::id::TaskId;
+use orch_spec::task::DesiredTask;
 use serde::{Deserialize, Serialize};
 
 /// A change that does not fit what it is applied to.

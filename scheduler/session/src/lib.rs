@@ -5,7 +5,9 @@
 //! it begins with [`ManagerMessage::Complete`] and goes on with [`ManagerMessage::Change`]s, numbered without a gap. A node that cannot
 //! follow closes the connection, and the next one begins with a complete assignment. The node sends [`NodeMessage`], numbered by itself; the
 //! manager acknowledges with [`ManagerMessage::Taken`] what the log has, and the node repeats the rest on its next connection.
+#![forbid(unsafe_code)]
 
+mod link;
 mod task_edit;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,15 +15,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use orch_spec::assignment::{Assignment, NodeReport, TaskAssignment, TaskId, Topic};
+use orch_api::cluster::{AuthorityPhase, PeerView};
+use orch_api::lease::LeaseGrant;
+use orch_assignment::{Assignment, NodeReport, TaskAssignment, Topic};
+use orch_spec::id::TaskId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+pub use self::link::NodeLink;
 pub use self::task_edit::{Gap, TaskEdit};
-use crate::cluster::PeerView;
-use crate::lease::LeaseGrant;
 
 /// `Upgrade` header of a node's session.
 pub const SESSION: &str = "orch-session";
@@ -94,7 +98,7 @@ impl std::fmt::Debug for Rows {
     }
 }
 
-/// What has changed in the [`Parts`](orch_spec::assignment::Parts) of an assignment. The first of a connection starts from nothing.
+/// What has changed in the [`Parts`](orch_assignment::Parts) of an assignment. The first of a connection starts from nothing.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Difference {
     /// The new version.
@@ -113,18 +117,6 @@ pub struct Difference {
     /// The tables that have changed, with the checksums that they must have now; `None` = the node drops it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<(Topic, Option<u64>)>,
-}
-
-/// The phase of the certificate authority's replacement, as a node's certificates show it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuthorityPhase {
-    /// How often the CA was replaced.
-    pub generation: u32,
-    /// Whether the former CA is trusted, too.
-    pub trusts_former: bool,
-    /// Whether the managers wait for the node to confirm its new certificate.
-    #[serde(default)]
-    pub pending: bool,
 }
 
 /// Node to manager.
@@ -318,7 +310,8 @@ pub async fn read<T: DeserializeOwned>(reader: &mut (impl AsyncRead + Unpin)) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use orch_spec::assignment::{NameAssignment, NetworkName};
+    use orch_assignment::NameAssignment;
+    use orch_spec::id::NetworkName;
 
     fn task(id: &str, generation: u64) -> Arc<TaskAssignment> {
         let text = serde_json::json!({

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Backend, NodeId, SharedSet, TaskId};
-use crate::ingress::{IpNet, Route};
-use crate::model::ContentBytes;
+use orch_spec::ingress::{IpNet, Route};
+use orch_spec::model::ContentBytes;
 
 /// Everything that a node's proxy needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -99,8 +99,8 @@ fn backends(table: &Table, wanted: Section<'_>) -> Vec<RouteBackend> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::assignment::{Backend, KeyedChain, LoginAssignment};
-    use crate::ingress::Route;
+    use crate::{Backend, KeyedChain, LoginAssignment};
+    use orch_spec::ingress::Route;
 
     /// Three routes of two stacks. Each bit is a container: of one of them, of their login service, or one that may have requests.
     fn with_containers(bits: u8) -> (IngressAssignment, Table) {
