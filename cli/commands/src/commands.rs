@@ -1,74 +1,52 @@
 //! Dispatches commands: one module per group of commands; each returns an [`Exit`] or an error with its own exit code. No module imports
 //! this one.
 
-mod build;
 mod build_shell;
-mod chunks;
 mod cluster;
-mod compose_project;
 mod container;
 mod container_files;
 mod context;
-mod copy;
-pub(crate) mod docker;
-mod docker_names;
 mod download;
-mod each;
-mod egress;
-mod events;
 mod from_docker;
 mod image;
-mod image_upload;
-mod ingress;
 mod job;
 mod login;
-mod logs;
-mod lookup;
 mod manual;
-mod named_service;
 mod network;
 mod node;
 mod notify;
 mod object;
-mod one_off;
-mod port_forward;
-mod port_text;
 mod prune;
-mod release;
 mod servers;
 mod service;
-mod session;
-mod snapshot;
-mod snapshot_work;
-mod stack;
 mod stack_build;
-mod statistics;
-mod status;
 mod system;
-mod transfer;
 mod ui;
-mod versions;
 mod volume;
 mod volume_copies;
-mod why;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use anyhow::Result;
+use orch_console::args::{Cli, ClusterCommand, Command, Config, ImageCommand, NodeCommand, SystemCommand, Up};
+use orch_console::connect::connect;
+use orch_console::dialect::Dialect;
+use orch_console::docker_target::Target;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::{Reach, Settings};
+use orch_console::{grammar, printer, unsupported};
+use orch_docker_cli::docker;
 use orch_launch::Daemon;
+use orch_stack::commands::stack::{act, ci, config, down, environment, graph, list, missing_stack, report, up, watch};
+use orch_stack::commands::transfer::{outdated, pull, push};
+use orch_stack::commands::{
+    compose_project, copy, egress, events, ingress, logs, one_off, port_forward, release, snapshot, stack, statistics,
+    status, transfer, why,
+};
 
-use crate::args::{Cli, ClusterCommand, Command, Config, ImageCommand, NodeCommand, SystemCommand, Up};
-use crate::connect::connect;
-use crate::dialect::Dialect;
-use crate::docker_target::Target;
-use crate::exit::{Exit, Failure};
-use crate::settings::{Reach, Settings};
-use crate::{grammar, printer, unsupported};
 use cluster::authority;
-use stack::{act, ci, config, down, environment, graph, list, missing_stack, report, up, watch};
-use transfer::{outdated, pull, push};
 
 /// Parses the command line and runs the command.
 pub fn main(daemon: Daemon) -> ExitCode {
@@ -212,12 +190,12 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let services = missing_stack::services(&command, settings);
     match &command {
-        Command::Up(_) => crate::trace::begin("up"),
-        Command::Build(_) | Command::Image(ImageCommand::Build(_)) => crate::trace::begin("build"),
+        Command::Up(_) => orch_stack::trace::begin("up"),
+        Command::Build(_) | Command::Image(ImageCommand::Build(_)) => orch_stack::trace::begin("build"),
         _ => {}
     }
     let mut result = runtime.block_on(dispatch(command, settings, daemon));
-    runtime.block_on(crate::trace::send(!matches!(result, Ok(Exit::Done | Exit::Code(0)))));
+    runtime.block_on(orch_stack::trace::send(!matches!(result, Ok(Exit::Done | Exit::Code(0)))));
     if let (Err(error), Some(services)) = (&result, services)
         && let Some(stack) = missing_stack::not_started(error, settings, &services)
     {

@@ -6,10 +6,10 @@ use super::File;
 pub const READERS: &[(&str, &str)] = &[
     ("scheduler/api/src/client/released.rs", "released agents send no reason"),
     ("scheduler/api/src/request/released.rs", "released agents send no reason"),
-    ("cli/commands/src/dialect.rs", "translates messages to those of Compose"),
+    ("cli/console/src/dialect.rs", "translates messages to those of Compose"),
     ("cli/docker/src/wording.rs", "translates messages to those of Docker"),
     ("cli/docker/src/container/lifecycle.rs", "adds Docker's words to a message that lacks them"),
-    ("cli/commands/src/commands/transfer.rs", "adds the image's name to a message that lacks it"),
+    ("cli/stack/src/commands/transfer.rs", "adds the image's name to a message that lacks it"),
     ("engine/src/image/layer_tar.rs", "adds the path to a message that lacks it"),
     ("engine/build/src/git.rs", "messages of git and ssh"),
     ("engine/build/src/run.rs", "the kernel's message for an executable of another architecture"),

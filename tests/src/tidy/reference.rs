@@ -1,5 +1,5 @@
 //! Reference pages are complete: every variable and key of the stack file that the code has stands in a table. The page of commands is
-//! generated from their grammar, and a test of `orch-commands` compares it.
+//! generated from their grammar, and a test of `orch-console` compares it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

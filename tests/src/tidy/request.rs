@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use super::File;
 
+/// Where the commands are.
+const FOLDERS: [&str; 3] = ["cli/commands/src/commands/", "cli/stack/src/commands/", "cli/docker-cli/src/"];
 /// Routes whose requests name their services, so that a client would have to resolve a selection itself.
 const FORMER_ROUTES: [&str; 3] = ["ACT_ON_STACK", "REMOVE_STACK", "REMOVE_SERVICE"];
 /// The web UI's server only lets such requests of its page pass.
@@ -67,7 +69,7 @@ pub fn several_changes(files: &[File], allowed: &[(&str, &[&str])]) -> Vec<Strin
     let mut unneeded: BTreeSet<&str> = allowed.iter().flat_map(|(_, functions)| functions.iter().copied()).collect();
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.is_rust() && file.path != RELAY) {
-        let Some(module) = file.path.strip_prefix("cli/commands/src/commands/") else { continue };
+        let Some(module) = FOLDERS.iter().find_map(|folder| file.path.strip_prefix(folder)) else { continue };
         for function in file.text.split("fn ").skip(1) {
             let name = format!("{module} {}", function.split(['(', '<']).next().unwrap_or_default());
             let named = function.split("routes::").skip(1);

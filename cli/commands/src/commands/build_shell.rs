@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use orch_api::build::ShellAt;
 use orch_api::client::Client;
+use orch_console::args::Command;
+use orch_console::exit::Exit;
+use orch_console::settings::Settings;
+use orch_console::{grammar, printer};
+use orch_stack::commands::build::{FailedStep, remove_replaced};
 
-use super::build::{FailedStep, remove_replaced};
 use super::container;
-use crate::args::Command;
-use crate::exit::Exit;
-use crate::settings::Settings;
-use crate::{grammar, printer};
 
 /// `--shell-at[=STEP]`: the number of a step as the progress shows it, or the name of a stage.
 pub(super) fn place(option: Option<&str>) -> Option<ShellAt> {

@@ -20,14 +20,13 @@ use orch_api::cluster::{
 };
 use orch_api::query::RoleQuery;
 use orch_api::routes;
+use orch_console::args::{ClientCommand, ClusterCommand, ClusterInit, ClusterJoin, ClusterToken};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
 use orch_spec::role::Role;
-
-use super::{each, versions};
-use crate::args::{ClientCommand, ClusterCommand, ClusterInit, ClusterJoin, ClusterToken};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
+use orch_stack::commands::{each, versions};
 
 /// Time for this host's agent to restart as a member and connect to a manager.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -304,7 +303,7 @@ fn write(folder: &Path, made: &ClientCertificate) -> std::io::Result<()> {
     for (name, text, mode) in
         [("ca.pem", &made.ca, 0o644), ("cert.pem", &made.cert, 0o644), ("key.pem", &made.key, 0o600)]
     {
-        crate::output_file::write(&folder.join(name), text.as_bytes())?;
+        orch_console::output_file::write(&folder.join(name), text.as_bytes())?;
         std::fs::set_permissions(folder.join(name), std::fs::Permissions::from_mode(mode))?;
     }
     Ok(())

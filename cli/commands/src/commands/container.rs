@@ -10,20 +10,20 @@ use orch_api::node::{ContainerView, PruneRequest, StopRequest, WaitQuery};
 use orch_api::operation::Operation;
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
 use orch_api::routes;
+use orch_console::args::{ContainerCommand, ContainerLs, ContainerRm, ContainerStop};
+use orch_console::cells::{ago, short, shown_state};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_console::terminal::confirmed;
+use orch_docker_cli::docker;
+use orch_docker_cli::port_text::{Port, port_text};
 use orch_spec::request::{ActOptions, Action};
 use orch_spec::task::TaskState;
-
-use super::lookup::container_view;
-use super::port_text::{Port, port_text};
-use super::stack::follow;
-use super::{copy, docker, each, logs, one_off, statistics};
-use crate::args::{ContainerCommand, ContainerLs, ContainerRm, ContainerStop};
-use crate::cells::{ago, short, shown_state};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
-use crate::terminal::confirmed;
+use orch_stack::commands::lookup::container_view;
+use orch_stack::commands::stack::follow;
+use orch_stack::commands::{copy, each, logs, one_off, statistics};
 
 /// Runs a `container` command.
 pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Result<Exit> {
@@ -59,9 +59,10 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
         }
         ContainerCommand::Start { attach, interactive, containers } if attach || interactive => {
             let [container] = &containers[..] else {
-                return Err(
-                    crate::exit::Failure::usage("you cannot start and attach multiple containers at once").into()
-                );
+                return Err(orch_console::exit::Failure::usage(
+                    "you cannot start and attach multiple containers at once",
+                )
+                .into());
             };
             start_attached(settings, container, interactive).await
         }
@@ -171,20 +172,24 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, opti
 async fn start_attached(settings: &Settings, container: &str, interactive: bool) -> Result<Exit> {
     let client = connect(settings)?;
     let view = container_view(&client, container).await?;
-    let request = orch_api::node::AttachRequest { stdin: interactive, size: super::session::window(), start: false };
+    let request = orch_api::node::AttachRequest {
+        stdin: interactive,
+        size: orch_stack::commands::session::window(),
+        start: false,
+    };
     let connection = client.call(&routes::ATTACH, [&view.id], &request).await?;
     match view.stack.is_empty() {
         true => client.call(&routes::START_CONTAINER, [&view.id], &()).await?,
         false => act_on_task(&client, &view, Action::Start, ActOptions::default()).await?,
     }
-    let options = super::session::SessionOptions {
+    let options = orch_stack::commands::session::SessionOptions {
         stdin: interactive,
         tty: view.tty,
         signals: true,
         detach_keys: "ctrl-p,ctrl-q",
         hidden: &[],
     };
-    Ok(super::session::run(connection, &options).await?.exit())
+    Ok(orch_stack::commands::session::run(connection, &options).await?.exit())
 }
 
 async fn stop(settings: &Settings, args: ContainerStop, what: Operation) -> Result<Exit> {

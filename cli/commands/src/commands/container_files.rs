@@ -1,14 +1,14 @@
 //! `commit` and `export`: the files of a service's container as an image or an archive.
 
 use anyhow::Result;
+use orch_console::args::{Commit, ContainerCommit, ContainerExport, Export};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_stack::commands::stack::act;
+use orch_stack::stack_file;
 
 use super::container::changes;
-use super::stack::act;
-use crate::args::{Commit, ContainerCommit, ContainerExport, Export};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
-use crate::stack_file;
 
 /// The container of a replica; without a number, of the first that runs.
 async fn container(settings: &Settings, service: &str, index: Option<u32>) -> Result<String> {

@@ -1,15 +1,14 @@
 //! `context …`: named hosts that commands connect to.
 
 use anyhow::Result;
+use orch_console::args::{ContextCommand, Global};
+use orch_console::contexts::{Context, Contexts, DEFAULT_CONTEXT};
+use orch_console::dialect::Dialect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_stack::commands::each::Failures;
 use serde::Serialize;
-
-use super::each::Failures;
-use crate::args::{ContextCommand, Global};
-use crate::contexts::{Context, Contexts, DEFAULT_CONTEXT};
-use crate::dialect::Dialect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
 
 /// One row of `context ls`.
 #[derive(Debug, Serialize)]

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use orch_api::client::ByteStream;
-
-use crate::output_file::OutputFile;
-use crate::printer;
+use orch_console::output_file::OutputFile;
+use orch_console::printer;
 
 /// Writes an archive to a file, which is then complete or as it was before, or to standard output.
 pub(super) async fn write_archive(mut archive: ByteStream, output: Option<&Path>) -> Result<()> {

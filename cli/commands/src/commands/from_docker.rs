@@ -10,13 +10,12 @@ use orch_api::client::{Client, escape};
 use orch_api::node::VolumeView;
 use orch_api::query::{ImageListQuery, VolumeImportQuery, VolumeRemovalQuery};
 use orch_api::routes;
+use orch_console::dialect::Dialect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::units::size;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-
-use crate::dialect::Dialect;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::units::size;
 
 const PROJECT: &str = "com.docker.compose.project";
 const ANONYMOUS: &str = "com.docker.volume.anonymous";

@@ -13,19 +13,19 @@ use orch_api::node::{ImageView, PruneRequest};
 use orch_api::query::{ImageImportQuery, ImageListQuery, ImageQuery, ImageRemovalQuery, ImagesQuery, TagQuery};
 use orch_api::route::Call;
 use orch_api::routes;
+use orch_console::args::ImageCommand;
+use orch_console::cells::short;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_console::terminal::confirmed;
+use orch_console::units::size;
+use orch_stack::commands::chunks::chunks;
+use orch_stack::commands::each;
+use orch_stack::commands::transfer::{outdated, pull, push};
 
-use super::chunks::chunks;
 use super::download::write_archive;
-use super::each;
-use super::transfer::{outdated, pull, push};
-use crate::args::ImageCommand;
-use crate::cells::short;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
-use crate::terminal::confirmed;
-use crate::units::size;
 
 async fn send<T: serde::de::DeserializeOwned>(client: &Client, call: Call<T>, file: Option<&PathBuf>) -> Result<T> {
     Ok(match file {

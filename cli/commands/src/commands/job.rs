@@ -9,18 +9,19 @@ use orch_api::job::{JobRunView, ScheduleView};
 use orch_api::query::ServiceQuery;
 use orch_api::request::Expectation;
 use orch_api::routes;
+use orch_console::args::{JobCommand, JobRun, LogSelection, LogStyle, Logs};
+use orch_console::cells::{ago, timestamp};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
 use orch_spec::request::{ExitRule, Goal, Services};
+use orch_stack::commands::logs;
+use orch_stack::commands::stack::{change, follow};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::stack::{change, follow};
-use super::{logs, service};
-use crate::args::{JobCommand, JobRun, LogSelection, LogStyle, Logs};
-use crate::cells::{ago, timestamp};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
+use super::service;
 
 /// How often the state of a run is read while its end is waited for.
 const RUN_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,7 +34,7 @@ pub(super) async fn run(settings: &Settings, mut command: JobCommand) -> Result<
             std::slice::from_mut(job)
         }
     };
-    super::stack::copy::qualify(settings, names).await?;
+    orch_stack::commands::stack::copy::qualify(settings, names).await?;
     let client = connect(settings)?;
     match command {
         JobCommand::Ls { list, job: None } => ls(settings, &client, &list.format).await?,

@@ -6,14 +6,13 @@ use anyhow::Result;
 use orch_api::error::chain;
 use orch_api::registry::{LoginRequest, RegistryLogin};
 use orch_api::routes;
-
-use super::each::Failures;
-use crate::args::{Login, Logout};
-use crate::connect::connect;
-use crate::credentials::{LoginStore, Server, StoreError, Stored};
-use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
-use crate::{printer, terminal};
+use orch_console::args::{Login, Logout};
+use orch_console::connect::connect;
+use orch_console::credentials::{LoginStore, Server, StoreError, Stored};
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_console::{printer, terminal};
+use orch_stack::commands::each::Failures;
 
 /// Tokens have some kilobytes; longer input is not a password.
 const PASSWORD_SIZE_MAX_BYTES: u64 = 64 << 10;

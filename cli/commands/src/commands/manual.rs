@@ -6,12 +6,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use clap_complete::Shell;
-
-use crate::dialect::Dialect;
-use crate::exit::{Exit, Failure};
-use crate::grammar::cursor::Place;
-use crate::settings::{Reach, Settings};
-use crate::{grammar, printer, stack_file};
+use orch_console::dialect::Dialect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::grammar::cursor::Place;
+use orch_console::settings::{Reach, Settings};
+use orch_console::{grammar, printer};
+use orch_stack::stack_file;
 
 /// Where the function of the generated scripts for bash and zsh begins.
 const FUNCTION: &str = "_orch() {\n";

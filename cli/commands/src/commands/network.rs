@@ -10,16 +10,16 @@ use orch_api::error::ErrorCode;
 use orch_api::node::ContainerView;
 use orch_api::query::HolderQuery;
 use orch_api::routes;
-
-use super::lookup::container_view;
-use super::{docker, each};
-use crate::args::NetworkCommand;
-use crate::connect;
-use crate::exit::{Exit, Failure};
-use crate::notation::labels;
-use crate::printer::{self, Format};
-use crate::settings::Settings;
-use crate::terminal::confirmed;
+use orch_console::args::NetworkCommand;
+use orch_console::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::notation::labels;
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_console::terminal::confirmed;
+use orch_docker_cli::docker;
+use orch_stack::commands::each;
+use orch_stack::commands::lookup::container_view;
 
 /// A node usually connects a container within milliseconds.
 const CONTAINER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
@@ -40,7 +40,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             printer::listing(&format, settings.quiet, &networks, &titles, cells, |n| n.name.clone())?;
         }
         NetworkCommand::Create { subnet, gateway, ip_range, aux_address, driver, opt, internal, ipv6, label, name } => {
-            let warnings = orch_spec::network_option::warnings(&driver, &crate::notation::labels(&opt));
+            let warnings = orch_spec::network_option::warnings(&driver, &orch_console::notation::labels(&opt));
             warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
             let (subnet6, subnet4): (Vec<String>, Vec<String>) =
                 subnet.into_iter().partition(|text| text.contains(':'));
@@ -62,7 +62,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             };
             let made = client.call(&routes::CREATE_NETWORK, [], &request).await?;
             if settings.dialect.is_docker() {
-                let shown = super::docker::get(&client, &format!("/networks/{}", made.name)).await?;
+                let shown = orch_docker_cli::docker::get(&client, &format!("/networks/{}", made.name)).await?;
                 printer::line(shown["Id"].as_str().unwrap_or_default());
             } else {
                 printer::line(&made.name);

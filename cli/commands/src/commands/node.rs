@@ -12,14 +12,15 @@ use orch_api::error::ErrorCode;
 use orch_api::query::{ForceQuery, TaskQuery};
 use orch_api::routes;
 use orch_api::service::NodeUpdate;
+use orch_console::args::{AvailabilityArg, NodeCommand, NodeUpdateArgs, RoleArg};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_stack::commands::{each, versions};
 use serde::Serialize;
 
-use super::{each, service, versions};
-use crate::args::{AvailabilityArg, NodeCommand, NodeUpdateArgs, RoleArg};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
+use super::service;
 
 const NODE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -7,16 +7,16 @@ use anyhow::{Context, Result};
 use orch_api::client::Client;
 use orch_api::routes;
 use orch_api::status::{NotificationRequest, NotificationView};
+use orch_console::args::{NotifyAdd, NotifyCommand};
+use orch_console::cells::{ago, milliseconds};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_stack::commands::each;
+use orch_stack::commands::status::needs_newer_agent;
 
 use super::cluster::parse_duration;
-use super::each;
-use super::status::needs_newer_agent;
-use crate::args::{NotifyAdd, NotifyCommand};
-use crate::cells::{ago, milliseconds};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
 
 /// More than the managers accept, so that their message names the limit.
 const MAX_FILE_BYTES: u64 = 1 << 20;

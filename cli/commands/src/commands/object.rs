@@ -8,17 +8,18 @@ use anyhow::{Context, Result};
 use orch_api::client::Client;
 use orch_api::object::{ObjectCreate, ObjectUpdate, ObjectView};
 use orch_api::routes;
+use orch_console::args::{ObjectCommand, ServiceWait};
+use orch_console::cells::ago;
+use orch_console::connect::connect;
+use orch_console::exit::Exit;
+use orch_console::notation::labels;
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_console::units::size;
 use orch_spec::model::ContentBytes;
+use orch_stack::commands::each;
 
-use super::{each, service};
-use crate::args::{ObjectCommand, ServiceWait};
-use crate::cells::ago;
-use crate::connect::connect;
-use crate::exit::Exit;
-use crate::notation::labels;
-use crate::printer::{self, Format};
-use crate::settings::Settings;
-use crate::units::size;
+use super::service;
 
 /// More than the server accepts, so longer files need not be read to their end.
 const CONTENT_READ_MAX_BYTES: u64 = 2 << 20;

@@ -4,10 +4,9 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::routes;
+use orch_console::printer;
+use orch_console::units::size;
 use orch_spec::Holder;
-
-use crate::printer;
-use crate::units::size;
 
 /// Removes unused objects and prints them.
 pub(super) async fn here(client: &Client, request: &PruneRequest) -> Result<()> {

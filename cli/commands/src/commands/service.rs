@@ -9,19 +9,19 @@ use orch_api::job::JobView;
 use orch_api::query::{ServiceQuery, TaskQuery};
 use orch_api::routes;
 use orch_api::service::{ServiceDetail, ServiceUpdate, TaskExplanation};
+use orch_console::args::{Logs, ServiceCommand, ServiceUpdateArgs, ServiceWait, TaskCommand};
+use orch_console::cells::{ago, shown_state};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_stack::commands::stack::change;
+use orch_stack::commands::stack::follow::{Follow, follow};
+use orch_stack::commands::transfer::provision::Images;
+use orch_stack::commands::{each, logs, status};
 use serde::Serialize;
 
-use super::stack::change;
-use super::stack::follow::{Follow, follow};
-use super::transfer::provision::Images;
 use super::volume_copies;
-use super::{each, logs, status};
-use crate::args::{Logs, ServiceCommand, ServiceUpdateArgs, ServiceWait, TaskCommand};
-use crate::cells::{ago, shown_state};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
 
 /// Runs a `service` command.
 pub(super) async fn run(settings: &Settings, mut command: ServiceCommand) -> Result<Exit> {
@@ -34,7 +34,7 @@ pub(super) async fn run(settings: &Settings, mut command: ServiceCommand) -> Res
         }
         Update(args) => std::slice::from_mut(&mut args.service),
     };
-    super::stack::copy::qualify(settings, names).await?;
+    orch_stack::commands::stack::copy::qualify(settings, names).await?;
     let client = connect(settings)?;
     match command {
         ServiceCommand::Ls(list) => ls(settings, &client, &list.format).await?,
@@ -381,6 +381,11 @@ fn print_why(why: &TaskExplanation) {
             .filter(|(key, _)| !matches!(key.as_str(), "stack" | "service" | "slot" | "node"))
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
-        printer::line(&format!("{}  {} {}", crate::cells::timestamp(Some(event.time)), event.action, detail.join(" ")));
+        printer::line(&format!(
+            "{}  {} {}",
+            orch_console::cells::timestamp(Some(event.time)),
+            event.action,
+            detail.join(" ")
+        ));
     }
 }

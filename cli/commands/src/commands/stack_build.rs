@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use orch_api::build::ShellAt;
+use orch_console::args::Build;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_console::{notation, printer};
+use orch_stack::build::bake;
+use orch_stack::build::request::{BuildOptions, image_names};
+use orch_stack::commands::build::{Builds, ssh_sockets};
+use orch_stack::commands::transfer::push;
+use orch_stack::stack_file::{self, Loaded};
 
-use super::build::{Builds, ssh_sockets};
 use super::build_shell::{self, Shell};
-use super::transfer::push;
-use crate::args::Build;
-use crate::build::bake;
-use crate::build::request::{BuildOptions, image_names};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
-use crate::stack_file::{self, Loaded};
-use crate::{notation, printer};
 
 /// `build`.
 pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {

@@ -8,16 +8,16 @@ use orch_api::cluster::ClusterView;
 use orch_api::docker::{DockerSocket, DockerTcp};
 use orch_api::node::{Finding, Info, PruneRequest};
 use orch_api::routes;
+use orch_console::args::SystemCommand;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_console::terminal::confirmed;
+use orch_console::units::{memory_size, size};
+use orch_stack::commands::stack::reconnect::AGENT_RESTART_TIMEOUT;
 
-use super::stack::reconnect::AGENT_RESTART_TIMEOUT;
 use super::volume::prune;
-use crate::args::SystemCommand;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
-use crate::terminal::confirmed;
-use crate::units::{memory_size, size};
 
 /// `explain`.
 pub(super) fn explain(code: &str) -> Result<Exit> {
@@ -78,13 +78,13 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
         SystemCommand::Doctor { format } => {
             let checks = connect(settings)?.call(&routes::DOCTOR, [], &()).await;
             let checks = checks
-                .map_err(super::status::needs_newer_agent)
+                .map_err(orch_stack::commands::status::needs_newer_agent)
                 .context("cannot check the host through its agent; run `orch system doctor` there")?;
             printer::message(&format!("checks of host {}", checks.hostname));
             print_findings(&checks.findings, &format)
         }
         SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
-            let of_file = crate::stack_file::volumes_of(settings, &projects);
+            let of_file = orch_stack::stack_file::volumes_of(settings, &projects);
             super::from_docker::import(
                 settings.dialect,
                 &connect(settings)?,
@@ -212,10 +212,10 @@ async fn docker_socket(settings: &Settings, state: Option<&str>, tcp: Option<Doc
 
 /// A client on another machine means the server's agent, and would take a new one of its user for that.
 fn ensure_agent_of_server(settings: &Settings) -> Result<()> {
-    let Err(error) = crate::connect::probe(&settings.socket) else { return Ok(()) };
+    let Err(error) = orch_console::connect::probe(&settings.socket) else { return Ok(()) };
     if orch_launch::folders::is_closed_default(&settings.run_dir) && orch_launch::folders::has_joined_since_login() {
         // A shared ssh connection keeps the groups of its login. sg(1) gives a member the group, and returns only if it is missing.
-        let program = crate::ssh::quoted(&std::env::current_exe()?.to_string_lossy());
+        let program = orch_console::ssh::quoted(&std::env::current_exe()?.to_string_lossy());
         let _ =
             std::process::Command::new("sg").args(["orch", "-c", &format!("exec {program} system dial-stdio")]).exec();
         let message = format!("this login is older than your membership of the group `orch`: {error}");
@@ -245,7 +245,7 @@ async fn dial_stdio(settings: &Settings) -> Result<Exit> {
             || orch_launch::data_lock::is_held(&settings.data_dir)
     };
     while settings.host.is_none()
-        && crate::connect::probe(&settings.socket).is_err()
+        && orch_console::connect::probe(&settings.socket).is_err()
         && may_return()
         && std::time::Instant::now() < deadline
     {

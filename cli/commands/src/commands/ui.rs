@@ -25,16 +25,15 @@ use axum::serve::ListenerExt;
 use base64::Engine;
 use orch_api::client::Client;
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
+use orch_console::args::Ui;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
 use serde::Deserialize;
 use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::args::Ui;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
 
 /// The agent's own limit for JSON.
 const BODY_MAX_BYTES: usize = 16 << 20;

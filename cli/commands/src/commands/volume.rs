@@ -15,17 +15,17 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, VolumeView};
 use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
+use orch_console::args::VolumeCommand;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::notation::labels;
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_console::terminal::confirmed;
+use orch_stack::commands::each;
 
 use self::replicas::Row;
-use super::each;
 use super::volume_copies::Copies;
-use crate::args::VolumeCommand;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::notation::labels;
-use crate::printer::{self, Format};
-use crate::settings::Settings;
-use crate::terminal::confirmed;
 
 /// Runs a `volume` command.
 pub(super) async fn run(settings: &Settings, command: VolumeCommand) -> Result<Exit> {

@@ -9,9 +9,8 @@ use orch_api::control::{NodeState, NodeView, VolumeView as ControlVolume};
 use orch_api::error::ErrorCode;
 use orch_api::node::VolumeView;
 use orch_api::routes;
-
-use crate::cells::timestamp;
-use crate::printer;
+use orch_console::cells::timestamp;
+use orch_console::printer;
 
 /// How long a node may take to list its volumes: five seconds to connect, and as long again for a busy disk.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,14 +11,13 @@ use orch_api::cluster::{CertificateRequest, ClusterView, FormerAuthority};
 use orch_api::control::NodeState;
 use orch_api::routes;
 use orch_api::tls::{Trust, client_config};
+use orch_console::args::{CaCommand, ClusterCa};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
 use orch_identity::{Authorities, Identity, phase};
 use serde::Serialize;
-
-use crate::args::{CaCommand, ClusterCa};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
 
 /// Time for all reachable nodes to get new certificates. It takes a second or two; a node may be restarting.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);

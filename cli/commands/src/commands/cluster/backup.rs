@@ -12,15 +12,15 @@ use orch_api::query::{ContainerListQuery, HolderQuery};
 use orch_api::routes;
 use orch_cluster_backup::age::{self, Lock, PrivateKey, PublicKey, Unlock};
 use orch_cluster_backup::summary::{Reservation, Summary};
+use orch_console::args::{ClusterBackup, ClusterRestore};
+use orch_console::cells::{ago, timestamp};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_console::{output_file, printer, terminal};
 use orch_launch::Daemon;
 
 use super::{parse_duration, wait_for_membership};
-use crate::args::{ClusterBackup, ClusterRestore};
-use crate::cells::{ago, timestamp};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
-use crate::{output_file, printer, terminal};
 
 /// How long a restore waits for the list of the present stacks.
 const STACKS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);

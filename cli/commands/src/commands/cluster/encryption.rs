@@ -8,13 +8,12 @@ use orch_api::client::Client;
 use orch_api::cluster::ClusterView;
 use orch_api::encryption::{EncryptionChange, EncryptionView, NodeEncryption};
 use orch_api::routes;
+use orch_console::args::ListFormat;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
 use orch_spec::network_option::ENCRYPTION_PORT;
-
-use crate::args::ListFormat;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer::{self, Format};
-use crate::settings::Settings;
 
 /// Time without progress after which the command stops waiting: the managers give a test up long before, and notice a lost node.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,8 +2,7 @@
 
 use orch_api::cluster::ClusterView;
 use orch_cluster_backup::summary::Summary;
-
-use crate::cells::timestamp;
+use orch_console::cells::timestamp;
 
 /// The effects of restoring a backup on a host that is now in `present`, with these stacks and the data of these volumes.
 pub(super) fn effects(backup: &Summary, present: &ClusterView, stacks: &[String], volumes: &[&str]) -> Vec<String> {

@@ -4,15 +4,15 @@ use anyhow::Result;
 use orch_api::cluster::ClusterView;
 use orch_api::quorum::{LogPosition, ManagerView, Quorum, RecoveryRequest, RecoveryView, SurvivorView};
 use orch_api::routes;
+use orch_console::args::ClusterRecover;
+use orch_console::cells::{ago, timestamp};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_console::terminal::confirmed;
 
 use super::wait_for_membership;
-use crate::args::ClusterRecover;
-use crate::cells::{ago, timestamp};
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
-use crate::terminal::confirmed;
 
 /// A line about the quorum, after a line break, and advice when voters are silent.
 pub(super) fn describe(quorum: &Quorum) -> (String, String) {

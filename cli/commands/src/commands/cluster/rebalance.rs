@@ -10,14 +10,13 @@ use orch_api::placement::{TaskMoveRequest, TaskMoveView};
 use orch_api::query::TaskQuery;
 use orch_api::request::Expectation;
 use orch_api::routes;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
 use orch_spec::request::{Fault, Goal, RequestResult, Services};
+use orch_stack::commands::stack::follow;
 use tokio::time::Instant;
-
-use crate::commands::stack::follow;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
 
 /// How often to check whether a task has been replaced.
 const TASK_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,14 +5,13 @@ use std::str::FromStr;
 use anyhow::Result;
 use orch_api::node::{CommitRequest, ContainerUpdate, PathChange};
 use orch_api::{routes, unenforced};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_console::{args, printer};
 use orch_spec::model::{ByteSize, NanoCpus};
-
-use crate::commands::each;
-use crate::commands::lookup::container_view;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
-use crate::{args, printer};
+use orch_stack::commands::each;
+use orch_stack::commands::lookup::container_view;
 
 /// `container commit`.
 pub(crate) async fn commit(settings: &Settings, args: args::ContainerCommit) -> Result<Exit> {

@@ -1,8 +1,7 @@
 //! `--gpus`: `all`, a number, or Docker's fields `device=0,count=1,driver=nvidia,capabilities=utility`.
 
+use orch_console::exit::Failure;
 use serde_json::{Value, json};
-
-use crate::exit::Failure;
 
 /// Converts the value to an entry of `gpus` in a stack file.
 ///

@@ -10,18 +10,19 @@ use anyhow::{Context, Result};
 use orch_api::node::{ContainerRequest, Created};
 use orch_api::stream::Kind;
 use orch_api::{routes, unenforced};
+use orch_console::args::{ContainerRun, name_and_command};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_console::{notation, printer};
 use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, NamespaceMode, NetworkAttachment, NetworkMode, ServiceSpec};
+use orch_stack::commands::one_off;
+use orch_stack::commands::session::{self, SessionOptions};
+use orch_stack::commands::transfer::provision::Images;
+use orch_stack::stack_file;
 use serde_json::{Value, json};
 
 use super::gpus;
-use crate::args::{ContainerRun, name_and_command};
-use crate::commands::one_off;
-use crate::commands::session::{self, SessionOptions};
-use crate::commands::transfer::provision::Images;
-use crate::connect::connect;
-use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
-use crate::{notation, printer, stack_file};
 
 /// `container create`.
 pub(super) async fn create(settings: &Settings, args: ContainerRun) -> Result<Exit> {
@@ -55,7 +56,7 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         return Err(refused(Failure::usage(message).hint("omit one of them").into()));
     }
     spec.stdin_open = args.interactive;
-    crate::proxies::add_to(&mut spec.environment);
+    orch_console::proxies::add_to(&mut spec.environment);
     let client = connect(settings)?;
     if !args.link.is_empty() && spec.network_mode == NetworkMode::Bridge && settings.dialect.is_docker() {
         let (api, name) = (orch_docker::DockerApi::new(client.clone()), args.name.as_deref().unwrap_or_default());

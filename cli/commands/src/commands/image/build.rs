@@ -10,19 +10,19 @@ use anyhow::{Context, Result};
 use orch_api::build::{ArchiveAnswer, BuildContext, BuildRequest, SecretBytes};
 use orch_api::client::Client;
 use orch_api::routes;
+use orch_console::args::ImageBuild;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_console::{credentials, notation, printer};
 use orch_dockerfile::evaluate::remote_source;
 use orch_dockerfile::plan::CopySource;
 use orch_spec::model::ByteSize;
+use orch_stack::commands::build;
+use orch_stack::commands::chunks::chunks;
+use orch_stack::commands::transfer::push;
 
-use super::super::build;
 use super::super::build_shell::{self, Shell};
-use super::super::chunks::chunks;
 use super::{archive, output};
-use crate::args::ImageBuild;
-use crate::commands::transfer::push;
-use crate::exit::{Exit, Failure};
-use crate::settings::Settings;
-use crate::{credentials, notation, printer};
 
 /// What the agent reads while it builds.
 #[derive(Default)]
@@ -118,7 +118,7 @@ fn request(args: &ImageBuild, opened: &mut Opened) -> Result<BuildRequest> {
         request.contexts.insert(name.to_lowercase(), named_context(context, opened)?);
     }
     request.args = notation::build_arguments(&args.build_arg, |name| std::env::var(name).ok());
-    crate::proxies::add_to(&mut request.args);
+    orch_console::proxies::add_to(&mut request.args);
     request.labels = notation::labels(&args.label);
     for text in &args.secret {
         let (id, secret) = secret(text)?;

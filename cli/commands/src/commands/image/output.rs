@@ -6,9 +6,9 @@ use anyhow::{Context, Result};
 use orch_api::client::Client;
 use orch_api::query::{ImageQuery, ImagesQuery};
 use orch_api::routes;
+use orch_console::exit::Failure;
 
 use super::super::download::write_archive;
-use crate::exit::Failure;
 
 /// Where the result goes beside the image store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ fn one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
     }
     let invalid = |why: &str| Failure::usage(format!("--output {text}: {why}"));
     let (mut kind, mut target) = (String::new(), None);
-    for part in crate::notation::fields(text) {
+    for part in orch_console::notation::fields(text) {
         match part.split_once('=').unwrap_or((&part, "true")) {
             ("type", value) => value.clone_into(&mut kind),
             ("dest" | "destination", value) => target = Some(PathBuf::from(value)),
@@ -58,7 +58,7 @@ fn one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
             }
             ("push-by-digest", "true") => return Err(invalid("orch pushes an image only by its name")),
             ("push", _) => return Err(invalid("`push` is true or false")),
-            (key, _) => crate::printer::message(&format!("warning: `{key}` of --output has no effect")),
+            (key, _) => orch_console::printer::message(&format!("warning: `{key}` of --output has no effect")),
         }
     }
     let target = target.filter(|path| path.as_os_str() != "-");

@@ -8,12 +8,11 @@ use orch_api::client::Client;
 use orch_api::registry::LookupRequest;
 use orch_api::routes;
 use orch_api::trust::{TrustEntry, TrustQuery};
-
-use crate::args::TrustCommand;
-use crate::credentials;
-use crate::exit::Exit;
-use crate::printer::{self, Format};
-use crate::settings::Settings;
+use orch_console::args::TrustCommand;
+use orch_console::credentials;
+use orch_console::exit::Exit;
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
 
 /// More than the agent takes, so that it names the limit.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -10,12 +10,12 @@ use orch_api::placement::DrainedTaskView;
 use orch_api::query::TaskQuery;
 use orch_api::routes;
 use orch_api::service::NodeUpdate;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_stack::commands::each;
 
 use super::{NODE_POLL_INTERVAL, get, post};
-use crate::commands::each;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
 
 /// A drain that takes longer says what it waits for, and looks again at this interval.
 const QUIET_TIME: Duration = Duration::from_secs(3);

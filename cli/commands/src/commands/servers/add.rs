@@ -12,20 +12,20 @@ use orch_api::control::NodeView;
 use orch_api::error::ErrorCode;
 use orch_api::routes;
 use orch_api::service::NodeUpdate;
+use orch_console::args::{NodeAdd, RoleArg};
+use orch_console::connect::{connect, connect_existing};
+use orch_console::contexts::{Context, Contexts};
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::{Reach, Settings};
+use orch_console::ssh::Ssh;
 use orch_spec::role::Role;
 use tokio::time::Instant;
 
 use super::executable::Executables;
 use super::network::{FIREWALL_HINT, broken_tunnels, check_reach, port_of, reaches};
 use super::server::{Purpose, Server, report};
-use crate::args::{NodeAdd, RoleArg};
 use crate::commands::cluster::wait_for_membership;
-use crate::connect::{connect, connect_existing};
-use crate::contexts::{Context, Contexts};
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::{Reach, Settings};
-use crate::ssh::Ssh;
 
 /// Three managers survive the loss of one.
 const DEFAULT_MANAGERS: usize = 3;

@@ -7,10 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use orch_console::args::ReleaseSource;
+use orch_console::exit::{Exit, Failure};
 use orch_oci::Digest;
-
-use crate::args::ReleaseSource;
-use crate::exit::{Exit, Failure};
 
 const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Ten times the size of a release's archive, and of its executable.
@@ -145,7 +144,7 @@ async fn checksums(place: &str, key: Option<&Path>) -> Result<String> {
         let is_signed = orch_signature::is_of_key(&pem, &sums, &fetch(place, "SHA256SUMS.sig").await?);
         ensure!(is_signed, "SHA256SUMS of {place} is not signed with {}; nothing was installed", key.display());
     } else {
-        crate::printer::message("note: without --key, the signature of the release is not checked");
+        orch_console::printer::message("note: without --key, the signature of the release is not checked");
     }
     Ok(String::from_utf8_lossy(&sums).into_owned())
 }

@@ -7,9 +7,8 @@ use orch_api::cluster::{ClusterView, PORT};
 use orch_api::control::NodeView;
 use orch_api::error::Reason;
 use orch_api::routes;
+use orch_console::exit::{Exit, Failure};
 use tokio::time::{Instant, sleep};
-
-use crate::exit::{Exit, Failure};
 
 pub(super) const FIREWALL_HINT: &str =
     "open that port between all hosts, and run this command again; orch changes no firewall";

@@ -6,13 +6,13 @@ use std::process::Stdio;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError, Connection, Endpoint};
+use orch_console::exit::{Exit, Failure};
+use orch_console::remote::Remote;
+use orch_console::settings::Settings;
+use orch_console::ssh::Ssh;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::executable::Executable;
-use crate::exit::{Exit, Failure};
-use crate::remote::Remote;
-use crate::settings::Settings;
-use crate::ssh::Ssh;
 
 const COMMON: &str = include_str!("common.sh");
 const DESCRIBE: &str = include_str!("describe.sh");

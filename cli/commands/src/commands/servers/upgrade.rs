@@ -12,17 +12,17 @@ use orch_api::cluster::{ClusterView, PeerView};
 use orch_api::control::NodeView;
 use orch_api::query::ServiceQuery;
 use orch_api::routes;
+use orch_console::args::ClusterUpgrade;
+use orch_console::connect::connect;
+use orch_console::contexts::{Context, Contexts};
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_console::ssh::Ssh;
 use tokio::time::{Instant, sleep};
 
 use super::executable::{Executable, Executables, check_versions};
 use super::server::{Purpose, Server, about, report};
-use crate::args::ClusterUpgrade;
-use crate::connect::connect;
-use crate::contexts::{Context, Contexts};
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
-use crate::ssh::Ssh;
 
 /// How long the cluster may take to be as well as before: an election, and some rounds of health checks.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -175,7 +175,7 @@ async fn lacking(
         return Ok(Some(format!("the node is {} with orch {}", now.state, now.version)));
     }
     let services = client.call(&routes::SERVICES, [], &ServiceQuery::default()).await?;
-    let problems = crate::commands::status::problems(client).await;
+    let problems = orch_stack::commands::status::problems(client).await;
     // A service that crashes anyway is ready only now and then, and a one-shot may have completed meanwhile.
     let is_steady = |stack: &str, name: &String| {
         !problems.iter().any(|it| it.stack == stack && it.kind == "crash-loop" && it.object == *name)

@@ -12,9 +12,8 @@ use orch_api::control::{Event, StackChange};
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
+use orch_stack::commands::stack::collector::{Collector, Style};
 use serde_json::{Value, json};
-
-use crate::commands::stack::collector::{Collector, Style};
 
 /// Earlier lines of each container: five replicas fill the web UI's buffer.
 const TAIL_LINES: u64 = 1000;

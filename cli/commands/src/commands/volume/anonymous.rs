@@ -6,9 +6,8 @@ use std::time::Duration;
 use orch_api::client::Client;
 use orch_api::placement::TaskMoveView;
 use orch_api::routes;
+use orch_console::printer;
 use orch_spec::Holder;
-
-use crate::printer;
 
 /// A node that takes longer is about to be seen as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

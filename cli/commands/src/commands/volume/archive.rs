@@ -9,12 +9,12 @@ use orch_api::error::ErrorCode;
 use orch_api::placement::VolumePlacement;
 use orch_api::query::VolumeImportQuery;
 use orch_api::routes;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_stack::commands::chunks::chunks;
 
-use crate::commands::chunks::chunks;
 use crate::commands::download::write_archive;
 use crate::commands::volume_copies::{Copies, Copy};
-use crate::exit::{Exit, Failure};
-use crate::printer;
 
 /// The record of the control plane, if there is one and this host may read it.
 async fn record(client: &Client, name: &str) -> Result<Option<ControlVolume>, ClientError> {

@@ -9,13 +9,13 @@ use orch_api::error::ErrorCode;
 use orch_api::node::{PruneRequest, Pruned};
 use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::units::size;
 use orch_spec::Holder;
 
 use super::remove;
 use crate::commands::prune::report;
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::units::size;
 
 /// Lists the named volumes that a prune of all volumes may take, before the question.
 pub(crate) async fn print_named(client: &Client, all_nodes: bool) -> Result<()> {

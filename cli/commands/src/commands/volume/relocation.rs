@@ -12,13 +12,12 @@ use orch_api::error::ErrorCode;
 use orch_api::placement::VolumePlacement;
 use orch_api::query::TaskQuery;
 use orch_api::routes;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_console::units::size;
 use orch_spec::task::DesiredTask;
-
-use crate::commands::stack::follow::{Follow, follow};
-use crate::exit::{Exit, Failure};
-use crate::printer;
-use crate::settings::Settings;
-use crate::units::size;
+use orch_stack::commands::stack::follow::{Follow, follow};
 
 /// How often to ask how far a move is.
 const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(200);

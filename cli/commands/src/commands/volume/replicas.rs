@@ -2,10 +2,9 @@
 
 use orch_api::control::{FailoverView, ReplicaView, VolumeView as Record};
 use orch_api::node::VolumeView;
+use orch_console::cells::{ago, milliseconds};
+use orch_console::printer;
 use serde::Serialize;
-
-use crate::cells::{ago, milliseconds};
-use crate::printer;
 
 /// A node's copy of a volume, with what the control plane knows of its replica.
 #[derive(Serialize)]

@@ -1,0 +1,216 @@
+//! Runs commands on another host by the system's `ssh`, with the user's configuration.
+//!
+//! A command of orch makes many requests, so its first connection to a host also carries the others: one login, and one password at most.
+//! That connection ends with this process. If the user's configuration shares connections itself, it stays in charge.
+
+use std::fmt;
+use std::io;
+use std::process::Stdio;
+use std::sync::{Arc, OnceLock, Weak};
+
+use futures_util::future::BoxFuture;
+use orch_api::client::{Connection, Connector};
+use parking_lot::Mutex;
+use tokio::process::Command;
+
+use crate::exit::Failure;
+
+/// sshd allows ten sessions in one connection, and ssh complains when it is refused another. Further ones get their own login.
+const MAX_SHARED_SESSIONS: usize = 8;
+/// The path of a unix socket has at most 107 bytes, and ssh appends 17 while it creates the socket.
+const MAX_SOCKET_PATH_BYTES: usize = 88;
+/// Unless the user has set them: a lost host is given up within seconds, not after the minutes of TCP. With `BatchMode`, Debian's default
+/// is 300.
+const TIMEOUTS: [(&str, &str); 3] = [
+    ("connecttimeout none", "ConnectTimeout=8"),
+    ("serveraliveinterval 0", "ServerAliveInterval=10"),
+    ("serveraliveinterval 300", "ServerAliveInterval=10"),
+];
+
+/// A host that is reached by ssh.
+#[derive(Debug)]
+pub struct Ssh {
+    /// `[USER@]HOST`.
+    target: String,
+    port: Option<u16>,
+    /// Shares connections even if the user's configuration does.
+    needs_own_login: bool,
+    options: OnceLock<Options>,
+    /// The connection that carries the others; each of its sessions has a clone.
+    master: Mutex<Weak<()>>,
+}
+
+/// What orch adds to the user's configuration.
+#[derive(Debug, Default)]
+struct Options {
+    always: Vec<&'static str>,
+    /// The socket of the shared connection.
+    socket: Option<String>,
+}
+
+impl Ssh {
+    /// `ssh://[USER@]HOST[:PORT]`; `None` for any other text.
+    pub fn from_url(url: &str) -> Option<Self> {
+        let rest = url.strip_prefix("ssh://")?.trim_end_matches('/');
+        let (user, place) = rest.rsplit_once('@').map_or((None, rest), |(user, place)| (Some(user), place));
+        let (host, port) = match place.rsplit_once(':') {
+            Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port.parse().ok()?)),
+            _ => (place, None),
+        };
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        // ssh would take a leading dash for an option, and passes names to the shell of a `ProxyCommand`.
+        let is_name = |text: &str| {
+            !text.is_empty()
+                && !text.starts_with('-')
+                && text.chars().all(|it| it.is_alphanumeric() || "-_.:@%+\\".contains(it))
+        };
+        let target = user.map_or(host.to_owned(), |user| format!("{user}@{host}"));
+        (is_name(host) && user.is_none_or(is_name)).then(|| Self::new(target, port))
+    }
+
+    /// A host as users type it for ssh, or as a URL.
+    ///
+    /// # Errors
+    /// When it is neither.
+    pub fn parse(text: &str) -> Result<Self, Failure> {
+        let url = if text.contains("://") { text.to_owned() } else { format!("ssh://{text}") };
+        Self::from_url(&url)
+            .ok_or_else(|| Failure::usage(format!("invalid host: {text}")).hint("use [USER@]HOST[:PORT], as for ssh"))
+    }
+
+    fn new(target: String, port: Option<u16>) -> Self {
+        Self { target, port, needs_own_login: false, options: OnceLock::new(), master: Mutex::default() }
+    }
+
+    /// The same host with a login of its own, which has the groups that its user has now.
+    pub fn with_new_login(&self) -> Self {
+        Self { needs_own_login: true, ..Self::new(self.target.clone(), self.port) }
+    }
+
+    /// Another host with the same user and port.
+    pub fn beside(&self, host: &str) -> Self {
+        Self::new(self.target.rsplit_once('@').map_or(host.to_owned(), |(user, _)| format!("{user}@{host}")), self.port)
+    }
+
+    /// The host without user and port.
+    pub fn host(&self) -> &str {
+        self.target.rsplit('@').next().unwrap_or_default()
+    }
+
+    /// `ssh` with these options, for a command on the host. Its words stay words in the shell there.
+    fn command(&self, flag: &str, options: &[String], words: &[&str]) -> Command {
+        let program = std::env::var("ORCH_SSH").ok().filter(|it| !it.is_empty());
+        let mut command = Command::new(program.as_deref().unwrap_or("ssh"));
+        command.arg(flag).args(options.iter().flat_map(|option| ["-o", option]));
+        command.args(self.port.into_iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
+        command.args(["--", &self.target]).args(words.iter().map(|word| quoted(word)));
+        command
+    }
+
+    fn options(&self) -> &Options {
+        self.options.get_or_init(|| {
+            let mut query = self.command("-G", &[], &["true"]).into_std();
+            let output =
+                query.stdin(Stdio::null()).stderr(Stdio::null()).output().map(|it| it.stdout).unwrap_or_default();
+            let config = String::from_utf8_lossy(&output);
+            let has = |begin: &str| config.lines().any(|line| line.starts_with(begin));
+            // A program that prints no configuration is not OpenSSH, and may know none of its options.
+            let shares = has("hostname ") && (self.needs_own_login || !has("controlpath "));
+            let always = TIMEOUTS.into_iter().filter(|(default, _)| has(default)).map(|(_, option)| option).collect();
+            Options { always, socket: shares.then(socket_path).flatten() }
+        })
+    }
+
+    /// A command on the host, and what must be kept for as long as it runs. With `has_terminal` it gets this one, for the question of `sudo`.
+    pub fn session(&self, words: &[&str], has_terminal: bool) -> (Command, Option<Arc<()>>) {
+        let Options { always, socket } = self.options();
+        let mut options: Vec<String> = always.iter().map(|it| (*it).to_owned()).collect();
+        let mut master = self.master.lock();
+        let mut token = None;
+        if let Some(socket) = socket.as_ref().filter(|_| master.strong_count() <= MAX_SHARED_SESSIONS) {
+            let role = if master.strong_count() == 0 { "auto" } else { "no" };
+            *master = Arc::downgrade(token.insert(master.upgrade().unwrap_or_default()));
+            options.extend([
+                format!("ControlMaster={role}"),
+                format!("ControlPath={socket}"),
+                "ControlPersist=no".to_owned(),
+            ]);
+        }
+        // At the end of a session with a terminal, ssh would say that the connection is closed.
+        options.extend(has_terminal.then(|| "LogLevel=QUIET".to_owned()));
+        (self.command(if has_terminal { "-t" } else { "-T" }, &options, words), token)
+    }
+
+    /// Standard input and output of a command on the host.
+    ///
+    /// # Errors
+    /// When ssh cannot be started.
+    pub fn stream(&self, words: &[&str]) -> io::Result<Box<dyn Connection>> {
+        let (mut command, token) = self.session(words, false);
+        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = spawned.map_err(|error| io::Error::new(error.kind(), format!("cannot run ssh: {error}")))?;
+        let pipes = child.stdout.take().zip(child.stdin.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        // It exits when its pipes close; this task reaps it.
+        tokio::spawn(async move { (child.wait().await, token) });
+        Ok(Box::new(tokio::io::join(pipes.0, pipes.1)))
+    }
+}
+
+impl Connector for Ssh {
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
+        Box::pin(async { self.stream(&["orch", "system", "dial-stdio"]) })
+    }
+}
+
+/// Its URL.
+impl fmt::Display for Ssh {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (host, user) = (self.host(), &self.target[..self.target.len() - self.host().len()]);
+        if host.contains(':') { write!(f, "ssh://{user}[{host}]") } else { write!(f, "ssh://{user}{host}") }?;
+        self.port.map_or(Ok(()), |port| write!(f, ":{port}"))
+    }
+}
+
+/// A new name in a folder that only this user can write to. ssh removes the socket when it exits.
+fn socket_path() -> Option<String> {
+    let home = || Some(std::path::Path::new(&std::env::var_os("HOME")?).join(".ssh"));
+    let is_writable = |folder: &std::path::PathBuf| nix::unistd::access(folder, nix::unistd::AccessFlags::W_OK).is_ok();
+    let folder = orch_launch::folders::session_dir().or_else(home).filter(is_writable)?;
+    let path = format!("{}/orch-{:016x}", folder.to_str()?, getrandom::u64().ok()?);
+    (path.len() <= MAX_SOCKET_PATH_BYTES && quoted(&path) == path).then_some(path)
+}
+
+/// A word for a POSIX shell.
+pub fn quoted(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_are_read_as_ssh_reads_them() {
+        for (typed, url) in [
+            ("prod", "ssh://prod"),
+            ("root@192.0.2.1:2222", "ssh://root@192.0.2.1:2222"),
+            ("root@2001:db8::1", "ssh://root@[2001:db8::1]"),
+            ("ssh://ann@corp@[2001:db8::1]:22/", "ssh://ann@corp@[2001:db8::1]:22"),
+        ] {
+            assert_eq!(Ssh::parse(typed).unwrap().to_string(), url);
+            assert_eq!(Ssh::parse(url).unwrap().to_string(), url);
+        }
+        for typed in ["", "-oProxyCommand=x", "a b", "a;b", "$(x)@a", "a:b", "root@", "tcp://a", "u@-a"] {
+            assert!(Ssh::parse(typed).is_err(), "{typed}");
+        }
+    }
+
+    #[test]
+    fn words_stay_words_in_a_shell() {
+        let words = ["a b", "it's", "$HOME;`x`", "", "two\nlines"];
+        let script = format!("printf '[%s]' {}", words.map(quoted).join(" "));
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), words.map(|word| format!("[{word}]")).concat());
+    }
+}

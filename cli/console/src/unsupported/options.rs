@@ -1,0 +1,160 @@
+//! The options of Docker, buildx and Compose that the grammar does not have, and what becomes of each.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+use crate::printer;
+use Verdict::{Default, NoEffect, Refused};
+
+#[derive(Debug, Clone, Copy)]
+enum Verdict {
+    /// It asks for what orch does anyway.
+    Default,
+    /// The command runs without it, and warns with this reason.
+    NoEffect(&'static str),
+    /// The command fails, with a reason and a way out.
+    Refused(&'static str, &'static str),
+}
+
+const OMIT: &str = "omit the option";
+const NOT_IN_CGROUP_V2: &str = "cgroup v2 does not support it";
+const ONE_PLATFORM: Verdict =
+    Refused("a name stands for one platform's image here", "pull that platform's with `pull --platform`");
+const BUILDS: &str = "build prune";
+
+/// The commands (none = all), their options (`=` marks a value), and the verdict. The first match counts.
+const OPTIONS: &[(&str, &str, Verdict)] = &[
+    (
+        "",
+        "--tls --tlsverify --tlscacert= --tlscert= --tlskey=",
+        Refused(
+            "orch's clients have certificates of their own",
+            "`orch context create` names a host with its certificate",
+        ),
+    ),
+    (
+        "",
+        "--disable-content-trust",
+        Refused("orch has no Docker Content Trust", "omit the option; `orch image trust` demands signatures of cosign"),
+    ),
+    ("", "--verbose", NoEffect("orch has one level of detail")),
+    (
+        "",
+        "--cpu-count= --cpu-percent= --io-maxbandwidth= --io-maxiops= --isolation=",
+        Refused("this option is for Windows", OMIT),
+    ),
+    ("", "--volume-driver=", Refused("only the volume driver `local` is supported", OMIT)),
+    (
+        "",
+        "--storage-opt=",
+        Refused(
+            "the size of a container's writable layer cannot be limited yet",
+            "`--read-only` and `--tmpfs PATH:size=…` limit what it writes",
+        ),
+    ),
+    ("", "--cpu-rt-period= --cpu-rt-runtime=", Refused(NOT_IN_CGROUP_V2, "use `--cpus` or `--cpu-shares`")),
+    ("", "--kernel-memory=", Refused(NOT_IN_CGROUP_V2, "`--memory` includes kernel memory")),
+    ("exec start", "--detach-keys=", NoEffect("`attach` and `run` take other keys")),
+    ("start", "--checkpoint= --checkpoint-dir=", Refused("orch has no checkpoints", OMIT)),
+    ("logs", "--details", NoEffect("the lines of a log have no further attributes")),
+    ("rm", "-l --link", Refused("a link ends with its container", "recreate the container without it")),
+    ("rm rmi", "--no-prune", Default),
+    ("push save load rm rmi history inspect", "--platform=", ONE_PLATFORM),
+    ("images ls", "--tree", Refused("orch lists images as a table", OMIT)),
+    ("ls", "--cluster", Refused("orch has no cluster volumes", "`orch volume ls` lists the volumes of all nodes")),
+    ("inspect", "-v", Default),
+    // There is one builder, whatever its name.
+    (BUILDS, "--builder=", Default),
+    (BUILDS, "-D --debug", NoEffect("orch has one level of detail")),
+    ("build", "--annotation=", NoEffect("orch writes no annotations into manifests; `--label` sets labels")),
+    ("build", "--attest=", NoEffect("orch adds no attestations")),
+    ("build", "--cgroup-parent=", NoEffect("steps have the limits of the agent")),
+    ("build", "--call=", Refused("orch's builder only builds and checks", "`--check` checks the Dockerfile")),
+    (
+        "prune",
+        "--max-used-space= --min-free-space= --reserved-space= --keep-storage=",
+        Refused("the build cache is pruned by age, not by size", "use `--filter until=24h`"),
+    ),
+    ("network", "--attachable --ipv4", Default),
+    (
+        "network",
+        "--scope= --ingress",
+        Refused("the driver decides whether a network spans nodes", "use `--driver overlay`"),
+    ),
+    ("network", "--config-only --config-from=", Refused("each network has its own configuration", OMIT)),
+    (
+        "network",
+        "--ipam-driver=",
+        Refused("orch chooses addresses itself", "omit the option; `--subnet` and `--ip-range` limit them"),
+    ),
+    ("network", "--ipam-opt=", NoEffect("orch chooses addresses itself")),
+    (
+        "connect",
+        "--driver-opt=",
+        Refused("a further interface has no options", "name the network when you create the container"),
+    ),
+    (
+        "volume",
+        "--availability= --group= --limit-bytes= --required-bytes= --scope= --secret= --sharing= --topology-preferred= \
+         --topology-required= --type=",
+        Refused(
+            "orch has no cluster volumes",
+            "a named volume of a stack keeps its tasks on the node that has its data",
+        ),
+    ),
+    (
+        "",
+        "--autolock",
+        Refused(
+            "`cluster init --autolock` is not supported yet",
+            "logs and snapshots are encrypted, with a key that is stored beside them",
+        ),
+    ),
+    (
+        "",
+        "--data-addr=",
+        Refused("`--data-addr` is not supported yet", "overlay tunnels use the address of `--advertise-addr`"),
+    ),
+];
+
+/// The verdict on an option of this command line, and whether the option has a value.
+fn judge(option: &str, arguments: &[String]) -> Option<(Verdict, bool)> {
+    // The link joins some commands with their group: `volume-ls`.
+    let words = arguments.iter().filter(|word| !word.starts_with('-')).flat_map(|word| word.split('-'));
+    let is_typed = |command: &str| words.clone().any(|word| word == command);
+    let mut rows = OPTIONS.iter().filter(|(commands, ..)| commands.is_empty() || commands.split(' ').any(is_typed));
+    rows.find_map(|(_, options, verdict)| {
+        let known = options.split_whitespace().find(|known| known.trim_end_matches('=') == option)?;
+        Some((*verdict, known.ends_with('=')))
+    })
+}
+
+/// The reason and the way out, if this option is refused.
+pub(super) fn refusal(option: &str, arguments: &[String]) -> Option<(&'static str, &'static str)> {
+    match judge(option, arguments)?.0 {
+        Refused(reason, instead) => Some((reason, instead)),
+        Default | NoEffect(_) => None,
+    }
+}
+
+/// The command line without the option that clap has refused, if the command runs without it. Prints the warning.
+pub fn without_option(arguments: &[OsString], error: &clap::Error) -> Option<Vec<OsString>> {
+    let (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) =
+        (error.kind(), error.get(ContextKind::InvalidArg))
+    else {
+        return None;
+    };
+    let typed: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    let at = typed.iter().position(|word| word.split('=').next() == Some(option))?;
+    let (verdict, has_value) = judge(option, &typed)?;
+    match verdict {
+        Refused(..) => return None,
+        // `--ipv4=false` asks for the opposite.
+        Default if !has_value && typed[at].split_once('=').is_some_and(|(_, value)| value != "true") => return None,
+        Default => {}
+        NoEffect(reason) => printer::message(&format!("warning: {option} has no effect: {reason}")),
+    }
+    let end = at + 1 + usize::from(has_value && typed[at] == *option);
+    Some([&arguments[..at], arguments.get(end..)?].concat())
+}

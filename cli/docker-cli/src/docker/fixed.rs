@@ -1,0 +1,82 @@
+//! Commands of buildx and of contexts that scripts run before they build. orch has one builder, and the link one context, so the answers
+//! are fixed.
+
+use orch_console::printer;
+use serde_json::json;
+
+/// The version of buildx whose options `build` takes.
+pub(super) const BUILDX_VERSION: &str = "0.29.1";
+
+/// Prints the answer if this is one of those commands.
+pub(super) fn answer(words: &[String]) -> bool {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let value = |name: &str| {
+        let apart = words.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+        apart.or_else(|| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('=')))
+    };
+    let format = value("--format").or(value("-f"));
+    let platform = orch_oci::Platform::host().to_string();
+    let print = |object: serde_json::Value, plain: String| match format {
+        None => printer::out(&plain),
+        Some(format) => {
+            let printed =
+                if format == "json" { printer::json(&object) } else { printer::details(Some(format), &[object]) };
+            if let Err(error) = printed {
+                super::report(&error);
+            }
+        }
+    };
+    let row = |cells: [&str; 4]| [cells.map(str::to_owned).to_vec()];
+    let endpoint = format!("unix://{}/docker.sock", orch_launch::folders::run_dir().unwrap_or_default().display());
+    let context = json!({
+        "Name": "default", "Current": true, "Description": "orch", "DockerEndpoint": endpoint,
+        "Endpoints": { "docker": { "Host": endpoint, "SkipTLSVerify": false } },
+    });
+    match words[..] {
+        ["buildx" | "builder", "version", ..] => {
+            printer::line(&format!("github.com/docker/buildx v{BUILDX_VERSION} orch-{}", env!("CARGO_PKG_VERSION")));
+        }
+        ["buildx" | "builder"] | ["buildx" | "builder", "--help" | "-h"] => {
+            printer::line(
+                "Usage:  docker buildx COMMAND\n\nCommands: build, prune, version, ls, inspect, create, use, stop, rm",
+            );
+        }
+        ["buildx" | "builder", "ls", ..] => print(
+            json!({ "Name": "default", "Current": true, "Driver": "docker", "Status": "running", "Platforms": platform }),
+            printer::table(
+                &["NAME/NODE", "DRIVER/ENDPOINT", "STATUS", "PLATFORMS"],
+                &row(["default*", "docker", "running", &platform]),
+            ),
+        ),
+        ["buildx" | "builder", "inspect", ..] => {
+            printer::line(&format!(
+                "Name:   default\nDriver: docker\n\nNodes:\nName:      default\nStatus:    running\nPlatforms: {platform}"
+            ));
+        }
+        ["buildx" | "builder", verb @ ("create" | "use" | "stop" | "rm"), ..] => {
+            printer::message(&format!(
+                "warning: `buildx {verb}` has no effect: orch has one builder, which every name stands for"
+            ));
+            if verb == "create" {
+                printer::line(value("--name").unwrap_or("default"));
+            }
+        }
+        ["context", "show"] | ["context", "use", "default"] | ["context", "ls" | "list", "-q" | "--quiet"] => {
+            printer::line("default")
+        }
+        ["context", "ls" | "list", ..] => print(
+            context,
+            printer::table(
+                &["NAME", "DESCRIPTION", "DOCKER ENDPOINT", "ERROR"],
+                &row(["default *", "orch", &endpoint, ""]),
+            ),
+        ),
+        ["context", "inspect", ref rest @ ..]
+            if rest.iter().all(|word| word.starts_with('-') || *word == "default" || Some(*word) == format) =>
+        {
+            print(context.clone(), format!("{:#}\n", json!([context])));
+        }
+        _ => return false,
+    }
+    true
+}

@@ -1,0 +1,224 @@
+//! `ingress …`, and what `up` says about the routes of its stack.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use orch_api::client::Client;
+use orch_api::clock::now_ms;
+use orch_api::control::{NodeState, NodeView};
+use orch_api::ingress::{
+    CertificateState, CertificateView, IngressUpdate, RequestLine, RequestQuery, Requests, RouteView,
+};
+use orch_api::routes;
+use orch_console::args::{self, IngressCommand};
+use orch_console::cells::milliseconds;
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+
+/// More than the server accepts, so a longer file need not be read to its end.
+const ROOTS_READ_MAX_BYTES: u64 = 2 << 20;
+/// Between two questions for new requests.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
+/// A lost node must not hide the requests of the others.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+const HOW_TO_TRUST: &str = "\
+This authority signs only names below .localhost, .test, .internal, .local and .home.arpa. To trust it:
+  Debian, Ubuntu   orch ingress ca | sudo tee /usr/local/share/ca-certificates/orch.crt; sudo update-ca-certificates
+  Fedora, Arch     orch ingress ca >orch.crt; sudo trust anchor orch.crt
+  browsers         import that file as an authority in their settings";
+
+pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
+    let client = connect(settings)?;
+    match command {
+        IngressCommand::Ls(list) => {
+            let (format, all) = (Format::parse(&list.format)?, client.call(&routes::INGRESS_ROUTES, [], &()).await?);
+            printer::listing(
+                &format,
+                settings.quiet,
+                &all,
+                &["HOST", "PATH", "SERVICE", "READY", "CERTIFICATE"],
+                cells,
+                |it| it.url.clone(),
+            )?;
+            printer::warnings(&problems(&all));
+        }
+        IngressCommand::Logs { follow, tail, list, name } => {
+            logs(&client, &Format::parse(&list.format)?, name, follow, tail).await?
+        }
+        IngressCommand::Ca => {
+            let mut view = client.call(&routes::INGRESS, [], &()).await?;
+            if view.local_authority.is_empty() {
+                view = client.call(&routes::CREATE_LOCAL_AUTHORITY, [], &()).await?;
+            }
+            printer::out(&view.local_authority);
+            HOW_TO_TRUST.lines().filter(|_| !settings.quiet).for_each(printer::message);
+        }
+        IngressCommand::Renew { name } => {
+            let view = client.call(&routes::RENEW_CERTIFICATE, [&name], &()).await?;
+            if view.next_attempt.is_empty() {
+                let text = format!("the order for {name} is still in progress");
+                return Err(Failure::new(Exit::Deadline, text).hint("`orch ingress ls` shows its outcome").into());
+            }
+            let text = format!("certificate of {name}: {}", certificate(&view));
+            if !view.error.is_empty() {
+                return Err(Failure::new(Exit::Failed, text).into());
+            }
+            printer::message(&text);
+        }
+        IngressCommand::Inspect { format } => {
+            let view = client.call(&routes::INGRESS, [], &()).await?;
+            match format.as_deref().map(Format::parse).transpose()? {
+                None | Some(Format::Table) => printer::json_pretty(&view)?,
+                Some(format) => printer::listing(&format, false, &[view], &[], |_| Vec::new(), |_| String::new())?,
+            }
+        }
+        IngressCommand::Update(args) => {
+            printer::warnings(&client.call(&routes::UPDATE_INGRESS, [], &update(args)?).await?.problems)
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn update(args: args::IngressUpdate) -> Result<IngressUpdate> {
+    let args::IngressUpdate {
+        http_port,
+        https_port,
+        acme_directory,
+        mut acme_ca,
+        acme_email,
+        acme_eab_kid,
+        mut acme_eab_hmac_key,
+        trusted_proxy,
+    } = args;
+    if let Some(key) = acme_eab_hmac_key.as_mut().filter(|key| *key == "-") {
+        *key = std::io::read_to_string(std::io::stdin().take(ROOTS_READ_MAX_BYTES)).context("read the HMAC key")?;
+    }
+    if let Some(path) = acme_ca.take_if(|path| !path.is_empty()) {
+        let text = std::fs::File::open(&path).and_then(|file| std::io::read_to_string(file.take(ROOTS_READ_MAX_BYTES)));
+        // An empty file must not mean the default.
+        acme_ca = Some(text.with_context(|| format!("read {path}"))?.trim_end().to_owned() + "\n");
+    }
+    let trusted_proxies = trusted_proxy.map(|all| all.into_iter().filter(|subnet| !subnet.is_empty()).collect());
+    Ok(IngressUpdate {
+        http_port,
+        https_port,
+        acme_directory,
+        acme_ca,
+        acme_email,
+        acme_eab_kid,
+        acme_eab_hmac_key,
+        trusted_proxies,
+    })
+}
+
+fn cells(route: &RouteView) -> Vec<String> {
+    let port = route.port.map(|port| format!(":{port}")).unwrap_or_default();
+    let (target, ready) = match &route.redirect {
+        Some(host) => (format!("redirect to {host}"), "-".to_owned()),
+        None => (format!("{}_{}{port}", route.stack, route.service), format!("{}/{}", route.ready, route.total)),
+    };
+    vec![route.host.clone(), route.path.clone(), target, ready, certificate(&route.certificate)]
+}
+
+fn certificate(view: &CertificateView) -> String {
+    let minutes = |time: &str| milliseconds(time).map(|at| at.saturating_sub(now_ms()).div_ceil(60_000));
+    let next = minutes(&view.next_attempt).map(|minutes| format!("; next attempt in {minutes}m")).unwrap_or_default();
+    let left = match minutes(&view.not_after).unwrap_or(0) {
+        minutes @ ..120 => format!("{minutes}m"),
+        minutes @ ..2880 => format!("{} hours", minutes / 60),
+        minutes => format!("{} days", minutes / 1440),
+    };
+    match view.state {
+        CertificateState::None => "none".to_owned(),
+        CertificateState::Pending => format!("{}, being ordered", view.source),
+        CertificateState::Failed => format!("failed: {}{next}", view.error),
+        CertificateState::Ready if view.error.is_empty() => format!("{}, {left} left", view.source),
+        CertificateState::Ready => format!("{}, {left} left; renewal failed: {}{next}", view.source, view.error),
+    }
+}
+
+/// The problems of routes, each once.
+pub fn problems(routes: &[RouteView]) -> Vec<String> {
+    routes.iter().flat_map(|route| route.problems.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Says where the routes of a stack answer, and what is wrong with them. `waits`: for the first orders.
+pub async fn report(client: &Client, stack: &str, mut all: Vec<RouteView>, waits: bool) {
+    if waits && all.iter().any(|route| route.certificate.state == CertificateState::Pending) {
+        printer::message("ordering certificates");
+        all = client.call(&routes::STACK_ROUTES, [stack], &()).await.unwrap_or(all);
+    }
+    for route in all.iter().filter(|route| route.redirect.is_none()) {
+        printer::message(&format!("service {}: {}", route.service, route.url));
+    }
+    printer::warnings(&problems(&all));
+    all.dedup_by(|one, other| one.host == other.host);
+    for RouteView { host, certificate: view, .. } in &all {
+        if !view.error.is_empty() || view.state == CertificateState::Pending {
+            let kind = if waits || !view.error.is_empty() { "warning" } else { "note" };
+            printer::message(&format!("{kind}: certificate of {host}: {}", certificate(view)));
+        }
+    }
+}
+
+async fn requests_of(client: &Client, node: &NodeView, query: RequestQuery) -> Result<Requests> {
+    anyhow::ensure!(node.state != NodeState::Down, "the node is down");
+    let call = client.send(routes::INGRESS_REQUESTS.with([], &query).on_node(&node.id));
+    Ok(tokio::time::timeout(NODE_TIMEOUT, call).await.context("the node does not answer")??)
+}
+
+async fn logs(
+    client: &Client,
+    format: &Format,
+    host: Option<String>,
+    follow: bool,
+    mut tail: Option<usize>,
+) -> Result<()> {
+    let (mut cursors, mut silent) = (BTreeMap::new(), BTreeSet::new());
+    let mut nodes = client.call(&routes::NODES, [], &()).await?;
+    loop {
+        let query =
+            |node: &NodeView| RequestQuery { after: cursors.get(&node.id).copied().unwrap_or(0), host: host.clone() };
+        let answers =
+            futures_util::future::join_all(nodes.iter().map(|node| requests_of(client, node, query(node)))).await;
+        let mut lines = Vec::new();
+        for (node, answer) in nodes.iter().zip(answers) {
+            match answer {
+                Ok(Requests { last, requests }) => {
+                    cursors.insert(node.id.clone(), last);
+                    silent.remove(&node.id);
+                    lines.extend(requests);
+                }
+                Err(error) if silent.insert(node.id.clone()) => {
+                    printer::warnings(&[format!("the requests of {} are missing: {error}", node.hostname)])
+                }
+                Err(_) => {}
+            }
+        }
+        anyhow::ensure!(!cursors.is_empty() || nodes.is_empty(), "no node has sent its requests");
+        lines.sort_by(|one, other| one.time.cmp(&other.time));
+        let lines = &lines[lines.len().saturating_sub(tail.take().unwrap_or(usize::MAX))..];
+        if !lines.is_empty() {
+            printer::listing(format, *format == Format::Table, lines, &[], |_| Vec::new(), line)?;
+        }
+        if !follow {
+            return Ok(());
+        }
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
+        nodes = client.call(&routes::NODES, [], &()).await.unwrap_or(nodes);
+    }
+}
+
+fn line(request: &RequestLine) -> String {
+    let RequestLine { time, node, client, host, method, path, status, bytes, duration_ms, container, reason } = request;
+    let reason = if reason.is_empty() { String::new() } else { format!("({reason})") };
+    let end = [container.as_str(), &reason].join(" ");
+    printer::inert(
+        format!("{time} {node} {client} {method} {host}{path} {status} {bytes}B {duration_ms:.1}ms {}", end.trim())
+            .trim_end(),
+    )
+}

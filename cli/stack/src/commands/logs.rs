@@ -1,0 +1,143 @@
+//! `logs`.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::control::{ServiceView, StackChange};
+use orch_api::node::{FollowEnd, LogQuery};
+use orch_api::routes;
+use orch_console::args::{ContainerLogs, LogSelection, Logs};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::task::DesiredTask;
+use tokio::time::Instant;
+
+use super::stack::collector::{Collector, Style};
+use super::stack::reconnect::Watch;
+use crate::progress::ObservedStack;
+use crate::stack_file;
+
+/// How long `logs -f` waits when all containers were stopped manually, so that `orch stop` and `orch start` in another terminal do not end
+/// it.
+const STOPPED_STACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Builds the query for a selection of log lines.
+fn query(select: &LogSelection) -> Result<LogQuery, Failure> {
+    let tail = match select.tail.as_str() {
+        "all" | "-1" => None,
+        text => {
+            Some(text.parse().map_err(|_| Failure::usage(format!("--tail {text}: use a number of lines or `all`")))?)
+        }
+    };
+    let time = |flag, text: &Option<String>| text.as_deref().map(|text| parse_time(flag, text)).transpose();
+    let (since, until) = (time("since", &select.since)?, time("until", &select.until)?);
+    Ok(LogQuery { follow: select.follow, tail, since, until, until_end: FollowEnd::Exit, hooks: false })
+}
+
+/// Parses a time: RFC 3339, a local date with or without a time of day, seconds since the epoch, or a duration ago (`10m`, `1h30m`).
+pub(super) fn parse_time(flag: &str, text: &str) -> Result<String, Failure> {
+    if let Ok(at) = text.parse::<jiff::Timestamp>() {
+        return Ok(at.to_string());
+    }
+    if let Some(at) = text.parse::<i64>().ok().and_then(|s| jiff::Timestamp::from_second(s).ok()) {
+        return Ok(at.to_string());
+    }
+    let local = text.parse::<jiff::civil::DateTime>().ok();
+    if let Some(at) = local.and_then(|at| at.to_zoned_datetime(jiff::tz::TimeZone::system()).ok()) {
+        return Ok(at.timestamp().to_string());
+    }
+    let ago = text.parse::<orch_spec::model::Duration>().ok();
+    ago.and_then(|d| jiff::Timestamp::now().checked_sub(d.to_std()).ok()).map(|at| at.to_string()).ok_or_else(|| {
+        Failure::usage(format!(
+            "--{flag} {text}: use a time like 2026-01-31T12:00:00Z, a date, or a duration ago like 10m"
+        ))
+    })
+}
+
+/// `logs`.
+pub async fn stack(settings: &Settings, args: Logs) -> Result<Exit> {
+    let stack = stack_file::name(settings)?;
+    print_stack_logs(settings, &stack, args).await
+}
+
+/// Prints the logs of a stack's services.
+pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) -> Result<Exit> {
+    let client = connect(settings)?;
+    // A stopped container may be started again, so its log is followed until it is removed.
+    let query = LogQuery { until_end: FollowEnd::Removal, ..query(&args.select)? };
+    let style = Style {
+        prefix: !args.no_log_prefix,
+        color: settings.color_stdout && !args.no_color,
+        timestamps: args.timestamps,
+    };
+    let view = client.call(&routes::STACK, [stack], &()).await?;
+    super::stack::act::check_services(&view, &args.services)?;
+    // A job includes its runs.
+    let is_run = |service: &&ServiceView| {
+        let run = service.job.as_ref().and_then(|job| job.run.as_ref());
+        run.is_some_and(|run| args.services.contains(&run.job))
+    };
+    let runs: Vec<String> = view.services.iter().filter(is_run).map(|service| service.name.clone()).collect();
+    args.services.extend(runs);
+    let wanted = |service: &str, slot: u32| {
+        (args.services.is_empty() || args.services.iter().any(|s| s == service)) && args.index.is_none_or(|i| i == slot)
+    };
+    let mut collector = Collector::new(client.clone(), style, args.select.follow);
+    for task in view.tasks.iter().filter(|t| wanted(&t.service, t.slot) && !t.status.container.is_empty()) {
+        collector.add_query(&task.service, task.slot, &task.status.container, &query);
+    }
+    if !args.select.follow {
+        collector.drain().await;
+        return Ok(Exit::Done);
+    }
+    // Containers that are recreated or added while following are followed too.
+    let mut observed = ObservedStack::default();
+    let mut watch = Watch::open(settings, &client, stack).await?;
+    let mut end: Option<Instant> = None;
+    loop {
+        tokio::select! {
+            change = watch.next() => {
+                let change = change?;
+                let removed = matches!(change, StackChange::Removed { .. });
+                observed.fold(change);
+                if removed {
+                    break;
+                }
+                let tasks = || observed.tasks.values().filter(|task| wanted(&task.service, task.slot));
+                for task in tasks().filter(|task| !task.status.container.is_empty()) {
+                    let query = &LogQuery { follow: true, until_end: FollowEnd::Removal, ..LogQuery::default() };
+                    collector.add_query(&task.service, task.slot, &task.status.container, query);
+                }
+                end = match tasks().all(|task| task.has_finished() && !task.again) {
+                    false => None,
+                    // Manually stopped containers may be started again.
+                    true if tasks().any(|task| task.desired == DesiredTask::Stopped) => {
+                        end.or_else(|| Some(Instant::now() + STOPPED_STACK_TIMEOUT))
+                    }
+                    true => Some(Instant::now()),
+                };
+            }
+            () = collector.print_next() => {}
+            () = tokio::time::sleep_until(end.unwrap_or_else(Instant::now)), if end.is_some() => break,
+        }
+    }
+    collector.finish().await;
+    Ok(Exit::Done)
+}
+
+/// `container logs`: stdout goes to stdout, stderr to stderr.
+pub async fn container(settings: &Settings, args: ContainerLogs) -> Result<Exit> {
+    let client = connect(settings)?;
+    let mut log = client.call(&routes::CONTAINER_LOGS, [&args.container], &query(&args.select)?).await?;
+    while let Some(line) = log.next().await? {
+        let text = if args.timestamps { format!("{} {}", line.time, line.log) } else { line.log };
+        if line.stream == "stderr" {
+            printer::error_bytes(text.as_bytes());
+        } else {
+            printer::out(&text);
+        }
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,352 @@
+//! `exec`, `attach` and `run`: sessions with one process of a service.
+
+use std::io::IsTerminal;
+use std::sync::Arc;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError};
+use orch_api::control::{ApplyRequest, ApplyResponse, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
+use orch_api::error::ErrorCode;
+use orch_api::node::{AttachRequest, ExecRequest};
+use orch_api::request::Expectation;
+use orch_api::routes;
+use orch_console::args::{Attach, Exec, ExecOptions, Run, name_and_command};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_console::{notation, printer};
+use orch_spec::model::ServiceSpec;
+use orch_spec::request::{ActOptions, Action, Goal, Services};
+use orch_spec::task::DesiredTask;
+use serde_json::json;
+
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::build::StackBuilds;
+use super::session::{self, Ended, SessionOptions};
+use super::stack::act;
+use super::stack::follow::{self, Follow};
+use super::transfer::provision::Images;
+use super::transfer::pull;
+use crate::stack_file;
+
+const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
+pub async fn replica(
+    settings: &Settings,
+    client: &Client,
+    stack: &str,
+    service: &str,
+    index: Option<u32>,
+) -> Result<TaskView> {
+    let running = act::running(client, stack, &[service.to_owned()]).await?;
+    // Without a number, the first replica that runs, else a container of `run`.
+    let found = running
+        .into_iter()
+        .filter(|t| index.is_none_or(|index| t.slot == index && !t.one_off))
+        .min_by_key(|t| (t.one_off, t.slot));
+    found.ok_or_else(|| {
+        Failure::new(Exit::Failed, settings.dialect.not_running(service, index))
+            .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
+            .into()
+    })
+}
+
+/// The request of `exec`.
+pub fn exec_request(options: &ExecOptions, command: &[String], tty: bool, stdin: bool) -> ExecRequest {
+    let env = options.env.iter().filter_map(|entry| variable(entry)).collect();
+    ExecRequest {
+        command: command.to_vec(),
+        env,
+        user: options.user.clone().unwrap_or_default(),
+        workdir: options.workdir.clone().unwrap_or_default(),
+        tty,
+        stdin,
+        privileged: options.privileged,
+        detach: options.detach,
+        size: if tty { session::window() } else { None },
+    }
+}
+
+/// `KEY=VALUE`, or `KEY` with the value of this process's environment.
+pub fn variable(entry: &str) -> Option<String> {
+    if entry.contains('=') {
+        return Some(entry.to_owned());
+    }
+    std::env::var(entry).ok().map(|value| format!("{entry}={value}"))
+}
+
+/// Variables of env files in Docker's format: every line is used literally.
+pub fn variables(files: &[String]) -> Result<Vec<String>> {
+    if files.is_empty() {
+        return Ok(Vec::new());
+    }
+    let files: Vec<_> = files.iter().map(|path| json!({"path": path, "format": "raw"})).collect();
+    let read = stack_file::service(&json!({"image": "x", "env_file": files}))?.environment;
+    Ok(read.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value?))).collect())
+}
+
+/// Runs a command in a container and returns its exit code.
+pub async fn exec_in(client: &Client, container: &str, request: &ExecRequest) -> Result<Exit> {
+    let connection = client.call(&routes::EXEC, [container], request).await?;
+    let options =
+        SessionOptions { stdin: request.stdin, tty: request.tty, signals: true, detach_keys: "", hidden: &[] };
+    Ok(session::run(connection, &options).await?.exit())
+}
+
+/// `exec`.
+pub async fn exec(settings: &Settings, args: Exec) -> Result<Exit> {
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let task = replica(settings, &client, &stack, &args.service, args.index).await?;
+    let tty = !args.no_tty && !args.options.detach && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    let request = exec_request(&args.options, &args.command, tty, args.interactive && !args.options.detach);
+    exec_in(&client, &task.status.container, &request).await
+}
+
+/// `attach`.
+pub async fn attach(settings: &Settings, args: Attach) -> Result<Exit> {
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let task = replica(settings, &client, &stack, &args.service, args.index).await?;
+    attach_to(&client, &task.status.container, &args.options, false).await
+}
+
+/// Attaches to a container and returns its exit code.
+pub async fn attach_to(
+    client: &Client,
+    container: &str,
+    options: &orch_console::args::AttachOptions,
+    start: bool,
+) -> Result<Exit> {
+    let tty = super::lookup::container_view(client, container).await?.tty;
+    let stdin = !options.no_stdin;
+    let request = AttachRequest { stdin, size: session::window(), start };
+    let connection = client.call(&routes::ATTACH, [container], &request).await?;
+    let options =
+        SessionOptions { stdin, tty, signals: options.sig_proxy, detach_keys: &options.detach_keys, hidden: &[] };
+    Ok(session::run(connection, &options).await?.exit())
+}
+
+/// `run`: starts a one-off container in addition to the replicas.
+pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
+    let (name, _) = name_and_command(&args.words);
+    let chosen = [name.to_owned()];
+    let as_image = format!("`orch run` takes a service; for an image, use `orch container run {name}`");
+    let loaded = super::stack::local_files::load(settings, &chosen).await;
+    if loaded.is_err() && !stack_file::outline::exists(settings) && !settings.dialect.is_compose() {
+        printer::message(&format!("hint: {as_image}"));
+    }
+    let (loaded, client) = loaded?;
+    let Some(service) = loaded.spec.services.get(name) else {
+        let known: Vec<&str> = loaded.spec.services.keys().map(String::as_str).collect();
+        let hint = format!("services of the file: {}", known.join(", "));
+        let hint = if settings.dialect.is_compose() { hint } else { format!("{hint}. {as_image}") };
+        return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).hint(hint).into());
+    };
+    let stack = loaded.spec.name.clone();
+    let mounts = super::stack::local_files::mounts(settings, &client, &loaded, (name, &args.volume)).await?;
+    let services = loaded.chosen(&chosen, !args.no_deps)?;
+    let images = Images::of(pull::chosen(&loaded.spec, services.as_ref()), args.pull.as_deref(), args.quiet_pull);
+    let images = images.with_builds(StackBuilds::new(&loaded, services, &args.building), args.pull.as_deref());
+    super::compose_project::refuse_while_served(&client, &stack).await?;
+    client.check_volumes_for_released_agent(&loaded.spec, &UpOptions::default()).await?;
+    super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
+    let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
+    let mut printed = Vec::new();
+    if !args.no_deps && !dependencies.is_empty() {
+        let options = UpOptions {
+            services: dependencies.clone(),
+            ignore_orphans: true,
+            incidental: true,
+            ..UpOptions::default()
+        };
+        let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: None };
+        let applied = images
+            .provide(settings, &client, async || {
+                super::stack::data::apply(settings, &client, &request, &Default::default()).await
+            })
+            .await?;
+        printer::warnings(&applied.warnings);
+        printed.clone_from(&applied.warnings);
+        let what = Follow::new(&stack, Some(dependencies.into_iter().collect()), Goal::Ready, applied);
+        follow::follow(&client, settings, &what).await?;
+    }
+    let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    let tty = !args.no_tty && !args.detach && terminal;
+    let stdin = !args.detach && args.interactive;
+    // Compose keeps the input of a detached container open.
+    let stdin_open = stdin || args.interactive && settings.dialect.is_compose();
+    let spec = super::stack::copy::confine(
+        overridden(service, (&args, mounts), loaded.environment(), tty, stdin_open)?,
+        &loaded.spec,
+    )?;
+    let goal = if args.detach { Goal::Started } else { Goal::Created };
+    let request = RunRequest {
+        service: name.to_owned(),
+        spec: Arc::new(spec),
+        stack: Some(loaded.spec.clone()),
+        files: loaded.files.clone(),
+        no_deps: args.no_deps,
+        remove_orphans: args.remove_orphans || loaded.is_set("COMPOSE_REMOVE_ORPHANS"),
+        container_name: args.name.clone(),
+        start: args.detach,
+        use_aliases: args.use_aliases,
+        ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
+        remove_ended: args.rm,
+        goal: Some(goal.clone()),
+    };
+    super::versions::require_agent_for(&client, &loaded.spec).await?;
+    let made: RunResponse =
+        images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
+    printer::warnings(&Vec::from_iter(made.warnings.iter().filter(|it| !printed.contains(it)).cloned()));
+    let mut terminate = signal(SignalKind::terminate())?;
+    let one_off = OneOff { settings, client: &client, stack: &stack, made: &made };
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut wait = async |goal, request| {
+        tokio::select! {
+            container = one_off.wait(goal, request) => container.map(Ok),
+            _ = interrupt.recv() => one_off.give_up(130).await.map(Err),
+            _ = terminate.recv() => one_off.give_up(143).await.map(Err),
+        }
+    };
+    let container = match wait(goal, made.request).await? {
+        Ok(container) => container,
+        Err(exit) => return Ok(exit),
+    };
+    if args.detach {
+        printer::line(&made.container_name);
+        return Ok(Exit::Done);
+    }
+    let attach = AttachRequest { stdin, size: session::window(), start: false };
+    let connection = client.call(&routes::ATTACH, [&container], &attach).await?;
+    // Start the container only now, so that no output is lost.
+    let start = DesiredRequest { desired: DesiredTask::Running, timeout: None, signal: None, remove_volumes: false };
+    client.call(&routes::SET_TASK_DESIRED, [&made.task], &start).await?;
+    // With --rm, it may already be removed.
+    if let Ok(view) = client.call(&routes::TASK, [&made.task], &()).await
+        && !(view.blocked.is_empty() && view.waiting_on.is_empty())
+    {
+        match wait(Goal::Started, None).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(exit)) => return Ok(exit),
+            Err(error) if is_not_found(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q", hidden: &[] };
+    let ended = session::run(connection, &options).await;
+    if args.rm
+        && !matches!(ended, Ok(Ended::Detached))
+        && let Err(error) = one_off.remove().await
+    {
+        // The exit code of the command takes precedence.
+        printer::message(&format!("warning: container {} may not have been removed: {error}", made.container_name));
+    }
+    Ok(ended?.exit())
+}
+
+fn is_not_found(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound)
+}
+
+/// The task that `run` has made.
+struct OneOff<'a> {
+    settings: &'a Settings,
+    client: &'a Client,
+    stack: &'a str,
+    made: &'a RunResponse,
+}
+
+impl OneOff<'_> {
+    /// Waits for a goal, by the record of a request if there is one. Returns the ID of its container, if that still exists.
+    async fn wait(&self, goal: Goal, request: Option<u64>) -> Result<String> {
+        let RunResponse { index, task: id, .. } = self.made;
+        let applied = ApplyResponse { index: *index, request, ..ApplyResponse::default() };
+        let expected =
+            Expectation { stack: self.stack.to_owned(), services: Services::Tasks([id.clone()].into()), goal, applied };
+        let (result, mut observed) =
+            follow::quietly(self.client, self.settings, expected, |task| task.id == *id).await?;
+        match follow::faults(result) {
+            None => Ok(observed.tasks.remove(id).map(|task| task.status.container).unwrap_or_default()),
+            Some(faults) => match faults.first().filter(|fault| fault.task.is_some()) {
+                Some(fault) => Err(self.not_started(&fault.cause, fault.exit_code).await?.into()),
+                None => Err(follow::failure(faults).into()),
+            },
+        }
+    }
+
+    /// Removes it while it still waits for its container, which would otherwise start without anyone to see it.
+    async fn give_up(&self, code: i32) -> Result<Exit> {
+        self.remove().await.map(|()| Exit::Code(code))
+    }
+
+    /// Removes it because it cannot start, and returns the reason.
+    async fn not_started(&self, why: &str, exit_code: Option<i32>) -> Result<Failure> {
+        self.remove().await?;
+        Ok(Failure::new(Exit::Code(exit_code.unwrap_or(125)), format!("container {}: {why}", self.made.container_name)))
+    }
+
+    /// Removes it and waits until it is gone, so that later commands do not see it.
+    async fn remove(&self) -> Result<()> {
+        let options = ActOptions { remove_volumes: true, stop: true, ..ActOptions::default() };
+        let removal = self.client.act_on_task((self.stack, &self.made.task), Action::Remove, options);
+        let late = || Failure::new(Exit::Deadline, format!("timed out after {} s", REMOVAL_TIMEOUT.as_secs()));
+        match tokio::time::timeout(REMOVAL_TIMEOUT, removal).await.map_err(|_| late())? {
+            // Its exit has removed it.
+            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => Ok(()),
+            result => follow::outcome(result?),
+        }
+    }
+}
+
+/// The service with the overrides of the command line.
+fn overridden(
+    service: &ServiceSpec,
+    (args, mounts): (&Run, Vec<orch_spec::model::MountSpec>),
+    variables: &std::collections::BTreeMap<String, String>,
+    tty: bool,
+    stdin: bool,
+) -> Result<ServiceSpec> {
+    let mut spec = service.clone();
+    let (_, command) = name_and_command(&args.words);
+    if !command.is_empty() {
+        spec.command = Some(command.to_vec());
+    }
+    if let Some(entrypoint) = &args.entrypoint {
+        spec.entrypoint = Some(entrypoint.split_whitespace().map(str::to_owned).collect());
+        if command.is_empty() {
+            spec.command = None;
+        }
+    }
+    let files: Vec<_> = args.env_from_file.iter().map(|path| json!({"path": path})).collect();
+    let typed = json!({"image": "x", "cap_add": args.cap_add, "cap_drop": args.cap_drop, "env_file": files});
+    let typed = stack_file::service(&typed)?;
+    spec.cap_add.extend(typed.cap_add);
+    spec.cap_drop.extend(typed.cap_drop);
+    spec.environment.extend(typed.environment);
+    // A name alone takes its value from the shell or from `.env`, and says nothing if neither has one.
+    let typed = args.env.iter().map(|text| notation::variable(text, |name| variables.get(name).cloned()));
+    spec.environment.extend(typed.filter(|(_, value)| value.is_some()));
+    spec.labels.extend(notation::labels(&args.label));
+    if let Some(user) = &args.user {
+        spec.user = Some(user.clone());
+    }
+    if let Some(workdir) = &args.workdir {
+        spec.working_dir = Some(workdir.clone());
+    }
+    let ports = stack_file::ports(&args.publish)?;
+    if !args.service_ports {
+        spec.ports.clear();
+    }
+    spec.ports.extend(ports);
+    spec.volumes.extend(mounts);
+    spec.tty = tty;
+    spec.stdin_open = stdin;
+    spec.container_name = None;
+    // One-off containers have no health check and are not restarted.
+    spec.healthcheck = None;
+    spec.restart = None;
+    spec.deploy.restart_policy = None;
+    Ok(spec)
+}

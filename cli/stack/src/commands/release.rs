@@ -1,0 +1,77 @@
+//! `release` and `rollback`.
+
+use anyhow::Result;
+use orch_api::client::ClientError;
+use orch_api::control::Goal;
+use orch_api::release::{ReleaseView, RollbackRequest};
+use orch_api::routes;
+use orch_console::args::{ReleaseCommand, Rollback};
+use orch_console::cells::{ago, milliseconds};
+use orch_console::connect::connect;
+use orch_console::exit::Exit;
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+
+use super::stack::follow::{Follow, follow};
+use super::stack::way_back::explain_old_agent;
+use crate::stack_file;
+
+/// `release`.
+pub async fn run(settings: &Settings, command: ReleaseCommand) -> Result<Exit> {
+    let (stack, client) = (stack_file::name_to_change(settings)?, connect(settings)?);
+    match command {
+        ReleaseCommand::Ls { list } => {
+            let format = Format::parse(&list.format)?;
+            let releases = client.call(&routes::RELEASES, [&stack], &()).await.map_err(explain_old_agent)?.releases;
+            let titles = ["RELEASE", "WHEN", "BY", "RESULT", "SOURCE", "DATA", "CHANGES"];
+            printer::listing(&format, settings.quiet, &releases, &titles, cells, |it| it.number.to_string())?;
+        }
+        ReleaseCommand::Inspect { format, numbers } => {
+            let mut found = Vec::new();
+            for number in numbers.iter().map(u64::to_string) {
+                found.push(client.call(&routes::RELEASE, [&stack, &number], &()).await.map_err(explain_old_agent)?);
+            }
+            printer::details(format.format.as_deref(), &found)?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn cells(release: &ReleaseView) -> Vec<String> {
+    let returns = release.returns_to.map(|number| format!("{} to {number}", release.origin));
+    vec![
+        release.number.to_string(),
+        ago(milliseconds(&release.created_at)),
+        release.initiator.clone(),
+        release.result.as_str().to_owned(),
+        release.source.clone().unwrap_or_default(),
+        release.snapshot.as_ref().map_or("", |_| "snapshot").to_owned(),
+        Vec::from_iter(returns.into_iter().chain(release.changes.clone())).join("; "),
+    ]
+}
+
+/// `rollback`.
+pub async fn rollback(settings: &Settings, args: Rollback) -> Result<Exit> {
+    let (stack, client) = (stack_file::name_to_change(settings)?, connect(settings)?);
+    let send = async || -> Result<_, ClientError> {
+        let release = args.release.or(client.call(&routes::RELEASES, [&stack], &()).await?.rollback);
+        let request = RollbackRequest { release, dry_run: settings.dry_run };
+        Ok((release.unwrap_or_default(), client.call(&routes::ROLL_BACK_STACK, [&stack], &request).await?))
+    };
+    let (number, applied) = send().await.map_err(explain_old_agent)?;
+    printer::message(&match () {
+        () if applied.plan.operations.is_empty() && applied.plan.settings.is_empty() => {
+            format!("stack {stack} runs the version of release {number} already")
+        }
+        () if settings.dry_run => format!("would roll stack {stack} back to release {number}"),
+        () => format!("rolling stack {stack} back to release {number}; its data stays as it is"),
+    });
+    printer::warnings(&applied.warnings);
+    if settings.dry_run {
+        applied.plan.settings.iter().for_each(|change| printer::line(change));
+        applied.plan.operations.iter().for_each(|operation| printer::line(&operation.to_string()));
+        return Ok(Exit::Done);
+    }
+    let what = Follow::new(&stack, None, Goal::Ready, applied).within(args.wait_timeout).showing_plan();
+    follow(&client, settings, &what).await.map(|_| Exit::Done)
+}

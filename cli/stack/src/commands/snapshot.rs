@@ -1,0 +1,348 @@
+//! `snapshot` and `undo`.
+
+mod repository;
+mod verify;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError};
+use orch_api::control::Goal;
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::registry::{PullImage, PullWhen};
+use orch_api::routes;
+use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
+use orch_console::args::{Building, RepositoryOptions, SnapshotCommand, Undo};
+use orch_console::cells::ago;
+use orch_console::connect::connect;
+use orch_console::exit::Exit;
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_console::units::size;
+use orch_spec::snapshot::LATEST;
+
+use super::build::StackBuilds;
+use super::image_upload::send_missing;
+use super::snapshot_work::{self, amount, explain_old_agent, show};
+use super::stack::follow::{Follow, follow};
+use super::stack::way_back;
+use super::transfer::pull::pull;
+use crate::stack_file;
+
+/// The snapshot of a restore.
+pub struct Wanted {
+    name: String,
+    /// The command has found it in a repository.
+    is_backup: bool,
+}
+
+/// The stack of a command.
+struct Selected<'s> {
+    settings: &'s Settings,
+    client: Client,
+    stack: String,
+    /// The stack that has its snapshots, as far as this command knows.
+    original: String,
+}
+
+impl<'s> Selected<'s> {
+    /// `named`: the first snapshot of the command. With a stack in its name, it needs no stack file.
+    fn new(settings: &'s Settings, named: Option<&str>) -> Result<Self> {
+        let (stack, copy) = match named.and_then(|name| name.split_once('/')) {
+            Some((stack, _)) if stack_file::name_if_any(settings)?.is_none() => (stack.to_owned(), None),
+            _ => stack_file::name_and_copy(settings)?,
+        };
+        let original = copy.map_or(stack.clone(), |copy| copy.original);
+        Ok(Self { settings, client: connect(settings)?, stack, original })
+    }
+
+    fn reference(&self, name: &str) -> String {
+        if name.contains('/') { name.to_owned() } else { format!("{}/{name}", self.original) }
+    }
+
+    async fn run(&self, action: SnapshotAction) -> Result<WorkResult, ClientError> {
+        snapshot_work::run(self.settings, &self.client, &self.stack, action).await
+    }
+
+    /// Runs an action in the repository of the options or of the stack file, else in that of the deployed stack. The outer error says why
+    /// there is none.
+    async fn run_in(
+        &self,
+        options: &RepositoryOptions,
+        may_be_new: bool,
+        action: impl Fn(RepositoryAccess) -> SnapshotAction,
+    ) -> Result<Result<WorkResult, ClientError>> {
+        let error = match repository::access(self.settings, options, may_be_new) {
+            Ok(access) => return Ok(self.run(action(access)).await),
+            Err(error) if options.repo.is_some() || options.passphrase_file.is_some() => return Err(error),
+            Err(error) => error,
+        };
+        match self.run(action(RepositoryAccess::default())).await {
+            Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::NoRepository) => Err(error),
+            result => Ok(result),
+        }
+    }
+
+    /// Pulls what a restore needs. `None` = a dry run cannot go on without the pull.
+    async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<Wanted>> {
+        let local = || Ok(Some(Wanted { name: name.clone(), is_backup: false }));
+        let is_named = options.repo.is_some() || options.passphrase_file.is_some();
+        if !is_named && self.find(&name).await.is_ok_and(|it| !it.out_of_reach) {
+            return local();
+        }
+        let pull = |repository| SnapshotAction::Pull { name: self.reference(&name), repository, strict: true };
+        let result = match self.run_in(options, false, pull).await {
+            // The restore says why it lacks this snapshot.
+            Err(_) if !is_named && name.rsplit('/').next() != Some(LATEST) => return local(),
+            result => result??,
+        };
+        let Some(pulled) = result.snapshots.first() else { return local() };
+        let age = ago(orch_console::cells::milliseconds(&pulled.created_at));
+        printer::message(&format!("backup {} of stack {} was taken {age}", pulled.name, pulled.stack));
+        self.report(&result, "Pulled", true);
+        if self.settings.dry_run && !result.is_unchanged {
+            self.report(&result, "Restored", true);
+            return Ok(None);
+        }
+        Ok(Some(Wanted { name: format!("{}/{}", pulled.stack, pulled.name), is_backup: true }))
+    }
+
+    /// Runs work, and once more after it has provided the images that the work lacks. With `may_build` those of the stack file are built
+    /// again, and the work gets their names.
+    async fn with_images(
+        &self,
+        may_build: bool,
+        run: impl AsyncFn(Vec<String>) -> Result<Result<WorkResult, ClientError>>,
+    ) -> Result<WorkResult> {
+        let (settings, client) = (self.settings, &self.client);
+        let lacking = |result: &Result<WorkResult, ClientError>| match result {
+            Err(ClientError::Refused(it)) if it.code == ErrorCode::ImageMissing && !settings.dry_run => {
+                Some(it.subjects.clone()).filter(|references| !references.is_empty())
+            }
+            _ => None,
+        };
+        let result = run(Vec::new()).await?;
+        let Some(missing) = lacking(&result) else { return Ok(result?) };
+        // A tag that exists here stays as it is.
+        let when = |name: &str| if name.contains('@') { PullWhen::Always } else { PullWhen::Missing };
+        let image = |name: String| PullImage { when: when(&name), name, platform: String::new() };
+        let images = send_missing(settings, client, &missing).await?.into_iter().map(image).collect();
+        let pulled = pull(settings, client, images, false).await.and_then(|it| it.check(settings));
+        let result = run(Vec::new()).await?;
+        let Some(missing) = lacking(&result) else { return Ok(result?) };
+        let rebuilt = if may_build { self.build_again(&missing).await? } else { Vec::new() };
+        if rebuilt.is_empty() {
+            // The refusal names what is still missing.
+            pulled.err().into_iter().for_each(|error| _ = settings.report(&error));
+            return Ok(result?);
+        }
+        printer::warnings(&[format!(
+            "the backup's {} is lost; the present sources stand in for it",
+            rebuilt.join(", ")
+        )]);
+        Ok(run(rebuilt).await??)
+    }
+
+    /// Builds the images of the stack file that these references are versions of. Returns their names.
+    async fn build_again(&self, references: &[String]) -> Result<Vec<String>> {
+        let is_it = |name: &str| {
+            let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(it, _)| it);
+            references.iter().any(|it| it == name || it.split_once('@').is_some_and(|(it, _)| it == untagged))
+        };
+        if !stack_file::outline::exists(self.settings) {
+            return Ok(Vec::new());
+        }
+        let Ok(file) = stack_file::load_images(self.settings, &[]) else { return Ok(Vec::new()) };
+        let built = file.buildable().into_iter().filter(|(_, service)| is_it(&service.image));
+        let (services, images): (BTreeSet<_>, Vec<_>) =
+            built.map(|(name, it)| (name.clone(), it.image.clone())).unzip();
+        if !services.is_empty() {
+            StackBuilds::new(&file, None, &Building::default()).build(self.settings, &self.client, &services).await?;
+        }
+        Ok(images)
+    }
+
+    async fn find(&self, name: &str) -> Result<SnapshotView, ClientError> {
+        let (stack, name) = name.split_once('/').unwrap_or((&self.original, name));
+        let missing = || {
+            ErrorDetail::new(ErrorCode::NotFound, format!("stack {stack} has no snapshot {name}"))
+                .with_hint("`orch snapshot ls` lists the snapshots")
+        };
+        Ok(local(&self.client, Some(stack.to_owned()))
+            .await?
+            .into_iter()
+            .find(|it| it.name == name)
+            .ok_or_else(missing)?)
+    }
+
+    /// Says what was done with each snapshot of a result.
+    fn report(&self, result: &WorkResult, done: &str, with_amount: bool) {
+        for snapshot in &result.snapshots {
+            let word = match () {
+                () if result.is_unchanged => "Exists".to_owned(),
+                () if self.settings.dry_run => format!("Would be {}", done.to_lowercase()),
+                () if with_amount => format!("{done} ({})", amount(snapshot)),
+                () => done.to_owned(),
+            };
+            show(self.settings, &format!("snapshot {}", snapshot.name), &word);
+        }
+    }
+}
+
+async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotView>, ClientError> {
+    client.call(&routes::SNAPSHOTS, [], &SnapshotQuery { stack }).await.map_err(explain_old_agent)
+}
+
+/// `snapshot`.
+pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> {
+    match command {
+        SnapshotCommand::Create { force, max_pause, name } => {
+            let action = SnapshotAction::Create { name, force, max_pause_ms: max_pause, before_up: false };
+            for snapshot in Selected::new(settings, None)?.run(action).await?.snapshots {
+                snapshot_work::show_created(settings, &snapshot);
+                printer::line(&snapshot.name);
+            }
+        }
+        SnapshotCommand::Ls { all, repository, list } => {
+            let (format, repository) = (Format::parse(&list.format)?, repository::named(settings, &repository)?);
+            let stack = if all { None } else { Some(Selected::new(settings, None)?.original) };
+            let client = connect(settings)?;
+            let snapshots = match repository {
+                None => local(&client, stack).await?,
+                Some(repository) => {
+                    let path = stack.clone().unwrap_or_else(|| "all".to_owned());
+                    snapshot_work::run(settings, &client, &path, SnapshotAction::List { stack, repository })
+                        .await?
+                        .snapshots
+                }
+            };
+            print_list(settings, &format, &snapshots, all)?;
+        }
+        SnapshotCommand::Inspect { format, names } => {
+            let (selected, mut found) = (Selected::new(settings, names.first().map(String::as_str))?, Vec::new());
+            for name in &names {
+                found.push(selected.find(name).await?);
+            }
+            printer::details(format.format.as_deref(), &found)?;
+        }
+        SnapshotCommand::Rm { repository, names } => {
+            let selected = Selected::new(settings, names.first().map(String::as_str))?;
+            let (names, repository) = (
+                names.iter().map(|name| selected.reference(name)).collect(),
+                repository::named(settings, &repository)?,
+            );
+            selected.report(&selected.run(SnapshotAction::Remove { names, repository }).await?, "Removed", false);
+        }
+        SnapshotCommand::Restore { data_only, wait, repository, name } => {
+            let (selected, began) = (Selected::new(settings, Some(&name))?, tokio::time::Instant::now());
+            let limit = wait.wait_timeout.map_or(Duration::MAX, Duration::from_secs);
+            let fetched = tokio::time::timeout(limit, selected.fetch(name, &repository)).await.map_err(|_| {
+                orch_console::exit::Failure::new(
+                    Exit::Deadline,
+                    "--wait-timeout has passed; the pull goes on, and nothing is restored",
+                )
+            });
+            let Some(name) = fetched?? else { return Ok(Exit::Done) };
+            let wait_timeout = wait.wait_timeout.map(|seconds| seconds.saturating_sub(began.elapsed().as_secs()));
+            return restore(settings, Some(name), data_only, &Undo { wait_timeout }).await;
+        }
+        SnapshotCommand::Verify(args) => return verify::run(settings, args).await,
+        SnapshotCommand::Push { force, repository, name } => {
+            let selected = Selected::new(settings, Some(&name))?;
+            let push = |repository| SnapshotAction::Push { name: selected.reference(&name), repository, force };
+            selected.report(&selected.run_in(&repository, true, push).await??, "Pushed", true);
+        }
+        SnapshotCommand::Pull { repository, name } => {
+            let selected = Selected::new(settings, Some(&name))?;
+            let pull = |repository| SnapshotAction::Pull { name: selected.reference(&name), repository, strict: false };
+            let result = match selected.run_in(&repository, false, pull).await {
+                Ok(result) => result?,
+                // One that is here needs no repository and no passphrase.
+                Err(error) => {
+                    let warning = format!("the snapshot here is not compared with a backup: {error}");
+                    let snapshot = selected.find(&name).await.ok().filter(|it| !it.out_of_reach).ok_or(error)?;
+                    printer::warnings(&[warning]);
+                    WorkResult { snapshots: vec![snapshot], is_unchanged: true, ..WorkResult::default() }
+                }
+            };
+            selected.report(&result, "Pulled", true);
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], all: bool) -> Result<()> {
+    let name = |it: &SnapshotView| if all { format!("{}/{}", it.stack, it.name) } else { it.name.clone() };
+    let cells = |it: &SnapshotView| {
+        let created = ago(orch_console::cells::milliseconds(&it.created_at));
+        let notes = [(it.other_data, "other data"), (it.out_of_reach, "out of reach")].into_iter();
+        vec![
+            name(it),
+            it.copy.clone().unwrap_or_default(),
+            it.cause.clone(),
+            created,
+            it.volumes.len().to_string(),
+            size(it.bytes),
+            notes.filter_map(|(is_so, note)| is_so.then_some(note)).collect::<Vec<_>>().join(", "),
+        ]
+    };
+    printer::listing(
+        format,
+        settings.quiet,
+        snapshots,
+        &["NAME", "COPY", "CAUSE", "CREATED", "VOLUMES", "SIZE", "NOTE"],
+        cells,
+        name,
+    )
+}
+
+/// `snapshot restore`; without a name `undo`.
+pub async fn restore(settings: &Settings, name: Option<Wanted>, data_only: bool, wait: &Undo) -> Result<Exit> {
+    let selected = Selected::new(settings, name.as_ref().map(|it| &*it.name))?;
+    if name.is_none()
+        && let Some(undo) = way_back::releases(&selected.client, &selected.stack).await.undo
+    {
+        way_back::describe(&undo).lines().for_each(printer::message);
+    }
+    tokio::select! {
+        exit = restore_selected(&selected, name, data_only, wait) => exit,
+        Ok(()) = tokio::signal::ctrl_c() => {
+            let text = format!("interrupted; the restore of stack {} goes on", selected.stack);
+            Err(orch_console::exit::Failure::new(Exit::Code(130), text).hint("`orch ps -a` and `orch release ls` show how far it is").into())
+        }
+    }
+}
+
+async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_only: bool, wait: &Undo) -> Result<Exit> {
+    let settings = selected.settings;
+    let deadline = wait.wait_timeout.map(|seconds| tokio::time::Instant::now() + Duration::from_secs(seconds));
+    let (client, stack) = (&selected.client, &selected.stack);
+    // Otherwise the present sources may be the very version that the user wants to leave.
+    let is_backup = name.as_ref().is_some_and(|name| name.is_backup);
+    let name = name.map(|it| selected.reference(&it.name));
+    let folders = stack_file::included_folders(settings, stack);
+    let run = async |rebuilt| {
+        let action = SnapshotAction::Restore { name: name.clone(), data_only, rebuilt, folders: folders.clone() };
+        let Some(deadline) = deadline else { return Ok(selected.run(action).await) };
+        tokio::time::timeout_at(deadline, selected.run(action)).await.map_err(|_| {
+            let text = format!("--wait-timeout has passed; the restore of stack {stack} goes on");
+            orch_console::exit::Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for").into()
+        })
+    };
+    let result = selected.with_images(is_backup, run).await?;
+    let applied = result.applied.clone().unwrap_or_default();
+    if let Some(replaced) = &result.replaced {
+        show(settings, &format!("snapshot {}", replaced.name), "Created (the data that is replaced)");
+    }
+    selected.report(&result, "Restored", true);
+    result.snapshots.iter().for_each(snapshot_work::warn_of_skipped);
+    printer::warnings(&applied.warnings);
+    if settings.dry_run {
+        result.filled.values().for_each(|volume| printer::line(&format!("restore volume {volume}")));
+        applied.plan.operations.iter().for_each(|operation| printer::line(&operation.to_string()));
+        return Ok(Exit::Done);
+    }
+    let what = Follow::new(stack, None, Goal::Ready, applied).within(wait.wait_timeout).showing_plan();
+    follow(client, settings, &what).await.map(|_| Exit::Done)
+}

@@ -1,0 +1,223 @@
+//! Commands that act on existing containers: start, stop, restart, kill, pause, unpause, rm, wait.
+
+use anyhow::Result;
+use orch_api::client::Client;
+use orch_api::control::StackView;
+use orch_api::node::WaitQuery;
+use orch_api::routes;
+use orch_console::args::{self, Kill, Restart, Rm, Start, Stop, Wait};
+use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_console::terminal::confirmed;
+use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, Services};
+use orch_spec::task::TaskState;
+
+use super::change;
+use super::follow::{Follow, follow};
+use crate::commands::compose_project;
+use crate::stack_file;
+use crate::stack_file::outline;
+
+/// How long a pause may take, seconds. A node may be unable to freeze a process.
+const PAUSE_TIMEOUT_S: u64 = 30;
+
+/// An action on what a user has selected of the current stack.
+struct Act<'a> {
+    settings: &'a Settings,
+    client: Client,
+    stack: String,
+    action: Action,
+    change: Change,
+}
+
+impl<'a> Act<'a> {
+    async fn new(settings: &'a Settings, services: Services, action: Action, options: ActOptions) -> Result<Self> {
+        let (stack, selection) = outline::select(settings, services, options.remove_volumes)?;
+        let client = connect(settings)?;
+        compose_project::refuse_while_served(&client, &stack).await?;
+        Ok(Self { settings, client, stack, action, change: Change::new(selection, Effect::Act(action, options)) })
+    }
+
+    /// Carries it out, or prints its plan. `timeout` is in seconds.
+    async fn run(self, goal: Goal, timeout: Option<u64>) -> Result<Exit> {
+        let Self { settings, client, stack, action, change } = self;
+        if settings.dry_run {
+            let operations = change::send(&client, &stack, change, None).await?.applied.plan.operations;
+            operations.iter().for_each(|operation| printer::message(&format!("would {operation}")));
+            if operations.is_empty() {
+                printer::message(&format!("would {action:?} no container of stack {stack}").to_lowercase());
+            }
+        } else if let (Some(what), _) = change::make(&client, &stack, change, goal).await? {
+            follow(&client, settings, &Follow { shows_plan: action == Action::Restart, ..what.within(timeout) })
+                .await?;
+        }
+        Ok(Exit::Done)
+    }
+}
+
+/// The goal of a start, with or without `--wait`.
+pub(crate) fn start_goal(wait: bool) -> Goal {
+    if wait { Goal::Ready } else { Goal::Started }
+}
+
+/// `start`.
+pub async fn start(settings: &Settings, args: Start) -> Result<Exit> {
+    let act = Act::new(settings, Services::of(&args.services), Action::Start, ActOptions::default()).await?;
+    act.run(start_goal(args.wait), args.wait_timeout).await
+}
+
+/// `stop`.
+pub async fn stop(settings: &Settings, args: Stop) -> Result<Exit> {
+    let options = ActOptions { timeout: args.timeout, ..ActOptions::default() };
+    Act::new(settings, Services::of(&args.services), Action::Stop, options).await?.run(Goal::Stopped, None).await
+}
+
+/// `restart`.
+pub async fn restart(settings: &Settings, args: Restart) -> Result<Exit> {
+    let options = ActOptions { timeout: args.timeout, no_deps: args.no_deps, ..ActOptions::default() };
+    let act = Act::new(settings, Services::of(&args.services), Action::Restart, options).await?;
+    super::local_files::warn_of_edits(settings, &act.client, &act.stack, &args.services).await;
+    act.run(start_goal(args.wait), args.wait_timeout).await
+}
+
+/// `kill`. SIGKILL stops the service; any other signal is only delivered.
+pub async fn kill(settings: &Settings, args: Kill) -> Result<Exit> {
+    let options = ActOptions { signal: Some(args.signal.clone()), ..ActOptions::default() };
+    let act = Act::new(settings, Services::of(&args.services), Action::Kill, options).await?;
+    if orch_spec::signal::is_kill(&args.signal) {
+        act.run(Goal::Stopped, None).await?;
+    } else {
+        deliver(act, &args.signal).await?;
+    }
+    if !args.remove_orphans {
+        return Ok(Exit::Done);
+    }
+    let options = ActOptions { stop: true, ..ActOptions::default() };
+    Act::new(settings, Services::Orphans, Action::Remove, options).await?.run(Goal::Removed, None).await
+}
+
+/// Sends a signal to the running containers of the services that a kill would act on.
+async fn deliver(Act { settings, client, stack, change, .. }: Act<'_>, signal: &str) -> Result<()> {
+    let services = change::send(&client, &stack, change, None).await?.services.unwrap_or_default();
+    for task in running(&client, &stack, &[]).await?.iter().filter(|task| services.contains(&task.service)) {
+        if settings.dry_run {
+            printer::message(&format!("would send {signal} to container {}", task.container_name));
+            continue;
+        }
+        let body = orch_api::node::StopRequest { timeout: None, signal: Some(signal.to_owned()) };
+        client.call(&routes::KILL_CONTAINER, [&task.status.container], &body).await?;
+        printer::message(&format!("container {}  Sent {signal}", task.container_name));
+    }
+    Ok(())
+}
+
+/// Running tasks of these services.
+pub async fn running(client: &Client, stack: &str, services: &[String]) -> Result<Vec<orch_api::control::TaskView>> {
+    let view = client.call(&routes::STACK, [stack], &()).await?;
+    check_services(&view, services)?;
+    Ok(view
+        .tasks
+        .into_iter()
+        .filter(|t| services.is_empty() || services.contains(&t.service))
+        .filter(|t| matches!(t.status.state, TaskState::Running | TaskState::Paused))
+        .collect())
+}
+
+/// Tasks of a service that have a container, running ones first, without those of `run`.
+pub async fn with_container(client: &Client, stack: &str, service: &str) -> Result<Vec<orch_api::control::TaskView>> {
+    let view = client.call(&routes::STACK, [stack], &()).await?;
+    check_services(&view, &[service.to_owned()])?;
+    let has = |t: &orch_api::control::TaskView| t.service == service && !t.one_off && !t.status.container.is_empty();
+    let mut tasks: Vec<_> = view.tasks.into_iter().filter(has).collect();
+    tasks.sort_by_key(|t| (!matches!(t.status.state, TaskState::Running | TaskState::Paused), t.slot));
+    Ok(tasks)
+}
+
+/// Rejects services that the stack does not have.
+pub(crate) fn check_services(view: &StackView, services: &[String]) -> Result<(), Failure> {
+    for service in services {
+        // A service that only `run` has used has tasks, but no record.
+        if !view.services.iter().any(|s| s.name == *service) && !view.tasks.iter().any(|t| t.service == *service) {
+            let names: Vec<&str> = view.services.iter().map(|s| s.name.as_str()).collect();
+            return Err(Failure::new(Exit::Failed, format!("no such service: {service}")).hint(format!(
+                "services of stack {}: {}",
+                view.name,
+                names.join(", ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// `pause` and `unpause`.
+pub async fn pause(settings: &Settings, args: args::Services, pause: bool) -> Result<Exit> {
+    let (action, word) = if pause { (Action::Pause, "Paused") } else { (Action::Unpause, "Unpaused") };
+    // Scripts go by the exit code, which Compose has the other way round in both cases.
+    let is_compose = settings.dialect.is_compose();
+    let services = match Services::of(&args.services) {
+        Services::Named(names) if is_compose => Services::Present(names),
+        services => services,
+    };
+    let mut act = Act::new(settings, services, action, ActOptions::default()).await?;
+    act.change.precondition.is_not_paused = pause && is_compose;
+    if settings.dry_run {
+        return act.run(action.goal(), None).await;
+    }
+    let (Some(what), _) = change::make(&act.client, &act.stack, act.change, action.goal()).await? else {
+        return Ok(Exit::Done);
+    };
+    let observed =
+        follow(&act.client, &settings.without_progress(), &what.clone().within(Some(PAUSE_TIMEOUT_S))).await?;
+    // A container that had crashed is neither paused nor running.
+    let state = if pause { TaskState::Paused } else { TaskState::Running };
+    let is_done = |task: &String| observed.tasks.get(task).is_some_and(|task| task.status.state == state);
+    for operation in what.expected.applied.plan.operations.iter().filter(|operation| is_done(&operation.task)) {
+        printer::message(&settings.dialect.progress_line(&operation.resource, word));
+    }
+    Ok(Exit::Done)
+}
+
+/// `rm`.
+pub async fn remove(settings: &Settings, args: Rm) -> Result<Exit> {
+    let options = ActOptions { stop: args.stop, remove_volumes: args.volumes, ..ActOptions::default() };
+    let mut act = Act::new(settings, Services::of(&args.services), Action::Remove, options).await?;
+    let shown = act.client.plan_change(&act.stack, &act.change).await?.applied.plan.operations;
+    if shown.is_empty() {
+        printer::message("no stopped containers");
+        return Ok(Exit::Done);
+    }
+    if !args.force && !settings.dry_run {
+        let names: Vec<&str> = shown.iter().map(|it| it.resource.trim_start_matches("container ")).collect();
+        if !confirmed(settings.dialect, &format!("Remove {}?", names.join(", "))) {
+            return printer::declined(settings.dialect, "answer y, or use `rm -f`");
+        }
+        act.change.precondition.removals = Some(shown.into_iter().map(|operation| operation.task).collect());
+    }
+    act.run(Goal::Removed, None).await
+}
+
+/// `wait`.
+pub async fn wait(settings: &Settings, args: Wait) -> Result<Exit> {
+    let stack = stack_file::name_to_change(settings)?;
+    let client = connect(settings)?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
+    check_services(&view, &args.services)?;
+    let mut code = 0;
+    for task in view.tasks.iter().filter(|t| args.services.contains(&t.service) && !t.status.container.is_empty()) {
+        code = client.call(&routes::WAIT_FOR_CONTAINER, [&task.status.container], &WaitQuery::default()).await?;
+        printer::line(&format!("container {} exited with status code {code}", task.container_name));
+    }
+    if args.down_project {
+        let down = orch_console::args::Down {
+            volumes: false,
+            rmi: None,
+            remove_orphans: None,
+            timeout: None,
+            services: Vec::new(),
+        };
+        super::down::run(settings, down).await?;
+    }
+    Ok(Exit::Code(code))
+}

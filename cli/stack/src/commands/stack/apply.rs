@@ -1,0 +1,188 @@
+//! Applies a stack file: the request, the images that it needs, and the wait for its services.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::Result;
+use orch_api::client::Client;
+use orch_api::control::{ApplyRequest, ApplyResponse, Goal, UpOptions, VolumeCreate};
+use orch_api::routes;
+use orch_console::args::{Building, UpCommon, UpData};
+use orch_console::exit::Failure;
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::model::{MountSource, StackSpec};
+
+use super::follow::{Follow, follow};
+use crate::commands::build::StackBuilds;
+use crate::commands::compose_project;
+use crate::commands::transfer::provision::Images;
+use crate::commands::transfer::pull::chosen;
+use crate::stack_file::Loaded;
+
+/// The request's options from those of the command line.
+///
+/// # Errors
+/// For an invalid `--scale`.
+pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -> Result<UpOptions, Failure> {
+    Ok(UpOptions {
+        services: services.to_vec(),
+        no_deps: common.no_deps,
+        // As in Compose: a container that stays would keep its volumes.
+        force_recreate: common.force_recreate || common.renew_anon_volumes && !common.no_recreate,
+        no_recreate: common.no_recreate,
+        always_recreate_deps: common.always_recreate_deps,
+        renew_anonymous_volumes: common.renew_anon_volumes,
+        remove_orphans: common.remove_orphans || loaded.is_set("COMPOSE_REMOVE_ORPHANS"),
+        all_resources: loaded.all_resources,
+        scale: scales(&common.scale)?,
+        timeout: common.timeout,
+        share_binds: common.share_binds,
+        ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
+        source: loaded
+            .files
+            .first()
+            .and_then(|file| crate::git::commit(Path::new(file).parent().filter(|it| it.is_absolute())?)),
+        ..UpOptions::default()
+    })
+}
+
+/// Values of `--scale`.
+///
+/// # Errors
+/// For the first invalid one.
+pub(crate) fn scales(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
+    texts
+        .iter()
+        .map(|text| {
+            text.split_once('=')
+                .and_then(|(service, number)| Some((service.to_owned(), number.parse().ok()?)))
+                .ok_or_else(|| Failure::usage(format!("--scale {text}: use SERVICE=NUMBER, for example web=3")))
+        })
+        .collect()
+}
+
+/// The request of `up`.
+///
+/// # Errors
+/// For a service that is not in the file.
+pub(crate) fn apply_request(loaded: &Loaded, options: UpOptions, goal: Goal) -> Result<ApplyRequest, Failure> {
+    loaded.chosen(&options.services, false)?;
+    loaded.chosen(&options.scale.keys().cloned().collect::<Vec<_>>(), false)?;
+    Ok(ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: Some(goal) })
+}
+
+/// Images of these services and their dependencies.
+///
+/// # Errors
+/// For a service that is not in the file.
+pub(crate) fn images<'a>(loaded: &'a Loaded, common: &UpCommon, services: &[String]) -> Result<Images<'a>, Failure> {
+    let services = loaded.chosen(services, !common.no_deps)?;
+    let images = Images::of(chosen(&loaded.spec, services.as_ref()), common.pull.as_deref(), common.quiet_pull);
+    Ok(images.with_builds(StackBuilds::new(loaded, services, &common.building), common.pull.as_deref()))
+}
+
+/// Applies a stack, and provides the images that it needs.
+///
+/// # Errors
+/// When the agent refuses it, or an image cannot be provided.
+pub(crate) async fn apply(
+    settings: &Settings,
+    client: &Client,
+    request: &ApplyRequest,
+    images: &Images<'_>,
+) -> Result<ApplyResponse> {
+    apply_with_data(settings, client, request, images, &UpData::default()).await
+}
+
+/// As [`apply`], with a snapshot before it or data from one.
+///
+/// # Errors
+/// See there.
+pub(crate) async fn apply_with_data(
+    settings: &Settings,
+    client: &Client,
+    request: &ApplyRequest,
+    images: &Images<'_>,
+    data: &UpData,
+) -> Result<ApplyResponse> {
+    compose_project::check_beside(client, &request.spec).await?;
+    record_external_volumes(client, &request.spec).await;
+    let send = async || {
+        client.check_volumes_for_released_agent(&request.spec, &request.options).await?;
+        client.check_paths_for_released_agent(request).await?;
+        super::data::apply(settings, client, request, data).await
+    };
+    let response: ApplyResponse = match images.provide(settings, client, send).await {
+        Err(error) if compose_project::take_over(client, request, &error).await? => send().await?,
+        response => response?,
+    };
+    crate::commands::snapshot_work::show_created_repository(settings, response.created_repository.as_deref());
+    printer::warnings(&response.warnings);
+    if request.options.all_resources && !client.call(&routes::CLUSTER, [], &()).await?.open {
+        create_unused_volumes(client, &request.spec).await?;
+    }
+    Ok(response)
+}
+
+/// Creates the volumes on a single host that no service mounts: a node creates only those of its containers.
+async fn create_unused_volumes(client: &Client, spec: &StackSpec) -> Result<()> {
+    let mounts = spec.services.values().flat_map(|service| &service.volumes);
+    let used: Vec<&String> = mounts
+        .filter_map(|mount| match &mount.source {
+            MountSource::Volume { name, .. } => name.as_ref(),
+            _ => None,
+        })
+        .collect();
+    for (_, volume) in spec.volumes.iter().filter(|(key, volume)| !volume.external && !used.contains(key)) {
+        let (name, options) = (volume.name.clone(), volume.driver_opts.clone());
+        let wanted = orch_api::node::VolumeView { name, options, ..Default::default() };
+        client.call(&routes::CREATE_NODE_VOLUME, [], &wanted).await?;
+    }
+    Ok(())
+}
+
+/// Tells the control plane of external volumes that only the node knows: those that Docker's API has created and nothing has used yet.
+///
+/// A cluster might place their services on another node, so there `orch volume create` must do it. If this fails, the request says what is
+/// missing.
+pub(crate) async fn record_external_volumes(client: &Client, spec: &StackSpec) {
+    for name in spec.volumes.values().filter(|volume| volume.external).map(|volume| &volume.name) {
+        if client.call(&routes::VOLUME, [name], &()).await.is_err()
+            && let Ok(volume) = client.call(&routes::NODE_VOLUME, [name], &()).await
+            && client.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.open)
+        {
+            let (name, labels, driver_opts) = (volume.name, volume.labels, volume.options);
+            let request = VolumeCreate { name, labels, driver_opts, ..VolumeCreate::default() };
+            let _ = client.call(&routes::CREATE_VOLUME, [], &request).await;
+        }
+    }
+}
+
+/// Starts services in the background, as `up -d --build` does: files may have changed while nothing watched them.
+pub(crate) async fn start(settings: &Settings, client: &Client, loaded: &Loaded, services: &[String]) -> Result<()> {
+    let building = Building { build: true, ..Building::default() };
+    start_with(settings, client, loaded, services, &UpCommon { building, ..UpCommon::default() }).await
+}
+
+/// Recreates the containers of services whose image has changed.
+pub(crate) async fn recreate(settings: &Settings, client: &Client, loaded: &Loaded, services: &[String]) -> Result<()> {
+    let building = Building { no_build: true, ..Building::default() };
+    start_with(settings, client, loaded, services, &UpCommon { no_deps: true, building, ..UpCommon::default() }).await
+}
+
+/// `up -d` with these options.
+pub(super) async fn start_with(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    services: &[String],
+    common: &UpCommon,
+) -> Result<()> {
+    let request = apply_request(loaded, options(loaded, common, services)?, Goal::Started)?;
+    let images = images(loaded, common, services)?;
+    let response = apply(settings, client, &request, &images).await?;
+    let what = Follow::new(&loaded.spec.name, loaded.chosen(services, !common.no_deps)?, Goal::Started, response)
+        .showing_plan();
+    follow(client, settings, &what).await.map(drop)
+}

@@ -1,0 +1,266 @@
+//! Shows the progress of a request, and turns its result into the outcome of the command.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use orch_api::change::{RequestEnd, RequestLine};
+use orch_api::client::Client;
+use orch_api::control::{ApplyResponse, Reachability, StackChange, TaskView};
+use orch_api::node::LogQuery;
+use orch_api::request::Expectation;
+use orch_api::routes;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::request::{Fault, Goal, RequestResult, Services};
+use orch_spec::task::{Health, StatusReason, TaskState};
+use tokio::time::Instant;
+
+use super::last_lines::{self, LAST_LINES_MAX, LastLines};
+use super::reconnect::Request;
+use crate::commands::ingress;
+use crate::progress::{ObservedStack, ProgressWriter, WaitKind, task_step};
+
+/// What to wait for.
+#[derive(Clone)]
+pub struct Follow {
+    /// The request.
+    pub expected: Expectation,
+    /// Maximum time to wait.
+    pub timeout: Option<Duration>,
+    /// Print the steps of its plan that are over before the stack is watched.
+    pub shows_plan: bool,
+}
+
+impl Follow {
+    /// Waits for these services (`None` = all) without a limit. `applied` is the answer to the request that had this goal.
+    pub fn new(stack: &str, services: Option<BTreeSet<String>>, goal: Goal, applied: ApplyResponse) -> Self {
+        let (stack, services) = (stack.to_owned(), services.map_or(Services::All, Services::Named));
+        Self { expected: Expectation { stack, services, goal, applied }, timeout: None, shows_plan: false }
+    }
+
+    /// Waits for services that another request has changed at this log index; 0 = unknown.
+    pub fn since(stack: &str, services: BTreeSet<String>, index: u64) -> Self {
+        Self::new(stack, Some(services), Goal::Ready, ApplyResponse { index, ..ApplyResponse::default() })
+    }
+
+    /// With a limit in seconds.
+    pub fn within(self, seconds: Option<u64>) -> Self {
+        Self { timeout: seconds.map(Duration::from_secs), ..self }
+    }
+
+    /// See [`Self::shows_plan`].
+    pub(crate) fn showing_plan(self) -> Self {
+        Self { shows_plan: true, ..self }
+    }
+
+    fn includes(&self, service: &str) -> bool {
+        match &self.expected.services {
+            Services::Named(names) | Services::Present(names) => names.contains(service),
+            Services::All | Services::Orphans | Services::Tasks(_) => true,
+        }
+    }
+
+    /// Whether the command acts on a task. Those of `run` belong to their user.
+    fn touches(&self, task: &TaskView) -> bool {
+        !task.one_off && self.includes(&task.service)
+    }
+}
+
+/// Follows a request until it has reached its goal.
+///
+/// # Errors
+/// A [`Failure`] with all faults; [`Exit::Deadline`] after the timeout.
+pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Result<ObservedStack> {
+    let Expectation { stack, goal, applied, .. } = &what.expected;
+    let shows_logs = matches!(goal, Goal::Started | Goal::Ready);
+    let since = Some(applied.index).filter(|index| *index > 0 && shows_logs);
+    let deadline = what.timeout.map(|timeout| Instant::now() + timeout);
+    let (mut observed, mut last_lines) = (ObservedStack::since(since), LastLines::new(client));
+    let mut progress = ProgressWriter::of(settings);
+    if what.shows_plan {
+        progress.show_begun(&applied.plan);
+        progress = progress.of_plan(&applied.plan);
+    }
+    let mut request = Request::new(settings, client, what.expected.clone());
+    let RequestEnd { result, reachability } = loop {
+        let line = tokio::select! {
+            biased;
+            line = request.next() => line?,
+            () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() && observed.is_known() => {
+                progress.finish();
+                return Err(with_way_back(client, what, timed_out(what, &observed)).await.into());
+            }
+        };
+        let change = match line {
+            RequestLine::Progress(change) => change,
+            RequestLine::End(end) => break end,
+        };
+        let is_whole = matches!(change, StackChange::Stack { .. });
+        let steps = observed.fold(change);
+        let untouched =
+            is_whole.then(|| observed.tasks.values()).into_iter().flatten().filter(|task| !what.touches(task));
+        let untouched: BTreeSet<String> = untouched.map(|task| format!("container {}", task.container_name)).collect();
+        for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
+            progress.show(step);
+        }
+        // It looks at every task, so it takes all changes that have arrived together at once.
+        if shows_logs && (!request.has_next() || steps.iter().any(|step| step.failed)) {
+            last_lines.update(&observed);
+        }
+    };
+    if *goal == Goal::Removed && matches!(result, RequestResult::Reached { .. }) {
+        progress.show_removed(&applied.plan);
+    }
+    progress.finish();
+    let Some(faults) = faults(result) else {
+        report_routes(client, what, reachability).await?;
+        return Ok(observed);
+    };
+    if shows_logs {
+        last_lines.update(&observed);
+        last_lines.print(&observed, stack, since).await;
+    }
+    let failed: BTreeSet<&String> = faults.iter().filter_map(|fault| fault.task.as_ref()).collect();
+    // The fault of a task that waits does not name the task that it waits for.
+    let is_blocked = failed.iter().any(|id| observed.tasks.get(*id).is_some_and(|task| !task.blocked.is_empty()));
+    let is_cause =
+        |task: &&TaskView| is_blocked && task.status.health == Health::Unhealthy && !failed.contains(&task.id);
+    for task in observed.tasks.values().filter(is_cause).chain(failed.iter().filter_map(|id| observed.tasks.get(*id))) {
+        print_output(client, task, shows_logs).await;
+    }
+    Err(with_way_back(client, what, failure(faults)).await.into())
+}
+
+/// Adds the way back to the failure of a start.
+async fn with_way_back(client: &Client, what: &Follow, failure: Failure) -> Failure {
+    let starts = matches!(what.expected.goal, Goal::Started | Goal::Ready);
+    match if starts {
+        super::way_back::hint(client, &what.expected.stack, what.expected.applied.index).await
+    } else {
+        None
+    } {
+        Some(hint) => failure.hint(hint),
+        None => failure,
+    }
+}
+
+/// Waits for the result of a request without showing its progress. It says only why a task that `is_own` has no node or no data.
+pub async fn quietly(
+    client: &Client,
+    settings: &Settings,
+    expected: Expectation,
+    is_own: impl Fn(&TaskView) -> bool,
+) -> Result<(RequestResult, ObservedStack)> {
+    let mut request = Request::new(settings, client, expected);
+    let (mut observed, mut said) = (ObservedStack::default(), BTreeSet::new());
+    loop {
+        let change = match request.next().await? {
+            RequestLine::Progress(change) => change,
+            RequestLine::End(end) => return Ok((end.result, observed)),
+        };
+        let changed: &[TaskView] = match &change {
+            StackChange::Stack { stack } => &stack.tasks,
+            StackChange::Task { task, .. } => std::slice::from_ref(&**task),
+            _ => &[],
+        };
+        for task in changed.iter().filter(|task| is_own(task)) {
+            let waits =
+                task.waiting_on.iter().filter(|wait| task.node.is_empty() && WaitKind::of(wait) != WaitKind::Turn);
+            let note = Some(&task.status.note).filter(|_| task.status.reason == Some(StatusReason::AwaitsVolume));
+            if let Some(why) = waits.map(|wait| &wait.text).chain(note).next()
+                && said.insert(why.clone())
+            {
+                printer::message(&format!("container {} waits: {why}", task.container_name));
+            }
+        }
+        observed.fold(change);
+    }
+}
+
+/// Why a request has not reached its goal; `None` = it has.
+pub fn faults(result: RequestResult) -> Option<Vec<Fault>> {
+    match result {
+        RequestResult::Reached { .. } => None,
+        RequestResult::Failed(faults) => Some(faults),
+        RequestResult::Superseded { initiator, fault, .. } => {
+            let sender = (!initiator.is_empty()).then(|| Fault::new(format!("that command came from {initiator}")));
+            Some([fault].into_iter().chain(sender).collect())
+        }
+    }
+}
+
+/// The outcome of a command that only waits for this result.
+pub fn outcome(result: RequestResult) -> Result<()> {
+    faults(result).map_or(Ok(()), |faults| Err(failure(faults).into()))
+}
+
+/// The failure of a command whose request has these faults.
+pub fn failure(faults: Vec<Fault>) -> Failure {
+    let exit = faults.iter().find_map(|fault| fault.exit_code).map_or(Exit::Failed, Exit::Code);
+    let of_tasks = faults.iter().filter(|fault| fault.task.is_some());
+    let services = of_tasks.filter_map(|fault| Some((fault.service.clone()?, fault.text.clone()))).collect();
+    let service = faults.first().and_then(|fault| fault.service.clone());
+    let mut texts = faults.into_iter().map(|fault| fault.text);
+    let first = texts.next().unwrap_or_default();
+    Failure { services, service, ..Failure::new(exit, first).details(texts.collect()) }
+}
+
+/// Says where started services answer, and which nodes do not route traffic to them.
+async fn report_routes(client: &Client, what: &Follow, reachability: Reachability) -> Result<(), Failure> {
+    let Reachability { behind, unpublished, outdated_proxies, mut routes, is_unserved } = reachability;
+    for hostname in behind {
+        printer::message(&format!("warning: node {hostname} has not applied the new service routes yet"));
+    }
+    for hostname in outdated_proxies {
+        printer::message(&format!(
+            "warning: node {hostname} does not answer; if its host runs, it serves routes without their new restrictions until its agent is back"
+        ));
+    }
+    printer::warnings(&unpublished);
+    routes.retain(|route| what.includes(&route.service));
+    if is_unserved && !routes.is_empty() {
+        let hint = "the containers run; `orch ingress update --http-port 8080 --https-port 8443` chooses other ports";
+        return Err(Failure::new(Exit::Failed, ingress::problems(&routes).join("; ")).hint(hint));
+    }
+    ingress::report(client, &what.expected.stack, routes, what.expected.goal == Goal::Ready).await;
+    Ok(())
+}
+
+/// Lists what is still in progress.
+fn timed_out(what: &Follow, observed: &ObservedStack) -> Failure {
+    let services = observed.services.keys().filter(|name| what.includes(name));
+    let updates = services.filter_map(|name| Some((name, observed.rolling_update(name)?)));
+    let updates =
+        updates.map(|(name, it)| format!("service {name}: {} of {} updated", it.done.min(it.total), it.total));
+    let is_job = |task: &TaskView| observed.services.get(&task.service).is_some_and(|service| service.job.is_some());
+    let tasks =
+        observed.tasks.values().filter(|task| what.touches(task) && observed.rolling_update(&task.service).is_none());
+    let tasks = tasks
+        .map(|task| (task, task_step(task)))
+        .filter(|(task, step)| !step.settled || is_job(task) && !task.has_finished());
+    let missing = updates.chain(tasks.map(|(task, step)| format!("{}: {}", task.container_name, step.word)));
+    let (seconds, stack) = (what.timeout.unwrap_or_default().as_secs(), &what.expected.stack);
+    Failure::new(Exit::Deadline, format!("timed out after {seconds} s waiting for stack {stack}"))
+        .details(missing.collect())
+}
+
+/// Prints the last health check and the last log lines of a failed task.
+async fn print_output(client: &Client, task: &TaskView, shows_logs: bool) {
+    let probe = task.status.health_output.trim();
+    if !probe.is_empty() && (task.status.state, task.status.health) == (TaskState::Running, Health::Unhealthy) {
+        printer::message(&format!("--- last health check of {}", task.container_name));
+        probe.lines().for_each(|line| printer::message(&printer::inert_line(line)));
+    }
+    if shows_logs && !task.status.container.is_empty() {
+        let query = LogQuery { tail: Some(LAST_LINES_MAX as u64), ..LogQuery::default() };
+        let mut lines: Vec<String> = Vec::new();
+        if let Ok(mut log) = client.call(&routes::CONTAINER_LOGS, [&task.status.container], &query).await {
+            while let Ok(Some(line)) = log.next().await {
+                lines.push(line.log);
+            }
+        }
+        last_lines::print(&task.container_name, lines.iter());
+    }
+}

@@ -1,0 +1,93 @@
+//! Checks, before any change, that the host has the runtimes and devices of services and the parent interfaces of networks. Problems are
+//! shown at their position in the stack file.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use orch_api::client::Client;
+use orch_api::{routes, unenforced};
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::lan::lan;
+use orch_spec::problem::Problem;
+
+use crate::stack_file::Loaded;
+
+/// Checks these services and their networks; `None` = all.
+///
+/// # Errors
+/// When something is missing; all problems have been printed.
+pub(crate) async fn check(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    chosen: Option<&BTreeSet<String>>,
+) -> Result<()> {
+    let services =
+        || loaded.spec.services.iter().filter(|(name, _)| chosen.is_none_or(|chosen| chosen.contains(*name)));
+    let unknown =
+        services().filter_map(|(name, spec)| Some(loaded.unknown_runtime(name, &spec.check_runtime().err()?)));
+    refuse(settings, loaded, &unknown.collect::<Vec<_>>())?;
+    let parents: Vec<(&str, String)> = loaded
+        .spec
+        .networks
+        .iter()
+        .filter(|(key, network)| !network.external && services().any(|(_, spec)| spec.networks.contains_key(*key)))
+        .filter_map(|(key, network)| {
+            let lan = lan(network.driver.as_deref()?, &network.driver_opts).ok()??;
+            Some((key.as_str(), lan.parent))
+        })
+        .collect();
+    let mut limits: Vec<&str> = services().flat_map(|(_, spec)| unenforced::limits_of(spec)).collect();
+    let mut warnings = unenforced::warnings(client, limits.clone()).await;
+    if !warnings.is_empty() && client.call(&routes::CLUSTER, [], &()).await?.open {
+        // A cluster places tasks on nodes that have the controllers.
+        limits.retain(|limit| unenforced::CONTROLLERS.iter().all(|(_, name)| name != limit));
+        warnings = unenforced::warnings(client, limits).await;
+    }
+    printer::warnings(&warnings);
+    if parents.is_empty() && !services().any(|(_, spec)| spec.wants_cdi_devices()) {
+        return Ok(());
+    }
+    // Without permission or with an older agent, the start of the container reports the problem.
+    let Ok(info) = client.call(&routes::INFO, [], &()).await else { return Ok(()) };
+    let cluster = client.call(&routes::CLUSTER, [], &()).await?;
+    if cluster.open {
+        // Other nodes may have other devices and interfaces.
+        return Ok(());
+    }
+    let mut problems: Vec<Problem> = Vec::new();
+    if let Some(devices) = info.cdi_devices {
+        let missing = services().filter_map(|(name, spec)| Some((name, spec.cdi_devices(&devices).err()?)));
+        problems.extend(missing.map(|(name, device)| loaded.missing_device(name, &device)));
+    }
+    if let Some(interfaces) = info.parents {
+        let missing = parents.iter().filter(|(_, parent)| !has_interface(&interfaces, parent));
+        problems.extend(missing.map(|(key, parent)| loaded.missing_parent(key, parent, &interfaces)));
+    }
+    refuse(settings, loaded, &problems)
+}
+
+fn refuse(settings: &Settings, loaded: &Loaded, problems: &[Problem]) -> Result<()> {
+    if problems.is_empty() {
+        return Ok(());
+    }
+    loaded.print_problems(settings, problems);
+    Err(Failure::reported(Exit::Failed).into())
+}
+
+/// Prints warnings about the agent's host, such as another firewall that blocks containers.
+pub(crate) async fn print_host_warnings(client: &Client) {
+    // Without permission or with an older agent there are no warnings.
+    let info = client.call(&routes::INFO, [], &()).await;
+    info.into_iter()
+        .flat_map(|info| info.warnings)
+        .for_each(|warning| printer::message(&format!("warning: {warning}")));
+}
+
+/// Whether the host has this interface, or the one that it is a VLAN of.
+fn has_interface(interfaces: &[String], parent: &str) -> bool {
+    let base = parent.rsplit_once('.').map(|(base, _)| base);
+    interfaces.iter().any(|name| name == parent || Some(name.as_str()) == base)
+}

@@ -1,0 +1,456 @@
+//! Listings of a stack: `ps`, `ls`, `images`, `volumes`, `port`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
+
+use anyhow::Result;
+use orch_api::control::{StackSummary, StackView, TaskView};
+use orch_api::error::ErrorCode;
+use orch_api::node::ContainerView;
+use orch_api::query::{ContainerListQuery, ImageListQuery};
+use orch_api::routes;
+use orch_console::args::{CONTAINER_STATES, Images, Ls, Port, Ps};
+use orch_console::cells::{ago, short, shown_state, timestamp};
+use orch_console::connect::{self, connect};
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+use orch_console::units::size;
+use orch_docker_cli::docker_names::{self, PublishedPort};
+use orch_spec::task::{Health, TaskState};
+use serde::Serialize;
+
+use crate::commands::status;
+use crate::stack_file;
+
+/// One row of `ps`. Its JSON fields are part of the interface.
+#[derive(Debug, Serialize)]
+struct PsRow {
+    id: String,
+    name: String,
+    stack: String,
+    service: String,
+    task: String,
+    slot: u32,
+    image: String,
+    node: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    hostname: String,
+    state: String,
+    health: String,
+    exit_code: Option<i32>,
+    pid: Option<i32>,
+    created_at: String,
+    started_at: String,
+    finished_at: String,
+    ports: Vec<PublishedPort>,
+    networks: BTreeMap<String, PsAddress>,
+    restarts: u32,
+    error: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    waiting_on: String,
+    #[serde(flatten)]
+    docker: docker_names::Container,
+    #[serde(skip)]
+    created: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+struct PsAddress {
+    ipv4: String,
+    ipv6: String,
+}
+
+fn health(health: Health) -> &'static str {
+    match health {
+        Health::None => "",
+        Health::Starting => "starting",
+        Health::Healthy => "healthy",
+        Health::Unhealthy => "unhealthy",
+    }
+}
+
+/// Published ports of a task: its own on its node, and those of its service on every node.
+pub(super) fn published_ports(view: &StackView, task: &TaskView) -> Vec<PublishedPort> {
+    let own = task.status.ports.iter().map(|port| PublishedPort {
+        host_ip: port.host_ip.clone(),
+        published: port.published,
+        target: port.target,
+        protocol: port.protocol.clone(),
+    });
+    let service = view.services.iter().find(|service| service.name == task.service && !task.one_off);
+    let tasks = || view.tasks.iter().filter(|other| other.service == task.service);
+    let everywhere = service.into_iter().flat_map(|service| &service.ports);
+    // Without the ports that tasks publish themselves.
+    let everywhere = everywhere.filter(|port| !tasks().any(|task| task.ports.contains(port)));
+    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused);
+    let everywhere = everywhere.filter(|_| runs).map(|port| PublishedPort {
+        host_ip: port.host_ip.map_or_else(|| "0.0.0.0".to_owned(), |address| address.to_string()),
+        published: port.host_ports.0,
+        target: port.target,
+        protocol: port.protocol.clone(),
+    });
+    own.chain(everywhere).collect()
+}
+
+/// All containers of a stack, as `ps -a --format json` prints them, but without the arguments of their commands, which may have passwords.
+pub(super) async fn json_lines(client: &orch_api::client::Client, view: &StackView) -> Result<String> {
+    let containers = client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default();
+    let line = |task| {
+        let mut row = row(view, task, &containers);
+        row.docker.command = row.docker.command.trim_matches('"').split(' ').next().unwrap_or_default().to_owned();
+        Ok(serde_json::to_string(&row)? + "\n")
+    };
+    view.tasks.iter().map(line).collect()
+}
+
+fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow {
+    let status = &task.status;
+    let ports = published_ports(view, task);
+    let container = containers.iter().find(|container| container.id == status.container);
+    let waiting = task.waiting_on.iter().map(|w| w.text.as_str()).collect::<Vec<_>>().join(", ");
+    let mut docker = docker_names::Container::new(task, health(status.health), &ports, container);
+    if task.is_unreachable {
+        docker.status = "Unknown (its node is down)".to_owned();
+    }
+    PsRow {
+        id: status.container.clone(),
+        name: task.container_name.clone(),
+        stack: task.stack.clone(),
+        service: task.service.clone(),
+        task: task.id.clone(),
+        slot: task.slot,
+        image: task.image.clone(),
+        node: task.node.clone(),
+        hostname: task.hostname.clone(),
+        state: shown_state(status.state, status.sleeping),
+        health: health(status.health).to_owned(),
+        exit_code: status.exit_code,
+        pid: status.pid,
+        created_at: timestamp(status.created_at.or(Some(task.created_at))),
+        started_at: timestamp(status.started_at),
+        finished_at: timestamp(status.finished_at),
+        docker,
+        ports,
+        networks: task
+            .networks
+            .iter()
+            .map(|(key, e)| {
+                let text = |a: Option<String>| a.unwrap_or_default();
+                let ipv4 = text(e.ipv4.map(|a| a.to_string()));
+                (key.clone(), PsAddress { ipv4, ipv6: text(e.ipv6.map(|a| a.to_string())) })
+            })
+            .collect(),
+        restarts: status.restarts,
+        error: if task.blocked.is_empty() { status.error.clone() } else { task.blocked.clone() },
+        waiting_on: if status.note.is_empty() { waiting } else { status.note.clone() },
+        created: status.created_at.or(Some(task.created_at)),
+    }
+}
+
+/// `STATE` is orch's state, `STATUS` Docker's text: `Up 3 minutes (healthy)`.
+const PS_TITLES: [&str; 7] = ["NAME", "IMAGE", "SERVICE", "CREATED", "STATE", "STATUS", "PORTS"];
+
+const COMPOSE_PS_TITLES: [&str; 7] = ["NAME", "IMAGE", "COMMAND", "SERVICE", "CREATED", "STATUS", "PORTS"];
+
+/// `ps`.
+pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let stack = stack_file::name(settings)?;
+    let is_compose = settings.dialect.is_compose();
+    let titles = if is_compose { COMPOSE_PS_TITLES } else { PS_TITLES };
+    let Some(client) = connect::connect_existing(settings)? else {
+        return print_empty(&format, settings.quiet, &titles);
+    };
+    let view = match client.call(&routes::STACK, [&stack], &()).await {
+        Ok(view) => crate::commands::compose_project::refuse_while_served(&client, &stack).await.map(|()| view)?,
+        Err(orch_api::client::ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
+            crate::commands::compose_project::refuse(&client, &stack).await?;
+            StackView::default()
+        }
+        Err(e) => return Err(e.into()),
+    };
+    super::act::check_services(&view, &args.services)?;
+    let tasks = chosen_tasks(&view, &args)?;
+    // Commands and labels must be requested from the nodes; only Compose's table shows a command.
+    let containers: Vec<ContainerView> = match format {
+        Format::Table if !is_compose || settings.quiet => Vec::new(),
+        _ => client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default(),
+    };
+    let mut rows: Vec<PsRow> = tasks.into_iter().map(|task| row(&view, task, &containers)).collect();
+    if args.only_services {
+        let mut names: Vec<&str> = rows.iter().map(|r| r.service.as_str()).collect();
+        names.dedup();
+        names.iter().for_each(|n| printer::line(n));
+        return Ok(Exit::Done);
+    }
+    if is_compose && !settings.quiet {
+        // Only the node of a container knows what its image exposes.
+        let listed = orch_docker_cli::docker::get(&client, "/containers/json").await.unwrap_or_default();
+        let listed = listed.as_array().into_iter().flatten();
+        let listed: BTreeMap<_, _> = listed.filter_map(|it| Some((it["Id"].as_str()?, it))).collect();
+        for row in &mut rows {
+            listed.get(row.id.as_str()).iter().for_each(|listed| row.docker.add_exposed_ports(&listed["Ports"]));
+        }
+    }
+    print_rows(settings, &format, &titles, &rows)?;
+    // Scripts that call Compose may read its standard error.
+    if format == Format::Table && !settings.quiet && (!is_compose || std::io::stderr().is_terminal()) {
+        let problems = status::problems(&client).await;
+        let is_asked = |service: &String| args.services.contains(service);
+        let of_stack = problems.iter().filter(|it| it.stack == stack);
+        status::warn(of_stack.filter(|it| args.services.is_empty() || it.services.iter().any(is_asked)));
+    }
+    if format == Format::Table {
+        explain_waits(&client, &view, &rows).await;
+    }
+    Ok(Exit::Done)
+}
+
+/// Names the ways out for containers that wait for their data or their node.
+async fn explain_waits(client: &orch_api::client::Client, view: &StackView, rows: &[PsRow]) {
+    if !rows.iter().any(|row| matches!(&*row.state, "pending" | "preparing") || !row.waiting_on.is_empty()) {
+        return;
+    }
+    let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
+    let troubled = || volumes.iter().filter(|volume| !volume.problem.is_empty());
+    for volume in troubled().filter(|volume| rows.iter().any(|row| volume.users.contains(&row.name))) {
+        printer::message(&format!("warning: {}", volume.problem));
+    }
+    let is_shown = |task: &&TaskView| !task.node.is_empty() && rows.iter().any(|row| row.task == task.id);
+    for task in view.tasks.iter().filter(is_shown) {
+        let is_explained = troubled().any(|volume| volume.users.contains(&task.container_name));
+        if let Some(wait) = task.waiting_on.iter().find(|wait| wait.kind == "node" && !is_explained) {
+            printer::message(&format!("warning: {} waits for {}", task.container_name, wait.text));
+        }
+    }
+}
+
+/// The tasks that the options of `ps` select.
+fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>> {
+    let mut states = args.status.clone();
+    for filter in &args.filter {
+        match filter.split_once('=') {
+            Some(("status", state)) if CONTAINER_STATES.contains(&state) => states.push(state.to_owned()),
+            _ => {
+                return Err(Failure::usage(format!("--filter {filter}: use status=STATE"))
+                    .hint(format!("states: {}", CONTAINER_STATES.join(", ")))
+                    .into());
+            }
+        }
+    }
+    let orphans: Vec<&str> =
+        view.services.iter().filter(|s| s.orphan && !args.orphans).map(|s| s.name.as_str()).collect();
+    let alive = |state: TaskState| {
+        !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
+    };
+    Ok(view
+        .tasks
+        .iter()
+        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
+        .filter(|t| !orphans.contains(&t.service.as_str()))
+        .filter(|t| {
+            args.all
+                || !states.is_empty()
+                || (alive(t.status.state) && !t.one_off)
+                || t.status.state == TaskState::Running
+        })
+        .filter(|t| states.is_empty() || states.contains(&shown_state(t.status.state, t.status.sleeping)))
+        .collect())
+}
+
+fn print_rows(settings: &Settings, format: &Format, titles: &[&str], rows: &[PsRow]) -> Result<()> {
+    // People get what fits 80 columns, and see a container that keeps crashing.
+    let is_terminal = std::io::stdout().is_terminal();
+    let titles = if is_terminal { &["NAME", "IMAGE", "STATUS", "RESTARTS", "PORTS"] } else { titles };
+    let has_nodes = !settings.dialect.is_compose() && rows.iter().any(|row| !row.hostname.is_empty());
+    let titles: Vec<&str> = titles.iter().copied().chain(has_nodes.then_some("NODE")).collect();
+    let cells = |r: &PsRow| {
+        let status = r.docker.status.clone();
+        let middle = match settings.dialect.is_compose() {
+            _ if is_terminal => vec![status, r.restarts.to_string()],
+            true => vec![printer::inert(&r.docker.command), r.service.clone(), ago(r.created), status],
+            false => vec![r.service.clone(), ago(r.created), r.state.clone(), status],
+        };
+        [r.name.clone(), r.image.clone()]
+            .into_iter()
+            .chain(middle)
+            .chain([r.docker.ports.clone()])
+            .chain(has_nodes.then(|| r.hostname.clone()))
+            .collect()
+    };
+    printer::listing(format, settings.quiet, rows, &titles, cells, |r| r.id.clone())
+}
+
+fn print_empty(format: &Format, quiet: bool, titles: &[&str]) -> Result<Exit> {
+    printer::listing::<()>(format, quiet, &[], titles, |()| Vec::new(), |()| String::new())?;
+    Ok(Exit::Done)
+}
+
+/// One row of `ls`.
+#[derive(Debug, Serialize)]
+struct StackRow {
+    #[serde(flatten)]
+    stack: StackSummary,
+    #[serde(flatten)]
+    docker: docker_names::Stack,
+}
+
+fn backup_age(backup: &orch_api::control::BackupView) -> String {
+    let Some(seconds) = backup.age_seconds else { return "none".to_owned() };
+    let age = ago(Some(orch_api::clock::now_ms().saturating_sub(seconds.saturating_mul(1000))));
+    if backup.repo.is_some() { age } else { format!("{age} (snapshot only)") }
+}
+
+/// `ls`.
+pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let titles = ["NAME", "STATUS", "SERVICES", "FILES"];
+    let Some(client) = connect::connect_existing(settings)? else {
+        return print_empty(&format, settings.quiet, &titles);
+    };
+    let mut stacks = client.call(&routes::STACKS, [], &()).await?;
+    let is_for_people = format == Format::Table && !settings.quiet;
+    let problems = if is_for_people { status::problems(&client).await } else { Vec::new() };
+    let has_problem =
+        |name: &str| !settings.dialect.is_compose() && problems.iter().any(|problem| problem.stack == name);
+    let runs = |s: &StackSummary| s.status.contains("running") || s.status.contains("paused");
+    stacks.retain(|s| args.all || runs(s) || s.removing || has_problem(&s.name));
+    for filter in &args.filter {
+        let Some(("name", part)) = filter.split_once('=') else {
+            return Err(Failure::usage(format!("--filter {filter}: use name=PART")).into());
+        };
+        stacks.retain(|s| s.name.contains(part));
+    }
+    let rows: Vec<StackRow> =
+        stacks.into_iter().map(|stack| StackRow { docker: docker_names::Stack::new(&stack), stack }).collect();
+    let has_backups = rows.iter().any(|row| row.stack.backup.is_some());
+    let titles: Vec<&str> = titles.into_iter().chain(has_backups.then_some("BACKUP")).collect();
+    let cells = |r: &StackRow| {
+        let stack = &r.stack;
+        let backup = has_backups.then(|| stack.backup.as_ref().map(backup_age).unwrap_or_default());
+        let cells = [stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")];
+        cells.into_iter().chain(backup).collect()
+    };
+    printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, |r| {
+        r.stack.name.clone()
+    })?;
+    status::warn(problems.iter().filter(|it| it.stack.is_empty() || rows.iter().any(|row| row.stack.name == it.stack)));
+    // An agent of 0.2.0 has no list of problems.
+    for stack in rows.iter().map(|row| &row.stack).filter(|stack| is_for_people && stack.backup.is_none()) {
+        let warning = |error| format!("the last scheduled snapshot of {} has failed: {error}", stack.name);
+        printer::warnings(stack.snapshot_error.as_ref().map(warning).as_slice());
+    }
+    Ok(Exit::Done)
+}
+
+/// One row of `images`.
+#[derive(Debug, Serialize)]
+struct ImageRow {
+    container: String,
+    image: String,
+    id: String,
+    size: u64,
+    #[serde(flatten)]
+    docker: docker_names::Image,
+}
+
+/// `images`.
+pub async fn images(settings: &Settings, args: Images) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
+    super::act::check_services(&view, &args.services)?;
+    let known = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
+    let mut rows: Vec<ImageRow> = view
+        .tasks
+        .iter()
+        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
+        .map(|t| {
+            let id = if t.status.image_id.is_empty() { t.image_id.clone() } else { t.status.image_id.clone() };
+            let image = known.iter().find(|i| i.id == id);
+            let docker = docker_names::Image::new(t, &id, image);
+            let size = image.map_or(0, |image| image.size);
+            ImageRow { container: t.container_name.clone(), image: t.image.clone(), id, size, docker }
+        })
+        .collect();
+    if settings.quiet {
+        let mut seen = BTreeSet::new();
+        rows.retain(|row| seen.insert(row.id.clone()));
+    }
+    let is_compose = settings.dialect.is_compose();
+    let cells = |r: &ImageRow| {
+        let name =
+            if is_compose { vec![r.docker.repository.clone(), r.docker.tag.clone()] } else { vec![r.image.clone()] };
+        [vec![r.container.clone()], name, vec![short(&r.id, args.list.no_trunc), size(r.size)]].concat()
+    };
+    let name: &[&str] = if is_compose { &["REPOSITORY", "TAG"] } else { &["IMAGE"] };
+    let titles = [&["CONTAINER"], name, &["IMAGE ID", "SIZE"]].concat();
+    let id = |r: &ImageRow| r.id.strip_prefix("sha256:").filter(|_| is_compose).unwrap_or(&r.id).to_owned();
+    printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, id)?;
+    Ok(Exit::Done)
+}
+
+/// One row of `volumes`.
+#[derive(Debug, Serialize)]
+struct VolumeRow {
+    name: String,
+    driver: String,
+    stack: String,
+    key: String,
+    #[serde(flatten)]
+    docker: docker_names::Volume,
+}
+
+/// `volumes`: the volumes of the stack.
+pub async fn volumes(settings: &Settings, args: Images) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
+    super::act::check_services(&view, &args.services)?;
+    let here = client.call(&routes::NODE_VOLUMES, [], &()).await.unwrap_or_default();
+    let mut containers = view.tasks.iter().filter(|task| args.services.contains(&task.service));
+    let names: Vec<&str> = containers.by_ref().map(|task| task.container_name.as_str()).collect();
+    let used = |volume: &&orch_api::control::VolumeView| {
+        args.services.is_empty() || volume.users.iter().any(|user| names.contains(&user.as_str()))
+    };
+    let row = |volume: &orch_api::control::VolumeView| {
+        let mountpoint = here.iter().find(|known| known.name == volume.name).map_or("", |known| &known.mountpoint);
+        VolumeRow {
+            name: volume.name.clone(),
+            driver: volume.driver.clone(),
+            stack: volume.stack.clone(),
+            key: volume.key.clone(),
+            docker: docker_names::Volume::new(volume, mountpoint),
+        }
+    };
+    let rows: Vec<VolumeRow> = view.volumes.iter().filter(used).map(row).collect();
+    let cells = |row: &VolumeRow| vec![row.driver.clone(), row.name.clone()];
+    printer::listing(&format, settings.quiet, &rows, &["DRIVER", "VOLUME NAME"], cells, |row| row.name.clone())?;
+    Ok(Exit::Done)
+}
+
+/// `port`.
+pub async fn port(settings: &Settings, args: Port) -> Result<Exit> {
+    let (number, protocol) = args.port.split_once('/').unwrap_or((&args.port, &args.protocol));
+    let number: u16 = number.parse().map_err(|_| {
+        Failure::usage(format!("invalid port: {}", args.port)).hint("use the container port: 80, or 53/udp")
+    })?;
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
+    let view = client.call(&routes::STACK, [&stack], &()).await?;
+    super::act::check_services(&view, std::slice::from_ref(&args.service))?;
+    let runs = |task: &&TaskView| matches!(task.status.state, TaskState::Running | TaskState::Paused);
+    let mut tasks = view.tasks.iter().filter(|task| task.service == args.service).filter(runs);
+    let ports = tasks.find(|task| task.slot == args.index).map(|task| published_ports(&view, task)).unwrap_or_default();
+    let Some(port) = ports.iter().find(|port| port.target == number && port.protocol == protocol) else {
+        let (index, service) = (args.index, &args.service);
+        let message = format!("container {index} of service {service} does not publish port {number}/{protocol}");
+        return Err(Failure::new(Exit::Failed, message).into());
+    };
+    let host = if port.host_ip.contains(':') { format!("[{}]", port.host_ip) } else { port.host_ip.clone() };
+    printer::line(&format!("{host}:{}", port.published));
+    Ok(Exit::Done)
+}

@@ -1,0 +1,42 @@
+//! Commands that succeed when the stack of the stack file has no containers yet: scripts clean up before they start, and print logs in any
+//! case.
+
+use orch_api::client::ClientError;
+use orch_api::error::ErrorCode;
+use orch_console::args::Command;
+use orch_console::settings::Settings;
+
+use crate::stack_file;
+
+/// Service names of a command that succeeds without a stack; `None` for other commands.
+pub fn services(command: &Command, settings: &Settings) -> Option<Vec<String>> {
+    Some(match command {
+        Command::Stop(args) => args.services.clone(),
+        Command::Restart(args) => args.services.clone(),
+        Command::Kill(args) => args.services.clone(),
+        Command::Rm(args) => args.services.clone(),
+        Command::Logs(args) => args.services.clone(),
+        Command::Pause(_) | Command::Unpause(_) if settings.dialect.is_compose() => Vec::new(),
+        Command::Pause(args) | Command::Unpause(args) | Command::Top(args) => args.services.clone(),
+        Command::Images(args) | Command::Volumes(args) => args.services.clone(),
+        Command::Stats(args) => args.services.clone(),
+        _ => return None,
+    })
+}
+
+/// Whether an error means that the requested object does not exist.
+pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound)
+}
+
+/// The name of the stack, if a command failed only because that has not been started, while the stack file defines it with all of these
+/// services. A stack that is named by `-p` must exist.
+pub fn not_started(error: &anyhow::Error, settings: &Settings, services: &[String]) -> Option<String> {
+    let missing = (settings.project_name.is_none() || !settings.files.is_empty() || settings.dialect.is_compose())
+        && is_missing(error);
+    let known = || stack_file::known_services(settings);
+    // Compose goes by the containers that it finds, and needs no file.
+    let named = || Some((settings.project_name.clone().filter(|_| settings.dialect.is_compose())?, services.to_vec()));
+    let (stack, known) = missing.then(|| known().or_else(named))??;
+    services.iter().all(|service| known.contains(service)).then_some(stack)
+}

@@ -1,0 +1,71 @@
+//! What commands say about releases: where `rollback` and `undo` would go.
+
+use orch_api::client::{Client, ClientError};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::release::{ReleaseList, ReleaseState, UndoView};
+use orch_api::routes;
+use orch_console::cells::{ago, milliseconds};
+
+/// The releases of a stack; none if its agent is of an older version.
+pub(crate) async fn releases(client: &Client, stack: &str) -> ReleaseList {
+    client.call(&routes::RELEASES, [stack], &()).await.unwrap_or_default()
+}
+
+/// Says why an agent does not know a route of releases.
+pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Refused(refusal) if refusal.reason == Some(Reason::UnknownRoute) => {
+            let detail =
+                ErrorDetail::new(ErrorCode::Conflict, "the agent is of an older version, which has no releases");
+            detail.with_hint("upgrade it; `orch service rollback` and `orch undo` work with it").into()
+        }
+        other => other,
+    }
+}
+
+/// The way back from the release of the request with this log index, unless that is ready; 0 = the present one.
+pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<String> {
+    let ReleaseList { releases, rollback, undo, .. } = releases(client, stack).await;
+    let own =
+        releases.iter().find(|it| it.index <= index || index == 0).filter(|it| it.result != ReleaseState::Ready)?;
+    let is_rollback = own.returns_to.is_some() && own.returns_to == rollback && own.origin == "rollback";
+    let has_failed = own.result == ReleaseState::Failed;
+    if let Some(undo) = undo.as_ref().filter(|it| is_rollback && has_failed && it.release == rollback) {
+        return Some(format!(
+            "the data may not fit this version any more: `orch undo` returns to that of {}",
+            age(undo)
+        ));
+    }
+    // It is the way back itself.
+    let ready = rollback.filter(|ready| own.returns_to != Some(*ready) && *ready < own.number)?;
+    let with_data = undo.filter(|undo| undo.release == Some(ready));
+    let with_data =
+        with_data.map(|undo| format!("`orch undo` returns to release {ready} with its data of {}; ", age(&undo)));
+    let word = if has_failed { "has failed" } else { "is not ready" };
+    Some(format!(
+        "release {} {word}: {}`orch rollback` returns to release {ready} and keeps the present data",
+        own.number,
+        with_data.unwrap_or_default()
+    ))
+}
+
+fn age(undo: &UndoView) -> String {
+    ago(milliseconds(&undo.created_at)).to_lowercase()
+}
+
+/// What an `undo` is about to do.
+pub(crate) fn describe(undo: &UndoView) -> String {
+    let version = undo.release.map_or("the version".to_owned(), |number| format!("release {number}"));
+    let redo = if undo.is_redo { "this is a redo: it takes back the last `undo` or restore, and " } else { "`undo` " };
+    let said = format!(
+        "{redo}returns to {version} with the data of snapshot {}, taken {}; the present data is kept in a new snapshot restore-…",
+        undo.snapshot,
+        age(undo)
+    );
+    let other =
+        |(number, name)| format!("note: for the data from before release {number}, use `orch snapshot restore {name}`");
+    Vec::from_iter([said].into_iter().chain(undo.others.iter().map(other))).join(
+        "
+",
+    )
+}

@@ -1,0 +1,75 @@
+//! `status`, and the problems below other listings. The managers judge; no command has a verdict of its own.
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError};
+use orch_api::error::Reason;
+use orch_api::routes;
+use orch_api::status::ProblemView;
+use orch_console::cells::{ago, milliseconds};
+use orch_console::connect::connect_existing;
+use orch_console::exit::{Exit, Failure};
+use orch_console::printer::{self, Format};
+use orch_console::settings::Settings;
+
+use crate::stack_file;
+
+/// `status`.
+pub async fn run(settings: &Settings, format: &str) -> Result<Exit> {
+    let format = Format::parse(format)?;
+    let is_selected = settings.project_name.is_some() || !settings.files.is_empty() || settings.copy.is_some();
+    let stack = is_selected.then(|| stack_file::name(settings)).transpose()?;
+    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    if let Some(client) = connect_existing(settings)? {
+        problems = client.call(&routes::PROBLEMS, [], &()).await.map_err(needs_newer_agent)?;
+        // Not every client may list them.
+        let receivers = client.call(&routes::NOTIFICATIONS, [], &()).await.unwrap_or_default();
+        warnings.extend(
+            receivers.into_iter().filter_map(|it| Some(format!("notification {} fails: {}", it.name, it.error?))),
+        );
+        if let Some(stack) = &stack {
+            // A mistyped name must not look healthy.
+            client.call(&routes::STACK, [stack], &()).await?;
+            problems.retain(|problem| problem.stack == *stack);
+        }
+    }
+    if format != Format::Table || settings.quiet {
+        printer::listing(&format, settings.quiet, &problems, &[], |_| Vec::new(), |it| it.object.clone())?;
+    } else if problems.is_empty() {
+        printer::line(&stack.map_or("no problems".to_owned(), |stack| format!("stack {stack} has no problems")));
+    } else {
+        problems.iter().for_each(print);
+    }
+    printer::warnings(&warnings);
+    Ok(if problems.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+/// Prints a problem for people. It is no row of a table, so no terminal cuts it.
+pub fn print(problem: &ProblemView) {
+    let since = problem.since.as_deref().map(|since| format!(" (began {})", ago(milliseconds(since))));
+    printer::line(&format!("{}: {}{}", problem.kind, printer::inert(&problem.message), since.unwrap_or_default()));
+    printer::line(&format!("  next: {}", problem.hint));
+}
+
+/// The problems; none from an agent of an older version.
+pub async fn problems(client: &Client) -> Vec<ProblemView> {
+    client.call(&routes::PROBLEMS, [], &()).await.unwrap_or_default()
+}
+
+/// Prints a line for each problem below a listing.
+pub fn warn<'p>(problems: impl IntoIterator<Item = &'p ProblemView>) {
+    for problem in problems {
+        printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint));
+    }
+}
+
+/// Explains the answer of an agent that lacks a route.
+pub fn needs_newer_agent(error: ClientError) -> anyhow::Error {
+    match &error {
+        ClientError::Refused(detail) if detail.reason == Some(Reason::UnknownRoute) => {
+            Failure::new(Exit::Failed, "the agent runs an older orch without this command")
+                .hint("upgrade it first: `orch cluster upgrade` for servers, or restart the agent of this host")
+                .into()
+        }
+        _ => error.into(),
+    }
+}

@@ -1,0 +1,281 @@
+//! The state of a stack for display: the sum of its changes, and a line for each. No outcome follows from it.
+
+pub(crate) mod build;
+pub(crate) mod transfer;
+mod writer;
+
+use std::collections::BTreeMap;
+
+use orch_api::control::{
+    NetworkView, ServiceView, StackChange, StackView, TaskView, UpdateState, VolumeView, WaitView,
+};
+use orch_api::service::UpdateView;
+use orch_spec::task::{DesiredTask, Health, TaskState};
+
+use writer::Phase;
+pub(crate) use writer::{ProgressWriter, Step};
+
+/// The observed state of a stack: the sum of all changes of its watch stream.
+#[derive(Debug, Default)]
+pub struct ObservedStack {
+    /// Services by name.
+    pub services: BTreeMap<String, ServiceView>,
+    /// Tasks by id.
+    pub tasks: BTreeMap<String, TaskView>,
+    /// Networks by name.
+    pub networks: BTreeMap<String, NetworkView>,
+    /// Volumes by name.
+    pub volumes: BTreeMap<String, VolumeView>,
+    /// The stack has been removed.
+    pub gone: bool,
+    /// Rolling updates that began at this log index or later are waited for. `None` = none.
+    pub since: Option<u64>,
+    /// Whether the first message, which holds the whole stack, has arrived.
+    known: bool,
+}
+
+impl ObservedStack {
+    /// An empty state that waits for updates from this log index on.
+    pub fn since(since: Option<u64>) -> Self {
+        Self { since, ..Self::default() }
+    }
+
+    /// The rolling update of a service, if it is waited for.
+    pub fn update(&self, service: &str) -> Option<&UpdateView> {
+        let update = self.services.get(service)?.update.as_ref()?;
+        self.since.is_some_and(|since| update.begun >= since).then_some(update)
+    }
+
+    /// The update of a service, if it is in progress.
+    pub(crate) fn rolling_update(&self, service: &str) -> Option<&UpdateView> {
+        self.update(service).filter(|update| matches!(update.state, UpdateState::Updating | UpdateState::RollingBack))
+    }
+
+    /// Tasks that have failed during the update of their service; they may be gone when it completes.
+    pub(crate) fn failed_in_update(&self) -> impl Iterator<Item = &TaskView> {
+        self.tasks.values().filter(|task| {
+            let bad = match task.status.state {
+                TaskState::Failed | TaskState::Restarting => true,
+                TaskState::Exited => code(task) != 0,
+                _ => task.status.health == Health::Unhealthy,
+            };
+            // The failure that starts a rollback makes its task out of date in the same step.
+            bad && (self.is_updated_to(task) || self.is_blamed(task))
+        })
+    }
+
+    /// Whether the failure of a task's container has stopped an update.
+    pub(crate) fn is_blamed(&self, task: &TaskView) -> bool {
+        self.update(&task.service).is_some_and(|update| update.failed_container.as_ref() == Some(&task.container_name))
+    }
+
+    /// Whether a task was created by an update that is waited for.
+    pub(crate) fn is_updated_to(&self, task: &TaskView) -> bool {
+        let service = self.services.get(&task.service);
+        // Its `pre_start` steps run in services of their own.
+        let job = service.and_then(|service| service.job.as_ref()?.run.as_ref()).map(|run| &run.job);
+        task.up_to_date && self.update(job.unwrap_or(&task.service)).is_some()
+    }
+
+    /// Whether the state of the stack is known.
+    pub(crate) fn is_known(&self) -> bool {
+        self.known
+    }
+
+    /// Applies a change and returns the progress that it causes.
+    pub fn fold(&mut self, change: StackChange) -> Vec<Step> {
+        self.known = true;
+        match change {
+            StackChange::Stack { stack } => self.replace(*stack),
+            StackChange::Update { service, update, .. } => {
+                self.services.entry(service).and_modify(|it| it.update = Some(*update));
+                Vec::new()
+            }
+            StackChange::Task { task, .. } => {
+                let step = traced_step(&task);
+                self.tasks.insert(task.id.clone(), *task);
+                vec![step]
+            }
+            StackChange::TaskRemoved { id, container_name, .. } => {
+                self.tasks.remove(&id);
+                vec![done(format!("container {container_name}"), "Removed")]
+            }
+            StackChange::Network { network, .. } => {
+                let known = self.networks.get(&network.name).is_some_and(|old| old.removing == network.removing);
+                if known {
+                    // Only its endpoints changed.
+                    self.networks.insert(network.name.clone(), *network);
+                    return Vec::new();
+                }
+                let word = if network.removing { "Removing" } else { "Created" };
+                let step = Step { settled: !network.removing, ..done(format!("network {}", network.name), word) };
+                self.networks.insert(network.name.clone(), *network);
+                vec![step]
+            }
+            StackChange::NetworkRemoved { name, kept, .. } => {
+                self.networks.remove(&name);
+                if kept { Vec::new() } else { vec![done(format!("network {name}"), "Removed")] }
+            }
+            StackChange::Volume { volume, .. } => {
+                let same = |old: &VolumeView| old.removing == volume.removing && old.error == volume.error;
+                if self.volumes.get(&volume.name).is_some_and(same) {
+                    // Only its users changed.
+                    self.volumes.insert(volume.name.clone(), *volume);
+                    return Vec::new();
+                }
+                let word = if volume.removing { "Removing" } else { "Created" };
+                let failed = !volume.error.is_empty();
+                let word = if failed { format!("Error: {}", volume.error) } else { word.to_owned() };
+                let resource = format!("volume {}", volume.name);
+                let step = Step { resource, word, settled: !volume.removing || failed, failed, ..Step::default() };
+                self.volumes.insert(volume.name.clone(), *volume);
+                vec![step]
+            }
+            StackChange::VolumeRemoved { name, kept, .. } => {
+                self.volumes.remove(&name);
+                if kept { Vec::new() } else { vec![done(format!("volume {name}"), "Removed")] }
+            }
+            StackChange::Removed { .. } => {
+                self.gone = true;
+                Vec::new()
+            }
+        }
+    }
+
+    fn replace(&mut self, stack: StackView) -> Vec<Step> {
+        self.services = stack.services.into_iter().map(|s| (s.name.clone(), s)).collect();
+        // An update that is already in progress is waited for as well.
+        let active = self
+            .services
+            .values()
+            .filter_map(|s| s.update.as_ref())
+            .filter(|u| matches!(u.state, UpdateState::Updating | UpdateState::RollingBack))
+            .map(|u| u.begun)
+            .min();
+        self.since = self.since.map(|since| active.map_or(since, |begun| begun.min(since)));
+        self.networks = stack.networks.into_iter().map(|n| (n.name.clone(), n)).collect();
+        self.volumes = stack.volumes.into_iter().map(|v| (v.name.clone(), v)).collect();
+        self.tasks = stack.tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
+        self.tasks.values().map(traced_step).collect()
+    }
+}
+
+/// The step of a task, which also extends the span of its service.
+fn traced_step(task: &TaskView) -> Step {
+    let step = task_step(task);
+    if task.desired == DesiredTask::Running {
+        crate::trace::note("service", &task.service, step.failed);
+    }
+    step
+}
+
+/// [`WaitView::kind`]: what a task waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitKind {
+    /// A node: its own, which is down, or one to run on.
+    Node,
+    /// Other replicas of its service.
+    Sibling,
+    /// Other tasks of its job.
+    Turn,
+    /// All others, also those of a newer agent.
+    Other,
+}
+
+impl WaitKind {
+    pub(crate) fn of(wait: &WaitView) -> Self {
+        match wait.kind.as_str() {
+            "node" => Self::Node,
+            "sibling" => Self::Sibling,
+            "turn" => Self::Turn,
+            _ => Self::Other,
+        }
+    }
+}
+
+fn done(resource: String, word: &str) -> Step {
+    Step { resource, word: word.to_owned(), settled: true, failed: false, ..Step::default() }
+}
+
+/// State of a task in a word or short phrase.
+pub(crate) fn task_step(task: &TaskView) -> Step {
+    let status = &task.status;
+    let removing = task.desired == DesiredTask::Removed;
+    let mut phase = Phase::Other;
+    let mut in_phase = |its: Phase, word: String| {
+        phase = its;
+        word
+    };
+    let (word, settled, failed) = match status.state {
+        _ if !task.blocked.is_empty() => (format!("Error: {}", task.blocked), true, true),
+        // Its health no longer matters; it may still wait for services that depend on it.
+        TaskState::Starting | TaskState::Running | TaskState::Paused | TaskState::Restarting | TaskState::Failed
+            if removing =>
+        {
+            ("Removing".to_owned(), false, false)
+        }
+        _ if !removing && is_on_lost_node(task) => {
+            (in_phase(Phase::Delayed, format!("Waiting for {}", wait_reasons(task))), false, false)
+        }
+        TaskState::Running | TaskState::Paused if task.desired == DesiredTask::Stopped => {
+            ("Stopping".to_owned(), false, false)
+        }
+        TaskState::Pending => match task.waiting_on.first() {
+            Some(wait) => (in_phase(Phase::Delayed, format!("Waiting for {}", wait.text)), false, false),
+            None => ("Waiting".to_owned(), false, false),
+        },
+        TaskState::Preparing if !status.note.is_empty() => (sentence(&status.note), false, false),
+        TaskState::Assigned | TaskState::Preparing => ("Creating".to_owned(), false, false),
+        TaskState::Created => {
+            (in_phase(Phase::Created, "Created".to_owned()), task.desired == DesiredTask::Created, false)
+        }
+        TaskState::Starting => (in_phase(Phase::Started, "Starting".to_owned()), false, false),
+        TaskState::Running | TaskState::Paused if task.again => {
+            // It keeps running until other replicas of its service are available.
+            let held = task.waiting_on.iter().find(|wait| WaitKind::of(wait) == WaitKind::Sibling);
+            (
+                held.map_or("Restarting".to_owned(), |wait| {
+                    in_phase(Phase::Delayed, format!("Waiting for {}", wait.text))
+                }),
+                false,
+                false,
+            )
+        }
+        TaskState::Running => match status.health {
+            // An update has not replaced it yet.
+            Health::None if !task.up_to_date => (writer::RUNNING.to_owned(), true, false),
+            Health::None => (in_phase(Phase::Started, writer::STARTED.to_owned()), true, false),
+            Health::Starting => (in_phase(Phase::Started, "Started, not healthy yet".to_owned()), false, false),
+            Health::Healthy => ("Healthy".to_owned(), true, false),
+            Health::Unhealthy => ("Unhealthy".to_owned(), true, true),
+        },
+        TaskState::Paused => ("Paused".to_owned(), true, false),
+        TaskState::Restarting => (in_phase(Phase::Delayed, format!("Restarting ({})", code(task))), false, false),
+        TaskState::Stopping => (if removing { "Removing" } else { "Stopping" }.to_owned(), false, false),
+        TaskState::Exited if task.desired == DesiredTask::Stopped => ("Stopped".to_owned(), true, false),
+        TaskState::Exited if removing => ("Removing".to_owned(), false, false),
+        TaskState::Exited => (format!("Exited ({})", code(task)), true, code(task) != 0),
+        TaskState::Failed => (format!("Error: {}", status.error), true, true),
+        TaskState::Removed => ("Removed".to_owned(), true, false),
+    };
+    Step { resource: format!("container {}", task.container_name), word, settled, failed, phase }
+}
+
+/// Capitalizes the first letter, as in the other states.
+fn sentence(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+}
+
+/// Whether the task's node is down, so that the state of the task is unknown.
+fn is_on_lost_node(task: &TaskView) -> bool {
+    !task.node.is_empty() && task.waiting_on.iter().any(|wait| WaitKind::of(wait) == WaitKind::Node)
+}
+
+fn wait_reasons(task: &TaskView) -> String {
+    task.waiting_on.iter().map(|wait| wait.text.as_str()).collect::<Vec<_>>().join(" and ")
+}
+
+fn code(task: &TaskView) -> i32 {
+    task.status.exit_code.unwrap_or(0)
+}

@@ -1,0 +1,258 @@
+//! Prints the states of resources to stderr: lines that are redrawn on a terminal, one line for each change elsewhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use orch_console::dialect::Dialect;
+use orch_console::printer;
+use orch_console::settings::{Progress, Settings};
+
+use orch_api::control::PlanView;
+
+/// The state of a running container without a health check.
+pub(super) const STARTED: &str = "Started";
+/// The same for one that ran before the command.
+pub(super) const RUNNING: &str = "Running";
+
+/// One line of progress: a resource and its state.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Step {
+    /// `container web-app-1`.
+    pub resource: String,
+    /// `Started`.
+    pub word: String,
+    /// The state is final.
+    pub settled: bool,
+    /// The resource has failed.
+    pub failed: bool,
+    /// What the word says, as far as the writer acts on it.
+    pub phase: Phase,
+}
+
+/// See [`Step::phase`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Phase {
+    /// A container exists, and has not been started.
+    Created,
+    /// It starts, or has started.
+    Started,
+    /// It waits for something, or for its restart.
+    Delayed,
+    #[default]
+    Other,
+}
+
+impl Step {
+    /// Its line. The word may have the output of a health check or a hook.
+    fn text(&self, dialect: Dialect) -> String {
+        printer::inert(&dialect.progress_line(&self.resource, &self.word))
+    }
+
+    /// Output of `--progress json`.
+    pub(super) fn json(&self) -> serde_json::Value {
+        let status = match (self.failed, self.settled) {
+            (true, _) => "Error",
+            (false, true) => "Done",
+            (false, false) => "Working",
+        };
+        serde_json::json!({"id": self.resource, "status": status, "text": self.word})
+    }
+}
+
+/// Prints progress to stderr.
+pub(crate) struct ProgressWriter {
+    mode: Progress,
+    last: BTreeMap<String, String>,
+    bars: BTreeMap<String, ProgressBar>,
+    screen: MultiProgress,
+    color: bool,
+    dialect: Dialect,
+    /// indicatif template of a resource whose state is not final.
+    template: &'static str,
+    /// Resources that the command changes, if that is known. Other containers are not started by it.
+    changed: Option<BTreeSet<String>>,
+    /// The state that a container passes before its start, by the plan and in Compose's words. It may be over before it is seen.
+    passed: BTreeMap<String, &'static str>,
+    /// Other output scrolls by, so no line is redrawn.
+    is_beside_logs: bool,
+}
+
+impl ProgressWriter {
+    /// A writer for these settings.
+    pub(crate) fn of(settings: &Settings) -> Self {
+        Self::new(settings.progress, settings.color_stderr, settings.dialect)
+    }
+
+    /// A writer for this output mode.
+    pub(crate) fn new(mode: Progress, color: bool, dialect: Dialect) -> Self {
+        Self {
+            mode,
+            last: BTreeMap::new(),
+            bars: BTreeMap::new(),
+            screen: MultiProgress::new(),
+            color,
+            dialect,
+            template: "{spinner} {msg} {elapsed}",
+            changed: None,
+            passed: BTreeMap::new(),
+            is_beside_logs: false,
+        }
+    }
+
+    /// With another indicatif template for resources whose state is not final.
+    pub(crate) fn with_template(self, template: &'static str) -> Self {
+        Self { template, ..self }
+    }
+
+    /// For a terminal that also shows logs: the same symbols, in one line for each state that lasts.
+    pub(crate) fn beside_logs(self) -> Self {
+        Self { is_beside_logs: true, ..self }
+    }
+
+    /// For the progress of this plan.
+    pub(crate) fn of_plan(self, plan: &PlanView) -> Self {
+        let recreates = self.dialect.is_compose() && plan.operations.iter().any(|op| op.action == "recreate");
+        let passed = plan.operations.iter().filter(|_| recreates).filter_map(|op| match op.action.as_str() {
+            "recreate" => Some((op.resource.clone(), "Recreated")),
+            "restart" => Some((op.resource.clone(), "Stopped")),
+            _ => None,
+        });
+        let changed = Some(plan.operations.iter().map(|op| op.resource.clone()).collect());
+        Self { changed, passed: passed.collect(), ..self }
+    }
+
+    /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.
+    pub(crate) fn show_begun(&mut self, plan: &PlanView) {
+        for op in &plan.operations {
+            let (word, settled) = match op.action.as_str() {
+                "create" if !op.resource.starts_with("container ") => ("Created", true),
+                "keep" => ("Exists", true),
+                "restart" => ("Restarting", false),
+                _ => continue,
+            };
+            self.show(&Step {
+                resource: op.resource.clone(),
+                word: word.to_owned(),
+                settled,
+                failed: false,
+                ..Step::default()
+            });
+        }
+    }
+
+    /// Prints the removals of containers that were over before the stack was watched.
+    pub(crate) fn show_removed(&mut self, plan: &PlanView) {
+        for op in plan.operations.iter().filter(|op| op.action == "remove" && !op.task.is_empty()) {
+            if !self.last.contains_key(&op.resource) {
+                let (resource, word) = (op.resource.clone(), "Removed".to_owned());
+                self.show(&Step { resource, word, settled: true, ..Step::default() });
+            }
+        }
+    }
+
+    /// The state of a resource for people: a container that the command leaves alone was not started by it. Those of an update that are not
+    /// in the plan are seen in other states before.
+    fn word<'s>(&self, step: &'s Step) -> &'s str {
+        let is_planned = self.changed.as_ref().is_none_or(|changed| changed.contains(&step.resource));
+        let is_kept = !is_planned && !self.last.contains_key(&step.resource);
+        if is_kept && step.word == STARTED { RUNNING } else { &step.word }
+    }
+
+    /// Prints the state of a resource if it has changed.
+    pub(crate) fn show(&mut self, step: &Step) {
+        if self.last.get(&step.resource) == Some(&step.word) {
+            return;
+        }
+        if matches!(step.phase, Phase::Created | Phase::Started)
+            && let Some(word) = self.passed.remove(&step.resource)
+        {
+            self.show(&Step { word: word.to_owned(), settled: true, phase: Phase::Other, ..step.clone() });
+            if step.phase == Phase::Created {
+                self.last.insert(step.resource.clone(), step.word.clone());
+                return;
+            }
+        }
+        let shown = Step { word: self.word(step).to_owned(), ..step.clone() };
+        self.last.insert(step.resource.clone(), step.word.clone());
+        match self.mode {
+            Progress::Quiet => {}
+            Progress::Plain => printer::message(&shown.text(self.dialect)),
+            Progress::Json => printer::formatted_message(&shown.json().to_string()),
+            Progress::Tty if !self.is_beside_logs => self.draw(&shown),
+            Progress::Tty if shown.settled => {
+                printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text(self.dialect)))
+            }
+            Progress::Tty if shown.phase == Phase::Delayed => {
+                printer::formatted_message(&format!("  {}", shown.text(self.dialect)));
+            }
+            Progress::Tty => {}
+        }
+    }
+
+    /// The symbol of a final state.
+    fn sign(&self, step: &Step) -> String {
+        let (sign, paint) = if step.failed { ("✘", "31") } else { ("✔", "32") };
+        if self.color { format!("\x1b[{paint}m{sign}\x1b[0m") } else { sign.to_owned() }
+    }
+
+    fn draw(&mut self, step: &Step) {
+        let (text, sign) = (step.text(self.dialect), self.sign(step));
+        let bar = self.bars.entry(step.resource.clone()).or_insert_with(|| {
+            let bar = self.screen.add(ProgressBar::new_spinner());
+            bar.set_style(style(self.template));
+            bar.enable_steady_tick(std::time::Duration::from_millis(100));
+            bar
+        });
+        if step.settled {
+            bar.set_style(style("{msg}"));
+            bar.disable_steady_tick();
+            bar.set_message(format!("{sign} {text}  {:.1}s", bar.elapsed().as_secs_f64()));
+        } else {
+            bar.set_message(text);
+        }
+        bar.tick();
+    }
+
+    /// Prints a message above the progress.
+    pub(crate) fn message(&self, text: &str) {
+        self.screen.suspend(|| printer::formatted_message(text));
+    }
+
+    /// Leaves the progress on the screen and stops redrawing it.
+    pub(crate) fn finish(&mut self) {
+        for bar in self.bars.values() {
+            bar.abandon();
+        }
+        self.bars.clear();
+    }
+}
+
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner())
+}
+
+#[cfg(test)]
+mod tests {
+    use orch_api::control::OperationView;
+
+    use super::*;
+
+    #[test]
+    fn only_containers_that_the_command_starts_are_called_started() {
+        let planned = OperationView { resource: "container planned".to_owned(), ..OperationView::default() };
+        let plan = PlanView { operations: vec![planned], changes: 1, settings: Vec::new() };
+        let mut writer = ProgressWriter::new(Progress::Quiet, false, Dialect::Orch).of_plan(&plan);
+        let step = |resource: &str, word: &str| Step {
+            resource: format!("container {resource}"),
+            word: word.to_owned(),
+            settled: true,
+            failed: false,
+            ..Step::default()
+        };
+        assert_eq!(writer.word(&step("planned", STARTED)), STARTED);
+        assert_eq!(writer.word(&step("kept", STARTED)), RUNNING);
+        // A rolling update gives the new container another name.
+        writer.show(&step("planned.2", "Creating"));
+        assert_eq!(writer.word(&step("planned.2", STARTED)), STARTED);
+    }
+}

@@ -1,0 +1,50 @@
+//! Applies the lock file to a loaded stack.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Result;
+use orch_console::exit::Failure;
+use orch_console::settings::Settings;
+use orch_spec::node::{Node, Value};
+
+use super::{Loaded, outline};
+use crate::lock_file::{self, LockFile};
+
+fn child<'n>(node: &'n mut Node, key: &str) -> Option<&'n mut Node> {
+    let Value::Map(map) = &mut node.value else { return None };
+    Some(&mut map.get_mut(key)?.node)
+}
+
+impl Loaded {
+    pub(crate) fn lock_path(&self) -> PathBuf {
+        lock_file::path(&self.inner.project_directory)
+    }
+
+    /// The images that services build, also those of other profiles.
+    pub(crate) fn built_images(&self, settings: &Settings) -> Vec<String> {
+        let all =
+            (!self.spec.inactive_services.is_empty()).then(|| outline::of(settings)).flatten().unwrap_or_default();
+        let own = self.spec.services.values().filter(|it| it.build.is_some()).map(|it| it.image.clone());
+        own.chain(all.services.into_values().filter(|it| it.is_built).filter_map(|it| it.image)).collect()
+    }
+
+    pub(super) fn locked(mut self, settings: &Settings) -> Result<Self> {
+        let Some(lock) = LockFile::read(&self.lock_path())?.or(settings.locked.then(LockFile::default)) else {
+            return Ok(self);
+        };
+        let built = self.built_images(settings);
+        let missing = Vec::from_iter(lock.apply(Arc::make_mut(&mut self.spec), &built));
+        if settings.locked && !missing.is_empty() {
+            let text = format!("{} has no entry for {}", self.lock_path().display(), missing.join(", "));
+            return Err(Failure::usage(text).hint("run `orch lock`").into());
+        }
+        // For `config`.
+        for (name, service) in self.spec.services.iter().filter(|(_, it)| it.image.contains('@')) {
+            let node =
+                self.inner.tree.as_mut().and_then(|tree| ["services", name, "image"].into_iter().try_fold(tree, child));
+            node.into_iter().for_each(|node| node.value = Value::Text(service.image.as_str().into()));
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,175 @@
+//! What the stack file says to a command that changes a deployed stack. Such a command works without most of the file's values.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use orch_console::exit::Failure;
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::code;
+use orch_spec::load::{LoadRequest, Skip, load as load_spec};
+use orch_spec::model::{MountSource, MountSpec};
+use orch_spec::problem::Problem;
+use orch_spec::request::{FileView, Outline, OutlinedService, Selection, SelectionFault, Services};
+
+use super::{Disk, News, name_to_change, print_problems, request};
+
+/// What could be read of a stack file, with all profiles.
+struct Read {
+    outline: Outline,
+    /// The name of its stack, if the file is valid and nothing overrides it.
+    stack: Option<String>,
+    /// An error that may hide a service, a profile or a volume.
+    malformed: Option<String>,
+    /// Its errors and unset variables.
+    problems: Vec<String>,
+    /// It is valid, and no service has a profile.
+    is_without_profiles: bool,
+}
+
+/// The stack that a command changes, and what its user has selected of it. `removes_volumes`: lesser problems of the file are worth a warning.
+///
+/// # Errors
+/// When the file does not tell the name of the stack, or has profiles and errors.
+pub fn select(settings: &Settings, services: Services, removes_volumes: bool) -> Result<(String, Selection)> {
+    let read = read(settings);
+    let stack = read.as_ref().and_then(|it| it.stack.clone()).map_or_else(|| name_to_change(settings), Ok)?;
+    let needs_profiles = services == Services::All && !read.as_ref().is_some_and(|it| it.is_without_profiles);
+    let mut file = match read {
+        None => FileView::None,
+        Some(Read { malformed: Some(error), .. }) => FileView::Invalid(error),
+        Some(Read { outline, problems, .. }) => {
+            printer::warnings(if removes_volumes { &problems } else { &[] });
+            FileView::Valid(outline)
+        }
+    };
+    if needs_profiles && let Some(inactive) = inactive(settings)? {
+        // With `-p`, only `--profile` brings the file in.
+        if file == FileView::None {
+            file = read_all(settings).map_or(FileView::None, |read| FileView::Valid(read.outline));
+        }
+        if let FileView::Valid(outline) = &mut file {
+            outline.services.iter_mut().for_each(|(name, it)| it.is_inactive = inactive.services.contains(name));
+            (outline.inactive_volumes, outline.error) = (inactive.volumes, None);
+        }
+    }
+    Ok((stack, Selection { file, ..services.into() }))
+}
+
+/// What the stack file names, as far as it can be read; `None` = the stack is given by its name alone.
+pub fn of(settings: &Settings) -> Option<Outline> {
+    read(settings).map(|read| read.outline)
+}
+
+/// Whether there is a stack file, even if the stack is given by its name.
+pub fn exists(settings: &Settings) -> bool {
+    read_all(settings).is_some()
+}
+
+fn read(settings: &Settings) -> Option<Read> {
+    (settings.project_name.is_none() || !settings.files.is_empty()).then(|| read_all(settings))?
+}
+
+fn lenient(settings: &Settings) -> Option<LoadRequest> {
+    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
+    Some(LoadRequest { read_contents: false, all_resources: true, skip, ..request(settings).ok()? })
+}
+
+fn with_all_profiles(request: LoadRequest) -> LoadRequest {
+    LoadRequest { profiles: vec!["*".to_owned()], ..request }
+}
+
+fn read_all(settings: &Settings) -> Option<Read> {
+    let loaded = load_spec(&with_all_profiles(lenient(settings)?), &Disk);
+    // Only the environment names the stack.
+    if loaded.tree.is_none() && loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE) {
+        return None;
+    }
+    let entries = |key| loaded.tree.iter().filter_map(move |tree| tree.get(key)?.as_map()).flatten();
+    let text = |node: &orch_spec::node::Node, key| Some(node.get(key)?.as_text()?.to_owned());
+    let volumes = match &loaded.spec {
+        Some(spec) => spec.volumes.values().filter(|it| !it.external).map(|it| it.name.clone()).collect(),
+        None => {
+            let own = entries("volumes").filter(|(_, volume)| volume.node.get("external").is_none());
+            own.filter_map(|(_, volume)| text(&volume.node, "name")).collect()
+        }
+    };
+    let mounts = entries("services").filter_map(|(_, service)| service.node.get("volumes")?.as_list()).flatten();
+    let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
+    let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
+    let services = entries("services").map(|(name, service)| {
+        let (is_built, image) = (service.node.get("build").is_some(), text(&service.node, "image"));
+        (name.to_string(), OutlinedService { is_inactive: false, is_built, image })
+    });
+    let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
+    let is_named = loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden;
+    let problems = loaded.problems.iter().filter(|it| it.is_error() || it.code == code::UNSET_VARIABLE);
+    Some(Read {
+        outline: Outline {
+            services: services.collect(),
+            volumes,
+            unused_volumes: unused.filter_map(|(_, volume)| text(&volume.node, "name")).collect(),
+            inactive_volumes: BTreeSet::new(),
+            files: loaded.stack_files.clone(),
+            error: loaded.problems.iter().find(|it| it.is_error()).map(|it| it.message.clone()),
+        },
+        stack: is_named.then(|| loaded.name.clone()),
+        malformed: malformed(&loaded.problems),
+        problems: problems.map(|it| it.message.clone()).collect(),
+        is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
+    })
+}
+
+/// The first error other than a missing variable, which `down` does not need, or a wrong value.
+fn malformed(problems: &[Problem]) -> Option<String> {
+    let lacks_variable = problems.iter().any(|it| [code::UNSET_VARIABLE, code::REQUIRED_VARIABLE].contains(&it.code));
+    let harmless =
+        [code::REQUIRED_VARIABLE, code::BAD_VALUE, code::BAD_PORT, code::BAD_MOUNT, code::NOT_A_CHOICE, code::NO_IMAGE];
+    let mut errors = problems.iter().filter(|it| it.is_error() && !harmless.contains(&it.code));
+    errors.find(|it| !(it.code == code::WRONG_TYPE && lacks_variable)).map(|it| it.message.clone())
+}
+
+/// The services whose profiles are off, and the keys of the volumes that they may mount.
+struct Inactive {
+    services: BTreeSet<String>,
+    volumes: BTreeSet<String>,
+}
+
+/// `None` = no service is off, or the stack is given by its name alone.
+fn inactive(settings: &Settings) -> Result<Option<Inactive>> {
+    let is_by_name = settings.project_name.is_some() && settings.files.is_empty() && settings.profiles.is_empty();
+    let Some(request) = lenient(settings).filter(|_| !is_by_name) else { return Ok(None) };
+    let mut loaded = load_spec(&request, &Disk);
+    let Some(active) = loaded.spec.take() else {
+        // Compose acts on the whole project of `-p` when it finds no file.
+        let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
+        let mut services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
+        let has_profiles = !loaded.profiles.is_empty() || services.any(|(_, it)| it.node.get("profiles").is_some());
+        if !has_profiles && (settings.profiles.is_empty() || has_no_file && settings.dialect.is_compose()) {
+            return Ok(None);
+        }
+        print_problems(&loaded, settings, News::All);
+        let text = "cannot tell which services the profiles select";
+        return Err(Failure::usage(text).hint(SelectionFault::WITHOUT_FILE).into());
+    };
+    let services: BTreeSet<String> = active.inactive_services.into_iter().collect();
+    if services.is_empty() {
+        return Ok(None);
+    }
+    let key = |mount: &MountSpec| match &mount.source {
+        MountSource::Volume { name, .. } => name.clone(),
+        _ => None,
+    };
+    let volumes = match load_spec(&with_all_profiles(request), &Disk).spec {
+        Some(all) => {
+            let off = all.services.iter().filter(|(name, _)| services.contains(*name));
+            off.flat_map(|(_, service)| &service.volumes).filter_map(key).collect()
+        }
+        // Those services have errors of their own, so any volume may be theirs.
+        None => {
+            let declared = loaded.tree.iter().filter_map(|tree| tree.get("volumes")?.as_map()).flatten();
+            declared.map(|(key, _)| key.to_string()).collect()
+        }
+    };
+    Ok(Some(Inactive { services, volumes }))
+}
