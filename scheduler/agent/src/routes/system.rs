@@ -181,7 +181,8 @@ pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json
             // Saves the record, unless the container is gone already.
             let _ = local::change_task(&shared, &id, |_| {}).await;
             let mut version = shared.version.subscribe();
-            while shared.lock().observed.tasks.get(&id).is_some_and(|t| t.container.is_some()) {
+            // The record outlives the container for a moment, and holds its image and its volumes.
+            while shared.lock().locals.contains_key(&id) {
                 if version.changed().await.is_err() {
                     break;
                 }
