@@ -50,7 +50,7 @@ impl Data {
             tracing::warn!(stack, error, "a scheduled snapshot has failed");
         }
         // The stack may have got another repository meanwhile.
-        let is_same = self.read(|state| state.stacks.get(stack).is_some_and(|it| it.data.policy == settings.policy));
+        let is_same = self.read(|state| state.stacks.get(stack).is_none_or(|it| it.data.policy == settings.policy));
         let (repository, error) = if is_same { (repository, error) } else { (None, None) };
         self.propose(DataCommand::Scheduled { stack: stack.to_owned(), at, repository, error }).await.map(drop)
     }

@@ -136,6 +136,11 @@ impl State {
                 (record.failures, record.failed_at) =
                     if error.is_some() { (record.failures.saturating_add(1), moment.now_ms) } else { (0, 0) };
             }
+        } else if self.follows(rules::LATE_RUNS)
+            && error.is_none()
+            && let Some(paused) = self.paused_schedules.get_mut(stack)
+        {
+            paused.until = paused.until.max(at);
         }
         if let Some(error) = error {
             self.event(moment, "snapshot", "fail", stack, stack, stack, &[("reason", error.clone())]);

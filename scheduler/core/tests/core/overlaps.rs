@@ -291,6 +291,12 @@ fn overlapping_commands_end_and_leave_a_stack_that_up_repairs() {
 }
 
 #[test]
+fn few_overlapping_commands_end() {
+    let sequences = (0..5).map(draw);
+    report(sequences.filter_map(|steps| finding(&steps).map(|found| shrink(steps, found))));
+}
+
+#[test]
 fn former_overlaps_stay_repaired() {
     let play = |line: &str| Some((line.to_owned(), finding(&Vec::from_iter(line.split("; ").map(str::to_owned)))?));
     report(include_str!("overlaps/findings.txt").lines().filter_map(play));

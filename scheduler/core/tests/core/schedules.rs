@@ -37,6 +37,23 @@ fn schedule_keeps_its_clock_through_down_and_up() {
     assert_eq!(clock_after_restart(26, false, "24h"), (0, false), "entries of 0.2.0 replay as before");
 }
 
+#[test]
+fn run_that_succeeds_after_a_down_is_not_repeated_by_the_next_up() {
+    let stack = "x-snapshots: {schedule: 24h}\nservices: {db: {image: db}}";
+    for (rules, error, clock) in [(28, None, 7), (28, Some("full".to_owned()), 0), (27, None, 0)] {
+        let mut fleet = Fleet::with_rules(1, rules);
+        up(&mut fleet, stack);
+        let down = Down { stack: "web".to_owned(), ..Down::default() };
+        let run = DataCommand::Scheduled { stack: "web".to_owned(), at: 7, repository: None, error };
+        for command in [Command::RemoveStack(down), Command::Data(run)] {
+            fleet.apply(command).result.expect("it is accepted");
+            fleet.settle();
+        }
+        up(&mut fleet, stack);
+        assert_eq!(fleet.state.stacks["web"].data.scheduled_until, clock);
+    }
+}
+
 const MINUTE_MS: u64 = 60_000;
 
 /// A stack with an hourly backup, and these mounts.
