@@ -23,7 +23,7 @@ use crate::output::Output;
 use crate::process::Identity;
 use crate::terminal::Terminal;
 use crate::traces::{Traces, tree};
-use crate::wait::{WAIT_TIMEOUT, eventually, until};
+use crate::wait::{WAIT_TIMEOUT, eventually, note_long_wait, until};
 
 /// The run directory; /run is the machine's own.
 pub const RUN: &str = "/run/orch";
@@ -48,6 +48,7 @@ pub struct Host {
     program: Mutex<Option<PathBuf>>,
     /// Offset of orch's clock in seconds, from the next start of the agent on.
     pub clock_offset_seconds: AtomicI64,
+    has_default_timers: bool,
     /// How long cleanup may take after the command that triggers it: the kernel deletes networks asynchronously.
     pub cleanup_timeout: Duration,
 }
@@ -100,6 +101,7 @@ impl Host {
             before,
             program,
             clock_offset_seconds: AtomicI64::new(0),
+            has_default_timers: false,
             cleanup_timeout: CLEANUP_TIMEOUT,
         }
     }
@@ -114,6 +116,15 @@ impl Host {
         let host = Self::new();
         host.load("busybox");
         host
+    }
+
+    /// Restarts the agent without `ORCH_SHORT_TIMERS`, for the scenario of a default.
+    #[must_use]
+    pub fn with_default_timers(mut self) -> Self {
+        self.has_default_timers = true;
+        self.stop_agent();
+        self.start_agent();
+        self
     }
 
     /// Loads an image of the examples.
@@ -192,6 +203,9 @@ impl Host {
         command.env("ORCH_DATA_DIR", self.data()).env("ORCH_RUN_DIR", RUN).env("ORCH_INSTANCE", &self.instance);
         command.env("ORCH_REGISTRIES", self.temporary.path().join(REGISTRIES_FILE));
         self.kind.prepare(command);
+        if !self.has_default_timers {
+            command.env("ORCH_SHORT_TIMERS", "1");
+        }
         match self.clock_offset_seconds.load(Ordering::Relaxed) {
             0 => {}
             off => drop(command.env("ORCH_CLOCK_OFFSET", off.to_string())),
@@ -650,6 +664,7 @@ impl Running<'_> {
                 }
             }
         };
+        note_long_wait(&self.command, began);
         // An agent that the command started must hold none of its pipes, so both close when the command exits.
         eventually(CLEANUP_TIMEOUT, &format!("the pipes of `{}` close when it exits", self.command), || {
             let over = self.stdout.reader.is_finished() && self.stderr.reader.is_finished();

@@ -19,6 +19,9 @@ const LOAD_INTERVAL: Duration = Duration::from_millis(10);
 /// The keys of a service that answers on port 80 with its requests. Needs [`Host::echo_stack`] and the image `web`.
 pub const ECHO: &str = "image: orch-examples/web, init: true, user: root, healthcheck: {disable: true}, expose: [80], configs: [echo], entrypoint: [python3, /echo]";
 
+/// Lets a rollback to this version of a service end without the default `monitor`.
+pub const QUICK_ROLLBACK: &str = "deploy: {rollback_config: {monitor: 200ms}}";
+
 /// The route `shop.test` without TLS.
 pub const PLAIN: &str = "x-ingress: {host: shop.test, tls: none}";
 

@@ -42,9 +42,10 @@ impl Servers {
             );
         }
         let (laptop, servers) = hosts.split_last().expect("there is a laptop");
+        // This cipher is the fastest, and a debug build of orch is large.
         laptop.write(
             ".ssh/config",
-            "BatchMode yes\nStrictHostKeyChecking accept-new\nGlobalKnownHostsFile none\nLogLevel ERROR\n",
+            "BatchMode yes\nStrictHostKeyChecking accept-new\nGlobalKnownHostsFile none\nLogLevel ERROR\nCiphers aes128-gcm@openssh.com\n",
         );
         let key = laptop.folder().join(".ssh/id_ed25519");
         laptop.sh(Place::Host, &format!("ssh-keygen -q -t ed25519 -N '' -f {}", key.display()));

@@ -21,7 +21,10 @@ pub fn eventually<T, E: Display>(timeout: Duration, what: &str, mut condition: i
     let began = Instant::now();
     loop {
         match condition() {
-            Ok(value) => return value,
+            Ok(value) => {
+                note_long_wait(what, began);
+                return value;
+            }
             Err(seen) if began.elapsed() >= timeout => panic!("{what}: not within {timeout:?}; last seen: {seen}"),
             Err(_) => std::thread::sleep((began.elapsed() / POLL_PAUSE_DIVISOR).clamp(MIN_POLL_PAUSE, MAX_POLL_PAUSE)),
         }
@@ -35,6 +38,16 @@ pub fn eventually<T, E: Display>(timeout: Duration, what: &str, mut condition: i
 #[track_caller]
 pub fn until(timeout: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     eventually(timeout, what, || if condition() { Ok(()) } else { Err("it does not hold") });
+}
+
+/// A longer wait is probably one for a timer of the product.
+const LONG_WAIT: Duration = Duration::from_secs(3);
+
+/// Shows readers of `--no-capture` where a scenario spends its time.
+pub(crate) fn note_long_wait(what: &str, begun: Instant) {
+    if begun.elapsed() >= LONG_WAIT {
+        print_duration(&format!("waited for `{what}`"), begun);
+    }
 }
 
 /// Prints how long something took since `begun`, for readers of `--no-capture`. Tests assert no durations.

@@ -28,7 +28,7 @@ const HANDOVER_TIME: Duration = Duration::from_millis(200);
 
 /// Variables that an auto-started agent inherits. All others belong to the user and may hold secrets of stack files, which anyone who can
 /// read the environment of the agent's process would see as long as it runs.
-const INHERITED_VARIABLES: [&str; 24] = [
+const INHERITED_VARIABLES: [&str; 25] = [
     "PATH",
     "LANG",
     "LC_ALL",
@@ -38,6 +38,7 @@ const INHERITED_VARIABLES: [&str; 24] = [
     "ORCH_LOG_DRIVER",
     "ORCH_LOG_OPTIONS",
     "ORCH_CLOCK_OFFSET",
+    "ORCH_SHORT_TIMERS",
     "ORCH_DEFAULT_PIDS_LIMIT",
     "ORCH_ADDRESS_POOLS",
     "ORCH_BUILD_CONTEXT_LIMIT",

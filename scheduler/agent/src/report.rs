@@ -83,7 +83,7 @@ pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<Node
             Some(())
         };
         tokio::select! {
-            () = tokio::time::sleep(FACTS_POLL_INTERVAL) => {}
+            () = tokio::time::sleep(orch_api::clock::shortened(FACTS_POLL_INTERVAL)) => {}
             Some(()) = enters_cluster, if !was_in_cluster => was_in_cluster = true,
         }
         let mut now = observe();

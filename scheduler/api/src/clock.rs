@@ -28,3 +28,13 @@ pub fn since_epoch() -> Duration {
 pub fn now_ms() -> u64 {
     u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX)
 }
+
+/// Set by scenarios, which would otherwise spend most of their time in [`shortened`] pauses.
+pub const SHORT_TIMERS: &str = "ORCH_SHORT_TIMERS";
+
+/// The pause, or a fifth of it with [`SHORT_TIMERS`]. Not for the state machine, whose replicas must agree, nor
+/// for the detection of failures, which would raise false alarms on a busy host.
+pub fn shortened(pause: Duration) -> Duration {
+    static IS_SHORT: OnceLock<bool> = OnceLock::new();
+    if *IS_SHORT.get_or_init(|| std::env::var_os(SHORT_TIMERS).is_some()) { pause / 5 } else { pause }
+}

@@ -3,7 +3,9 @@
 //! Only the waiting times are kept here. A new leader begins them again, which delays a message and never loses one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use orch_api::clock::shortened;
 use orch_core::{Notification, NotificationCommand, Problem, ProblemKind};
 
 /// How long a problem must last for a message, milliseconds: the restart of an agent takes less.
@@ -46,8 +48,12 @@ impl Watch {
         self.gone_since =
             gone.map(|(key, _)| (key.clone(), self.gone_since.get(key).copied().unwrap_or(now))).collect();
         let count = |key: &String| self.ends.get(key).map_or(0, |(_, count)| *count);
-        let delay = |key: &String| END_DELAYS_MS[count(key).min(END_DELAYS_MS.len() - 1)];
-        let over = self.gone_since.iter().filter(|(key, since)| since.saturating_add(delay(key)) <= now);
+        let delay =
+            |key: &String| shortened(Duration::from_millis(END_DELAYS_MS[count(key).min(END_DELAYS_MS.len() - 1)]));
+        let over = self
+            .gone_since
+            .iter()
+            .filter(|(key, since)| Duration::from_millis(now.saturating_sub(**since)) >= delay(key));
         let ended: Vec<String> = over.map(|(key, _)| key.clone()).collect();
         for key in &ended {
             let (at, count) = self.ends.entry(key.clone()).or_default();

@@ -277,7 +277,7 @@ impl Data {
         };
         if !watched.is_empty() {
             job.begin("watching the services that have no health check");
-            self.control().wait_until(WATCH_TIME, |state| crashed(state).is_some()).await;
+            self.control().wait_until(orch_api::clock::shortened(WATCH_TIME), |state| crashed(state).is_some()).await;
         }
         self.read(crashed).map_or(Ok(()), Err)
     }

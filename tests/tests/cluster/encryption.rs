@@ -20,7 +20,7 @@ services:
     command: [sh, -c, 'cd /tmp; echo readable-page >index.html; yes readable-page | head -c 100000 >big; exec httpd -f']
     x-ready: tcp
     ports: ['8080:80']
-    deploy: {mode: global, placement: {constraints: [node.hostname != host1]}}
+    deploy: {mode: global, update_config: {monitor: 200ms}, placement: {constraints: [node.hostname != host1]}}
   caller: {image: busybox, init: true, command: sleep infinity, deploy: {placement: {constraints: [node.hostname == host1]}}}
 ";
 

@@ -355,7 +355,7 @@ fn worker_keeps_the_only_copy_of_an_image_that_a_rollback_or_a_stopped_service_n
         let service = |image: &str, replicas: u32| {
             format!(
                 "{{image: {image}, command: [sleep, infinity], init: true, \
-                 deploy: {{replicas: {replicas}, placement: {{constraints: [node.role == worker]}}}}}}"
+                 deploy: {{replicas: {replicas}, update_config: {{monitor: 200ms}}, placement: {{constraints: [node.role == worker]}}}}}}"
             )
         };
         manager.stack(&format!("services:\n  a: {}\n  b: {}\n", service(image, 1), service("later", 0)));

@@ -233,7 +233,7 @@ fn bound_client_releases_its_stack_and_keeps_what_an_admin_has_granted() {
 #[test]
 fn port_forward_reaches_an_unpublished_port_on_a_worker() {
     let team = Team::new();
-    let server = "command: 'nc -ll -p 7 -e sh -c \"wc -c\"', deploy: {placement: {constraints: [node.role==worker]}}";
+    let server = "command: 'nc -ll -p 7 -e sh -c \"wc -c\"', deploy: {placement: {constraints: [node.role==worker]}, update_config: {monitor: 200ms}}";
     team.write(
         "stack.yaml",
         &format!("name: shop\nservices: {{web: {{image: busybox, init: true, x-ready: tcp, {server}}}}}\n"),

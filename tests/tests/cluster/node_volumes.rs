@@ -17,7 +17,7 @@ services:
     init: true
     command: [sleep, infinity]
     volumes: ['d:/data']
-    deploy: {placement: {constraints: ['node.labels.data == yes']}}
+    deploy: {placement: {constraints: ['node.labels.data == yes']}, update_config: {monitor: 200ms}}
 volumes: {d: {}}
 ";
 

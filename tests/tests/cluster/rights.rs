@@ -20,7 +20,7 @@ const LAPTOP: usize = 3;
 const BLOG: &str = "
 name: blog
 services:
-  db: {image: busybox, command: [sleep, infinity], init: true, privileged: true, volumes: ['data:/data']}
+  db: {image: busybox, command: [sleep, infinity], init: true, privileged: true, volumes: ['data:/data'], deploy: {update_config: {monitor: 200ms}}}
 volumes: {data: {}}
 ";
 
@@ -32,7 +32,7 @@ fn shop(settings: &str) -> String {
     )
 }
 
-const VOLUME: &str = "volumes: ['data:/data']";
+const VOLUME: &str = "volumes: ['data:/data'], deploy: {update_config: {monitor: 200ms}}";
 
 fn cluster() -> Hosts {
     let hosts = Hosts::new(3);
@@ -264,7 +264,8 @@ fn role_read_learns_nothing_about_the_content_of_a_secret() {
     let hosts = cluster();
     let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
     let (rita, _) = client(&hosts, "rita", &["--role", "read"]);
-    let file = shop("secrets: [word]") + "secrets: {word: {file: word.txt}}\n";
+    let file =
+        shop("secrets: [word], deploy: {update_config: {monitor: 200ms}}") + "secrets: {word: {file: word.txt}}\n";
     let seen = |word: &str| {
         admin.stack(&file);
         admin.write("word.txt", word);

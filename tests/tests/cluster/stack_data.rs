@@ -23,7 +23,7 @@ services:
     init: true
     volumes: ['first:/data']
     command: [sh, -c, '${IDLE:+exec sleep infinity;} until nc second 7 </dev/null; do sleep 0.1; done; i=0; while :; do i=$$((i+1)); echo $$i >>/data/log; echo $$i; usleep 500; done | nc second 7']
-    deploy: {placement: {constraints: [node.hostname != host3]}}
+    deploy: {placement: {constraints: [node.hostname != host3]}, update_config: {monitor: 200ms}}
 volumes: {first: {}, second: {}}
 "#;
 
@@ -35,7 +35,7 @@ services:
     init: true
     command: [sleep, '7654322']
     volumes: ['data:/data']
-    deploy: {x-stop-after-disconnect: 5s, placement: {constraints: [node.hostname != host1]}}
+    deploy: {x-stop-after-disconnect: 5s, placement: {constraints: [node.hostname != host1]}, update_config: {monitor: 200ms}}
 volumes: {data: {x-replicate: {every: 2s, max_loss: '${LOSS:-5m}'}}}
 ";
 

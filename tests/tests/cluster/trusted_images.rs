@@ -223,7 +223,7 @@ fn cluster_waits_for_the_signature_of_a_new_image_and_workers_check_too() {
     let _registries = [host, worker].map(Registry::open);
     [host, worker].iter().for_each(|it| publish(it, "1", "one"));
     host.stack(&format!(
-        "services: {{web: {{{WEB}, x-auto-update: 1s, deploy: {{replicas: 2, update_config: {{monitor: 1s}}}}}}}}"
+        "services: {{web: {{{WEB}, x-auto-update: 1s, deploy: {{replicas: 2, update_config: {{monitor: 1s}}, rollback_config: {{monitor: 200ms}}}}}}}}"
     ));
     host.up();
     cosign(host, "generate-key-pair");

@@ -672,7 +672,7 @@ volumes: {{inner: {{driver_opts: {{type: none, o: bind, device: {}/photos/inner}
 fn verify_fails_on_a_crash_after_the_start_and_on_a_damaged_newest_backup() {
     let app = "  app: {image: busybox, init: true, volumes: ['./photos:/data'],
     command: [sh, -c, 'test -e /data/bad || exec sleep infinity; sleep 2; exit 1']}";
-    let host = host_with_gallery("", app);
+    let host = host_with_gallery("", app).with_default_timers();
     host.up();
     back_up(&host, "good");
     host.bash("ls repo/data/*/* >packs; head -c 100000 /dev/urandom >photos/bad").run().ok();

@@ -149,7 +149,7 @@ fn docker_prunes_keep_recent_build_cache_and_the_image_of_a_rollback() {
     docker(&["builder", "prune", "-f", "--keep-storage", "10GB"]).fails();
     assert_eq!(built("first"), first, "the build cache was emptied");
 
-    host.stack("name: s\nservices: {app: {image: built, init: true, command: [sleep, infinity]}}");
+    host.stack("name: s\nservices: {app: {image: built, init: true, command: [sleep, infinity], deploy: {rollback_config: {monitor: 200ms}}}}");
     host.up();
     built("second");
     host.up();

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use nix::sys::signal::Signal;
 use orch_tests::host::{Host, RUN};
-use orch_tests::ingress::{Connection, ECHO, PLAIN, connect, deploy, get, has, host};
+use orch_tests::ingress::{Connection, ECHO, PLAIN, QUICK_ROLLBACK, connect, deploy, get, has, host};
 use orch_tests::machine::{ADDRESS, NEIGHBOUR, Place};
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
@@ -78,7 +78,7 @@ fn guards_hold_for_every_spelling_and_believe_only_trusted_proxies() {
     let host = host();
     host.invoke(&["secret", "create", "users", "-"]).stdin("ann:one\r\n").run().ok();
     host.echo_stack(&format!(
-        "  web: {{{ECHO}, x-ingress: [{{host: shop.test, tls: none}}, {{host: shop.test, tls: none, path: /admin, allow: [10.0.0.0/8]}},
+        "  web: {{{ECHO}, {QUICK_ROLLBACK}, x-ingress: [{{host: shop.test, tls: none}}, {{host: shop.test, tls: none, path: /admin, allow: [10.0.0.0/8]}},
     {{host: shop.test, tls: none, path: /staff, basic_auth: users}}, {{host: shop.test, tls: none, path: /staff/open}}, app.localhost]}}
 secrets: {{users: {{external: true}}}}"
     ));
@@ -203,7 +203,9 @@ fn proxy_outlives_the_agent_and_hands_over_to_the_next_program() {
 fn route_belongs_to_one_stack_and_a_copy_gets_its_own() {
     let host = host();
     let taken = host.inside(Place::Host, || TcpListener::bind("0.0.0.0:80")).expect("the port is free");
-    host.echo_stack(&format!("  web: {{{ECHO}, environment: ['WHO=${{ORCH_COPY:-original}}'], {PLAIN}}}"));
+    host.echo_stack(&format!(
+        "  web: {{{ECHO}, {QUICK_ROLLBACK}, environment: ['WHO=${{ORCH_COPY:-original}}'], {PLAIN}}}"
+    ));
     host.orch(&["up", "-d", "--wait"]).fails().says(&["port 80/tcp is in use"]);
     drop(taken);
     until(WAIT_TIMEOUT, "it takes the port", || get(&host, "http://shop.test/").contains("who=original"));
@@ -217,7 +219,7 @@ fn route_belongs_to_one_stack_and_a_copy_gets_its_own() {
     host.orch(&["-p", "second", "up", "-d"]).fails().says(&["443/tcp is needed by the ingress"]);
 
     deploy(&host, "x-ingress: {host: new.test, tls: none}");
-    host.echo_stack(&format!("  web: {{{ECHO}, environment: [WHO=second], {PLAIN}}}"));
+    host.echo_stack(&format!("  web: {{{ECHO}, {QUICK_ROLLBACK}, environment: [WHO=second], {PLAIN}}}"));
     host.orch(&["-p", "second", "up", "-d", "--wait"]).ok();
     host.orch(&["service", "rollback", "shop_web"]).ok();
     assert_eq!(host.orch(&["ingress", "ls", "-q"]).ok().stdout.matches("//shop.test/").count(), 1);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use orch_tests::ingress::{ECHO, deploy, get, has, host};
+use orch_tests::ingress::{ECHO, QUICK_ROLLBACK, deploy, get, has, host};
 use orch_tests::machine::{ADDRESS, Place};
 
 #[test]
@@ -106,21 +106,25 @@ fn way_back_keeps_the_login_service_and_opens_no_path_below_it() {
     let (open, guarded) =
         ("{host: shop.test, tls: none, path: /api}", "{host: shop.test, tls: none, forward_auth: login/decide}");
     let statuses = || ["", "-b session=ann"].map(|it| get(&host, &format!("-o /dev/null {it} http://shop.test/api/a")));
-    up(&format!("  web: {{{ECHO}, x-ingress: {{host: shop.test, tls: none}}}}"));
+    up(&format!("  web: {{{ECHO}, {QUICK_ROLLBACK}, x-ingress: {{host: shop.test, tls: none}}}}"));
     host.orch(&["snapshot", "create", "open"]).ok();
-    up(&format!("  login: {{{ECHO}}}\n  web: {{{ECHO}, environment: [V=2], x-ingress: [{guarded}, {open}]}}"));
-    up(&format!("  login: {{{ECHO}}}\n  web: {{{ECHO}, environment: [V=3], x-ingress: {guarded}}}"));
+    up(&format!(
+        "  login: {{{ECHO}}}\n  web: {{{ECHO}, {QUICK_ROLLBACK}, environment: [V=2], x-ingress: [{guarded}, {open}]}}"
+    ));
+    up(&format!("  login: {{{ECHO}}}\n  web: {{{ECHO}, {QUICK_ROLLBACK}, environment: [V=3], x-ingress: {guarded}}}"));
     for command in [&["service", "rollback", "shop_web"][..], &["rollback", "1"], &["snapshot", "restore", "open"]] {
         host.orch(command).ok().says(&["warning: service web"]);
         assert_eq!(statuses(), ["302", "200"], "{command:?}");
     }
-    up(&format!("  login: {{{ECHO}}}\n  web: {{{ECHO}, x-ingress: [{guarded}, {open}]}}"));
+    up(&format!("  login: {{{ECHO}}}\n  web: {{{ECHO}, {QUICK_ROLLBACK}, x-ingress: [{guarded}, {open}]}}"));
     host.echo_stack(&format!(
-        "  login: {{{ECHO}}}\n  web: {{{ECHO}, command: broken, working_dir: /etc/passwd, x-ingress: {guarded}}}"
+        "  login: {{{ECHO}}}\n  web: {{{ECHO}, {QUICK_ROLLBACK}, command: broken, working_dir: /etc/passwd, x-ingress: {guarded}}}"
     ));
     host.orch(&["up", "--wait", "--rollback"]).fails();
     assert_eq!(statuses(), ["200", "200"], "a failed release has closed nothing");
-    host.echo_stack(&format!("  login: {{{ECHO}, network_mode: host}}\n  web: {{{ECHO}, x-ingress: {guarded}}}"));
+    host.echo_stack(&format!(
+        "  login: {{{ECHO}, network_mode: host}}\n  web: {{{ECHO}, {QUICK_ROLLBACK}, x-ingress: {guarded}}}"
+    ));
     host.orch(&["up", "-d"]).fails().says(&["`forward_auth` needs a port that the ingress does not use"]);
 }
 

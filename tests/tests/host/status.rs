@@ -171,6 +171,7 @@ fn failed_job_is_a_problem_until_a_run_succeeds() {
 #[test]
 fn nearly_full_disk_has_its_message() {
     let (host, receiver) = watched_host();
+    let host = host.with_default_timers();
     host.move_to_small_disk();
     let data = host.data().display().to_string();
     host.sh(
@@ -181,6 +182,7 @@ fn nearly_full_disk_has_its_message() {
     receiver.gets("begin", "disk-low");
     host.sh(Place::Host, &format!("rm {data}/filler"));
     until(WAIT_TIMEOUT, "the problem is over", || host.orch(&["status"]).code == 0);
+    receiver.gets("end", "disk-low");
 }
 
 #[test]
