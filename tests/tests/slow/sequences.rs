@@ -38,18 +38,30 @@ fn in_parallel<T: Send>(job: impl Fn(u64) -> Option<T> + Sync) -> Vec<T> {
     results.into_inner().expect("no thread panics while it holds the lock")
 }
 
-#[test]
-fn former_findings_stay_repaired() {
+/// The recorded sequences in parts, so that a failure and its second attempt play only a few.
+mod former_findings_stay_repaired {
+    macro_rules! parts {
+        ($($name:ident)*) => {
+            const PARTS: &[&str] = &[$(stringify!($name)),*];
+            $(#[test]
+            fn $name() {
+                let part = PARTS.iter().position(|name| *name == stringify!($name)).expect("it is in the list");
+                super::play_recorded(part, PARTS.len());
+            })*
+        };
+    }
+    parts!(part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8 part_9 part_10 part_11 part_12);
+}
+
+fn play_recorded(part: usize, parts: usize) {
     let path =
         setting("ORCH_TESTS_SEQUENCES").unwrap_or_else(|| repository().join("tests/tests/slow/sequences/findings.txt"));
-    let text = std::fs::read_to_string::<std::path::PathBuf>(path).unwrap();
-    let recorded: Vec<&str> = text.split("\n\n").collect();
-    let failures = in_parallel(|number| {
-        let text = recorded.get(usize::try_from(number).unwrap())?;
-        let sequence: Sequence = text.parse().unwrap();
-        Some(describe(text.lines().next().unwrap(), &sequence, &play(&sequence)))
-    });
-    let failures: String = failures.into_iter().flatten().collect();
+    let text = std::fs::read_to_string::<std::path::PathBuf>(path).expect("the file can be read");
+    let mut failures = String::new();
+    for text in text.split("\n\n").skip(part).step_by(parts) {
+        let sequence: Sequence = text.parse().expect("a sequence");
+        failures.extend(describe(text.lines().next().unwrap_or_default(), &sequence, &play(&sequence)));
+    }
     assert!(failures.is_empty(), "{failures}");
 }
 
