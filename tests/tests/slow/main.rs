@@ -1,4 +1,4 @@
-//! Scenarios that take long: random faults, large images, schedules, upgrades, virtual machines. `tests/quick` leaves them out.
+//! Scenarios that take long: random faults, large images, schedules, upgrades, virtual machines. `tests/long` runs them.
 
 mod consistency;
 mod crash;
