@@ -11,6 +11,9 @@ use std::sync::Arc;
 use crate::record::boot_id;
 use crate::storage_kind::StorageKind;
 
+/// The largest size of a block.
+const SPARE_BYTES: u64 = 64 << 10;
+
 /// An operation that a [`Watch`] observes.
 #[derive(Debug, Clone, Copy)]
 #[allow(dead_code, reason = "the paths are for a watching test, which reads those it needs")]
@@ -163,17 +166,27 @@ impl Disk {
         self.sync_dir(path.parent().unwrap_or(Path::new("/")))
     }
 
-    /// [`Self::replace`] without a new block or inode, if `spare` is at least as long as the content. `spare` gets the former content.
+    /// [`Self::replace`] on a full disk, by the blocks of `spare`, which must be at least as long as the content, and loses its own.
     pub(crate) fn replace_by_spare(&self, path: &Path, spare: &Path, bytes: &[u8]) -> io::Result<()> {
         if fs::metadata(spare)?.len() < bytes.len() as u64 {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.overwrite(spare, bytes)?;
-        self.sync_file(spare)?;
+        if self.overwrite(spare, bytes).and_then(|()| self.sync_file(spare)).is_err() {
+            // A file system such as btrfs never writes in place. It gives the blocks of a removed file back at its next commit.
+            self.remove_file(spare)?;
+            self.sync_all(path)?;
+            return self.replace(path, bytes);
+        }
         // Not every file system can exchange files.
         let exchange = || crate::rename::exchange(spare, path).or_else(|_| fs::rename(spare, path));
         self.act(Act::Rename(spare, path), exchange)?;
         self.sync_dir(path.parent().unwrap_or(Path::new("/")))
+    }
+
+    /// Gives a file blocks for [`Self::replace_by_spare`]: btrfs keeps a small one among its metadata, where its removal frees none.
+    pub(crate) fn keep_blocks(&self, path: &Path) -> io::Result<()> {
+        let file = File::options().write(true).open(path)?;
+        Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, SPARE_BYTES)?)
     }
 
     /// Changes an existing file in place. A power cut may leave parts of both contents.

@@ -219,6 +219,7 @@ impl Refs {
         }
         // The list is saved; the copy is best effort. It keeps its blocks, which another program could take on a full disk.
         disk.overwrite(&copy, &bytes).or_else(|_| disk.write(&copy, &bytes)).ok();
+        disk.keep_blocks(&copy).ok();
         Ok(())
     }
 

@@ -5,6 +5,7 @@ mod crash;
 mod database;
 mod downgrade;
 mod faults;
+mod full_disk;
 mod histories;
 mod interrupted_snapshots;
 mod public;
