@@ -4,7 +4,7 @@
 
 use orch_cluster_backup::summary::{Reservation, Summary, VolumeSummary};
 use orch_core::State;
-use orch_core::snapshot::{decode_snapshot, encode_snapshot};
+use orch_core::encoding::{decode_snapshot, encode_snapshot};
 
 /// The beginning of the first line; the number of the version follows.
 const TITLE: &str = "orch backup ";

@@ -39,7 +39,7 @@ use crate::log::Recovered;
 pub use audit::Contradiction;
 pub use job::{Job, Records, Space, Write};
 pub use leadership::{Leadership, Standing};
-pub use orch_core::snapshot::{Unreadable, decode_snapshot, encode_snapshot};
+pub use orch_core::encoding::{Unreadable, decode_snapshot, encode_snapshot};
 pub use record::{FIRST_ID, Identity, encode_command, identity_of, identity_record};
 pub use transfer::PIECE_BYTES;
 pub use votes::VOTER_TIMEOUT_TICKS;

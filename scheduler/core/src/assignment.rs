@@ -14,11 +14,12 @@ use orch_spec::task::DesiredTask;
 use self::names::StackNames;
 use self::networks::Networks;
 use self::task::{ServiceInputs, StackInputs, TaskInputs};
+use crate::network::tables::{Rows, Tables};
+use crate::network::{endpoint, ingress};
 use crate::operation::Changes;
 use crate::settle::is_leaving;
 use crate::state::{Network, State, TaskIndex, Volume};
-use crate::tables::{Rows, Tables};
-use crate::{endpoint, ingress, restart};
+use crate::task::restart;
 
 /// The assignments of all nodes. A change in one stack costs nothing in the others, and only tasks whose inputs differ are derived again.
 #[derive(Debug, Clone, Default)]

@@ -1,6 +1,7 @@
 //! Why a command is refused. A refused command changes nothing.
 
 mod data;
+pub(crate) mod node_property;
 mod protection;
 mod release;
 mod unmet;
@@ -14,8 +15,8 @@ use std::net::IpAddr;
 use orch_spec::id::NetworkName;
 use orch_spec::request::SelectionFault;
 
+use crate::error::node_property::node_property;
 use crate::state::{MemberRefusal, SecurityFault};
-use crate::suggest::node_property;
 
 /// An error's stable code for programs, and a hint for users.
 pub trait Hint {

@@ -18,83 +18,43 @@
 //! is also absent: the agent does it, so that it works without a manager, and only the task statuses arrive here.
 #![forbid(unsafe_code)]
 
-mod address;
-mod admit;
-mod apply;
 mod assignment;
-mod auto_update;
-mod availability;
-mod checksum;
-mod command;
-mod crash;
-mod definition;
-mod dependency;
-pub mod drain;
-mod encryption;
-mod endpoint;
 mod error;
-mod faulty;
-mod file_object;
-mod gate;
-mod holders;
-mod identity;
-mod ingress;
-mod initiator;
-mod job;
-mod job_run;
-pub mod lease;
-mod mtu;
+mod guards;
+mod log;
+mod network;
 mod node;
-mod notification;
-mod one_shot;
 mod operation;
-mod place;
 pub mod plan;
-mod policy;
-mod pre_start;
-mod pre_update;
 mod problem;
-mod prospect;
-pub mod rebalance;
 mod release;
-mod relocate;
-mod report;
-mod restart;
-mod rights;
-mod rollout;
+mod request;
 pub mod rules;
 mod settle;
-pub mod snapshot;
 pub mod stack_data;
-mod start_run;
 mod state;
-mod suggest;
-mod tables;
-mod tracking;
-mod trust;
-mod version;
+mod task;
 mod volume;
-mod volume_data;
-pub mod volume_move;
 
-pub use address::Pool;
 pub use assignment::Assignments;
-pub use checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
-pub use command::{
+pub use error::ProtectionFault;
+pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, ReleaseFault, SpecFault, Unmet, VolumeFault};
+pub use guards::trust::TrustCommand;
+pub use log::checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
+pub use log::command::{
     Act, Action, ApplyStack, AttachTask, ChangeObject, Command, DetachTask, Down, Entry, LabelObject, MoveTask,
     NewNetwork, NewObject, NewVolume, Outcome, PlaceVolume, PutService, Report, ReserveAddress, RunOneOff, Scale,
     SetTaskDesired, StartRun, UpOptions, UpdateNode, UpdateService, VolumeStep,
 };
-pub use command::{DataCommand, Naming, RestoreStack, RestoreTarget};
-pub use endpoint::DRAIN_GRACE_MS;
-pub use error::ProtectionFault;
-pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, ReleaseFault, SpecFault, Unmet, VolumeFault};
-pub use ingress::ServedRoute;
+pub use log::command::{DataCommand, Naming, RestoreStack, RestoreTarget};
+pub use log::encoding;
+pub use network::endpoint::DRAIN_GRACE_MS;
+pub use network::ingress::ServedRoute;
+pub use node::{drain, rebalance};
 pub use operation::{Answer, Changes, Plan, Targets};
-pub use place::{Explanation, Obstacle};
 pub use problem::Now;
-pub use prospect::{Awaited, Cause, Prospect};
 pub use release::Undo;
+pub use state::address::Pool;
 pub use state::security;
 pub use state::{
     AcmeAccount, ExternalAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate,
@@ -117,4 +77,7 @@ pub use state::{Crash, Message, Notification, NotificationCommand, NotificationS
 pub use state::{Encryption, EncryptionCommand, KeyStep};
 pub use state::{OpenRequest, Progress, Release, ReleaseOrigin, ReleaseResult, Releases, TrackedRequest, Wish};
 pub use state::{Problem, ProblemKind, Series, ServiceSettings, ServiceVersion};
-pub use trust::TrustCommand;
+pub use task::lease;
+pub use task::place::{Explanation, Obstacle};
+pub use task::prospect::{Awaited, Cause, Prospect};
+pub use volume::moves as volume_move;

@@ -1,19 +1,24 @@
 //! The life of nodes: joining, settings, health, removal; and the change from a single host to a cluster.
 
+pub mod drain;
+pub(crate) mod encryption;
+pub mod rebalance;
+pub(crate) mod report;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_assignment::NodeFacts;
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::role::Role;
 
-use crate::command::UpdateNode;
 use crate::error::{Missing, Refusal, Unmet};
-use crate::job;
+use crate::log::command::UpdateNode;
 use crate::operation::{Changes, Moment};
 use crate::rules;
 use crate::settle::Settling;
 use crate::state::SecurityCommand;
 use crate::state::{ClusterSettings, Network, NetworkPhase, NodeRole, NodeState, State, Timer};
+use crate::task::job;
 
 impl State {
     /// Records the facts reported by a node; the first report registers it.

@@ -11,6 +11,7 @@ mod auto_update;
 mod blocked_update;
 mod change;
 mod credentials;
+pub(crate) mod definition;
 mod desired;
 mod diff;
 mod down;
@@ -22,6 +23,7 @@ mod left_behind;
 mod misplaced;
 mod objects;
 mod order;
+pub(crate) mod policy;
 mod publish;
 mod put;
 mod replacement;
@@ -49,8 +51,8 @@ pub(crate) use replacement::{Relocation, can_overlap, plan_relocations, plan_slo
 pub(crate) use replicas::completes;
 pub(crate) use rollback::plan_rollback;
 
-use crate::command::ApplyStack;
 use crate::error::Refusal;
+use crate::log::command::ApplyStack;
 use crate::operation::Answer;
 pub use crate::operation::{Moment, Operation, OperationId, Plan, ResourceKind, Verb};
 use crate::state::State;

@@ -4,6 +4,7 @@
 //! the state and two clocks, and changes nothing.
 
 mod node;
+pub(crate) mod notification;
 mod release;
 mod service;
 

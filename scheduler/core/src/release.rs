@@ -6,6 +6,7 @@
 mod changes;
 mod series;
 mod snapshots;
+pub(crate) mod version;
 mod way_back;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::request::{Action, Effect, Goal, RequestResult};
 
 pub use self::way_back::Undo;
-use crate::command::{ApplyStack, Command, DataCommand, Entry, PutService, RestoreStack, RestoreTarget, UpOptions};
+use crate::log::command::{
+    ApplyStack, Command, DataCommand, Entry, PutService, RestoreStack, RestoreTarget, UpOptions,
+};
 use crate::operation::{Answer, Changes, Moment, Targets};
 use crate::rules;
 use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Service, Stack, State, Task, Timer};
@@ -163,7 +166,12 @@ impl State {
         for name in &changes.stacks {
             let is_named = occasion.is_attempt && answer.targets.as_ref().is_some_and(|it| it.stack == *name);
             if self.has_releases() && (is_named || self.stacks.get(name).is_some_and(|it| it.changed == self.index)) {
-                self.record_release(moment, name, &occasion, &crate::initiator::requester(entry).unwrap_or_default());
+                self.record_release(
+                    moment,
+                    name,
+                    &occasion,
+                    &crate::request::initiator::requester(entry).unwrap_or_default(),
+                );
             }
         }
         if let Some(write) = occasion.write

@@ -2,16 +2,21 @@
 //!
 //! Level-triggered: a mark says only what to check, and the state decides. A superfluous mark costs time, never correctness.
 
+pub(crate) mod job_run;
+pub(crate) mod pre_update;
+pub(crate) mod relocate;
+pub(crate) mod rollout;
+
 use std::collections::BTreeSet;
 
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::task::DesiredTask;
 
-use crate::endpoint::{Confirmations, DRAIN_GRACE_MS, drain_limit};
-use crate::gate::{self, Cache, Gate};
+use crate::network::endpoint::{Confirmations, DRAIN_GRACE_MS, drain_limit};
 use crate::operation::{Changes, Moment};
 use crate::state::{Draining, Network, NetworkPhase, NodeState, Service, State, Timer, holder_of, leave_network};
-use crate::{job, job_run, place, relocate, rollout};
+use crate::task::gate::{self, Cache, Gate};
+use crate::task::{job, place};
 
 /// One pass.
 pub(crate) struct Settling<'s> {

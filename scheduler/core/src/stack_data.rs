@@ -27,12 +27,12 @@ pub use replica::ReplicaGroup;
 pub use restore::RestorePlan;
 pub use status::BackupStatus;
 
-use crate::admit::{Origin, admit};
-use crate::command::{Command, DataCommand, Down, Naming};
 use crate::error::{DataFault, Missing, Refusal, SpecFault};
+use crate::guards::admit::{Origin, admit};
+use crate::guards::rights::Bound;
+use crate::log::command::{Command, DataCommand, Down, Naming};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan;
-use crate::rights::Bound;
 use crate::rules;
 use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPhase, Stack, StackSnapshot, State};
 

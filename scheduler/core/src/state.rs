@@ -1,5 +1,6 @@
 //! Everything that managers agree on.
 
+pub(crate) mod address;
 mod authority;
 mod auto_update;
 mod backup;
@@ -7,6 +8,7 @@ mod encryption;
 mod event;
 mod file_object;
 mod id_map;
+pub(crate) mod identity;
 mod ingress;
 mod initiator;
 mod job_run;

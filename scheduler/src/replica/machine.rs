@@ -1,7 +1,7 @@
 //! Applies committed entries to the state.
 
 use bytes::Bytes;
-use orch_core::snapshot::{Unreadable, check_rules};
+use orch_core::encoding::{Unreadable, check_rules};
 use orch_core::{Answer, Changes, Command, MemberChange, Members, Refusal, State};
 use orch_spec::task::TaskStatus;
 use raft::eraftpb::{Entry, EntryType};

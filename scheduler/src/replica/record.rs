@@ -1,6 +1,6 @@
 //! The encoding of raft's data in the log, and its recovery at start.
 
-use orch_core::snapshot::{Unreadable, check_known, decode_snapshot, unreadable};
+use orch_core::encoding::{Unreadable, check_known, decode_snapshot, unreadable};
 use orch_core::{Command, Entry as CoreEntry, MemberChange, Members, State};
 use raft::eraftpb::{ConfState, Entry, HardState};
 use serde::{Deserialize, Serialize};
@@ -232,8 +232,8 @@ fn replay(records: &[Record], index: u64, term: u64) -> Result<Replayed, Unreada
 
 #[cfg(test)]
 mod tests {
+    use orch_core::encoding::encode_snapshot;
     use orch_core::rules::NEWEST;
-    use orch_core::snapshot::encode_snapshot;
 
     use super::*;
     use crate::replica::{Job, Replica, Settings, Space};

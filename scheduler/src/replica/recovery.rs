@@ -1,7 +1,7 @@
 //! Rewrites the members of a control log, so that one manager can decide alone.
 
 use orch_api::quorum::LogPosition;
-use orch_core::snapshot::{Unreadable, encode_snapshot};
+use orch_core::encoding::{Unreadable, encode_snapshot};
 use orch_spec::id::NodeId;
 use raft::eraftpb::{Entry, HardState};
 

@@ -8,8 +8,8 @@ use orch_spec::id::NetworkName;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::task::TaskInputs;
+use crate::network::tables::Tables;
 use crate::state::Serving;
-use crate::tables::Tables;
 
 /// A name resolves to its addresses of the first rank that has any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

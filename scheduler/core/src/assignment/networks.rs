@@ -7,10 +7,10 @@ use orch_assignment::{NetworkAssignment, OverlayAssignment, Row};
 use orch_spec::id::{NetworkName, NodeId};
 use orch_spec::network_option;
 
-use crate::address::Pool;
-use crate::endpoint;
+use crate::network::endpoint;
+use crate::network::tables::{Rows, Tables};
+use crate::state::address::Pool;
 use crate::state::{Network, Reservation, State};
-use crate::tables::{Rows, Tables};
 
 /// See the module.
 #[derive(Debug, Clone, Default)]

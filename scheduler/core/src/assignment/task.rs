@@ -12,9 +12,11 @@ use orch_spec::id::NetworkName;
 use orch_spec::model::{EffectiveRestart, EndpointMode};
 use orch_spec::task::DesiredTask;
 
+use crate::network::endpoint;
+use crate::network::tables::Rows;
+use crate::rules;
 use crate::state::{Network, Revision, Service, Serving, Stack, State, Task};
-use crate::tables::Rows;
-use crate::{endpoint, pre_start, restart, rules};
+use crate::task::{pre_start, restart};
 
 /// A shared value, which a comparison reads only if the addresses differ.
 #[derive(Debug, Clone)]

@@ -10,14 +10,14 @@ use super::draft::Draft;
 use super::order::{order_stops, order_task};
 use super::replicas::{self, Cascade};
 use super::{Moment, OperationId, Planned, Verb, global, task};
-use crate::command::{Act, Action, SetTaskDesired};
-use crate::dependency::{self, needs};
 use crate::error::{Missing, Refusal, SpecFault, Unmet};
-use crate::job;
+use crate::log::command::{Act, Action, SetTaskDesired};
 use crate::operation::Targets;
-use crate::prospect::Prospect;
 use crate::rules;
 use crate::state::{State, Task};
+use crate::task::dependency::{self, needs};
+use crate::task::job;
+use crate::task::prospect::Prospect;
 
 pub(crate) fn plan(state: &State, request: &Act, moment: Moment) -> Result<Planned, Refusal> {
     plan_selected(state, request, request.services.is_empty() && request.tasks.is_empty(), moment)

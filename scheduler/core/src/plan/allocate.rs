@@ -9,10 +9,11 @@ use orch_spec::address_pool::{AddressPool, DEFAULT_SIZE, Overlap};
 use orch_spec::id::{NetworkName, TaskId};
 
 use super::draft::Draft;
-use crate::address::Pool;
 use crate::error::{Clash, Missing, Refusal, SpecFault};
+use crate::rules;
 use crate::state::NetworkDefinition;
-use crate::{identity, rules};
+use crate::state::address::Pool;
+use crate::state::identity;
 
 /// Source of IPv4 subnets, in this order, unless a host has its own. Docker uses 172.17–31 and 192.168, Kubernetes distributions 10.42–43, 10.96 and 10.244, home
 /// routers and clouds the low ends of 10, 172.16 and 192.168; conflicts are least likely in the middle of 10/8. The other two are for hosts

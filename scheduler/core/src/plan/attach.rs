@@ -8,8 +8,8 @@ use orch_spec::id::{NetworkName, TaskId};
 use super::allocate::{self, Claim};
 use super::draft::Draft;
 use super::{Moment, Planned};
-use crate::command::{AttachTask, DetachTask};
 use crate::error::{Missing, Refusal, SpecFault};
+use crate::log::command::{AttachTask, DetachTask};
 use crate::state::{State, Task, holder_of, leave_network};
 
 pub(crate) fn plan_attach(state: &State, request: &AttachTask, moment: Moment) -> Result<Planned, Refusal> {

@@ -2,8 +2,8 @@
 
 use super::draft::Draft;
 use super::{Moment, Planned, replacement, up};
-use crate::command::UpdateService;
 use crate::error::{Refusal, SpecFault};
+use crate::log::command::UpdateService;
 use crate::state::{Revision, State};
 
 /// Only the image changes. The service exists.

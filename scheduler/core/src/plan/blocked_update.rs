@@ -8,8 +8,8 @@ use orch_spec::task::{DesiredTask, TaskState};
 
 use super::draft::Draft;
 use super::{Moment, Planned};
-use crate::gate;
 use crate::state::{HandOver, RolloutState, State, Task};
+use crate::task::gate;
 
 /// The task that an update has created in the place of one that still has its process.
 fn replacement<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {

@@ -8,8 +8,8 @@ use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
 use super::{Moment, Planned, Verb, act, down};
-use crate::command::{Act, Action};
 use crate::error::{Missing, Refusal, SpecFault, Unmet};
+use crate::log::command::{Act, Action};
 use crate::operation::Targets;
 use crate::state::State;
 

@@ -5,8 +5,8 @@ use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
 use super::task::{Blueprint, Succession};
-use crate::restart;
 use crate::state::RevisionId;
+use crate::task::restart;
 
 /// The desired state of a service.
 pub(crate) struct DesiredService<'a> {

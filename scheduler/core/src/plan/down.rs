@@ -8,8 +8,8 @@ use orch_spec::request::{DownOptions, Selected};
 use super::draft::Draft;
 use super::order::order_stops;
 use super::{Moment, OperationId, Planned, ResourceKind, Verb};
-use crate::command::Down;
 use crate::error::{Missing, Refusal};
+use crate::log::command::Down;
 use crate::operation::{Answer, Targets};
 use crate::state::{Removing, Service, State, Volume};
 

@@ -8,10 +8,11 @@ use orch_spec::task::DesiredTask;
 
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
 use crate::error::Missing;
-use crate::gate;
 use crate::operation::{Answer, Targets};
+use crate::rules;
+use crate::state::identity;
 use crate::state::{Network, Revision, RevisionId, Stack, State, Task, TaskIndex, Tasks, Volume};
-use crate::{identity, rules};
+use crate::task::gate;
 
 /// New and changed records; executing a plan copies them into the state.
 #[derive(Debug, Default)]

@@ -11,9 +11,9 @@ use super::draft::Draft;
 use super::order::order_task;
 use super::task::{self, Blueprint};
 use crate::error::{Refusal, SpecFault};
-use crate::job;
-use crate::place;
 use crate::state::{Availability, State, Task};
+use crate::task::job;
+use crate::task::place;
 
 /// The node of a task, current or required.
 fn home(task: &Task) -> Option<&NodeId> {

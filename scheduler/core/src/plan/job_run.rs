@@ -9,8 +9,8 @@ use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
 use super::{Moment, Planned, task};
-use crate::command::StartRun;
 use crate::error::{Missing, Refusal};
+use crate::log::command::StartRun;
 use crate::state::{Former, JobRun, Revision, Service, Stack, State};
 
 /// The service name and number of a job's next run. A number is left out if the stack has a service of that name.

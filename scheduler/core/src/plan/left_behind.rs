@@ -6,10 +6,10 @@ use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{MountSource, ServiceSpec};
 
 use super::draft::Draft;
-use crate::place::{NodeCheck, Obstacle};
 use crate::rules;
 use crate::state::{Revision, State, Task};
-use crate::volume_data::Home;
+use crate::task::place::{NodeCheck, Obstacle};
+use crate::volume::home::Home;
 
 /// The paths of a service's anonymous volumes: those of its file, and those that its containers have from the image.
 fn paths<'s>(state: &'s State, stack: &str, name: &str, spec: &'s ServiceSpec) -> BTreeSet<&'s str> {

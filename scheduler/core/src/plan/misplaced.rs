@@ -1,6 +1,6 @@
 //! Unchanged tasks on nodes that no longer match the service's placement settings.
 //!
-//! Nothing is planned here: [`relocate`](crate::relocate) replaces such tasks, whether the file or the node has changed. But the plan must
+//! Nothing is planned here: [`relocate`](crate::settle::relocate) replaces such tasks, whether the file or the node has changed. But the plan must
 //! mention it.
 
 use orch_spec::id::{NodeId, TaskId};
@@ -9,7 +9,7 @@ use orch_spec::task::DesiredTask;
 use super::Verb;
 use super::desired::DesiredService;
 use super::draft::Draft;
-use crate::place::{self, NodeCheck, Obstacle, stops_on_unsuitable_node};
+use crate::task::place::{self, NodeCheck, Obstacle, stops_on_unsuitable_node};
 
 /// Adds an operation for each kept task that will be replaced on another node, and a warning if no node can take it.
 pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService<'_>, kept: &[TaskId]) {

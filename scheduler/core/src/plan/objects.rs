@@ -11,13 +11,13 @@ use super::allocate::{self, Claim};
 use super::draft::Draft;
 use super::revision::{BRIDGE_NETWORK, network_spec};
 use super::{Moment, Planned, ResourceKind, Verb};
-use crate::command::{NewNetwork, NewVolume, ReserveAddress};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
+use crate::log::command::{NewNetwork, NewVolume, ReserveAddress};
 use crate::rules;
 use crate::state::{
     Network, NetworkDefinition, NetworkPhase, NodeState, Reservation, State, Volume, reservation_holder,
 };
-use crate::volume_data::new_id;
+use crate::volume::home::new_id;
 
 /// Maximum length of the name of a network, volume or container. Linux limits file names to 255 bytes, and suffixes are added.
 const MAX_NAME_LENGTH: usize = 200;

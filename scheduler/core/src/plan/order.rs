@@ -6,8 +6,8 @@ use orch_spec::id::TaskId;
 
 use super::draft::Draft;
 use super::{OperationId, ResourceKind};
-use crate::dependency::namespace_services;
-use crate::gate;
+use crate::task::dependency::namespace_services;
+use crate::task::gate;
 
 /// A container comes after its networks and volumes, its dependencies, and the containers that it replaces.
 pub(crate) fn order_task(draft: &mut Draft<'_>, id: &TaskId, operation: OperationId) {

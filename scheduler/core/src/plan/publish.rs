@@ -9,8 +9,8 @@ use orch_spec::model::{EndpointMode, PublishMode, ServiceSpec};
 use super::allocate::{self, Claim};
 use super::draft::Draft;
 use super::task::{overlaps, publishes};
-use crate::endpoint::service_key;
 use crate::error::{Clash, Refusal};
+use crate::network::endpoint::service_key;
 use crate::state::{MeshPort, Revision, Service, Vip, vip_holder};
 
 /// Ports for services that request any free one: the range of Swarm and Kubernetes, which systems do not use for outgoing connections.

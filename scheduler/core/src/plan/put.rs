@@ -8,12 +8,12 @@ use orch_spec::swarm;
 
 use super::draft::Draft;
 use super::{Moment, Planned, kept_image, objects, revision, up};
-use crate::command::PutService;
 use crate::error::{Clash, Missing, Refusal, SpecFault, Unmet};
+use crate::log::command::PutService;
 use crate::operation::Targets;
-use crate::place;
-use crate::policy::carry_policy;
+use crate::plan::policy::carry_policy;
 use crate::state::{ObjectKind, Revision, Rollout, RolloutRules, RolloutState, ServiceSettings, State, Volume};
+use crate::task::place;
 
 pub(crate) fn plan(state: &State, request: &PutService, moment: Moment) -> Result<Planned, Refusal> {
     let PutService { stack, service: name, spec, .. } = request;

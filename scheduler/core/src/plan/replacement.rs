@@ -9,10 +9,10 @@ use orch_spec::task::DesiredTask;
 use super::draft::Draft;
 use super::task::{self, Blueprint, Succession};
 use super::{Moment, Planned};
-use crate::dependency::{self, namespace_services};
 use crate::error::{Refusal, SpecFault};
 use crate::rules;
 use crate::state::{HandOver, State};
+use crate::task::dependency::{self, namespace_services};
 
 /// A task that must be replaced on another node, or in other namespaces.
 #[derive(Debug, Clone)]

@@ -11,13 +11,13 @@ use super::draft::Draft;
 use super::order::order_task;
 use super::task::{self, Blueprint};
 use super::{Verb, diff, global, misplaced, replacement};
-use crate::dependency::namespace_services;
 use crate::error::{Refusal, SpecFault};
-use crate::job;
 use crate::rules;
 use crate::state::{
     Former, MAX_FORMER_REVISIONS, Revision, RevisionId, Rollout, RolloutRules, RolloutState, Service, Task,
 };
+use crate::task::dependency::namespace_services;
+use crate::task::job;
 
 /// A higher number is most likely a typing error.
 const MAX_REPLICAS: u64 = 10_000;

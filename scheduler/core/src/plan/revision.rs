@@ -12,8 +12,9 @@ use orch_spec::model::{
 
 use super::draft::Draft;
 use crate::error::{Missing, Refusal, SpecFault};
+use crate::rules;
+use crate::state::identity;
 use crate::state::{ObjectKind, Revision, State};
-use crate::{identity, rules};
 
 /// The network of `network_mode: bridge`; it belongs to no stack.
 pub(crate) const BRIDGE_NETWORK: &str = "bridge";

@@ -2,7 +2,7 @@
 
 use super::draft::Draft;
 use super::{Moment, Planned, publish, revision};
-use crate::policy::carry_policy;
+use crate::plan::policy::carry_policy;
 use crate::rules;
 use crate::state::{Former, Revision, State};
 

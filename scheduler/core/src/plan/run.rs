@@ -11,12 +11,12 @@ use super::order::order_task;
 use super::task::{self, Blueprint, Succession};
 use super::up::{self, Selection};
 use super::{Moment, Planned, Verb, objects, revision};
-use crate::command::{RunOneOff, UpOptions};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
-use crate::identity;
+use crate::log::command::{RunOneOff, UpOptions};
 use crate::operation::Targets;
 use crate::rules;
 use crate::state::State;
+use crate::state::identity;
 
 /// Digits in a generated container name, so that two runs of one service do not collide.
 const ONE_OFF_NAME_DIGITS: usize = 12;

@@ -6,11 +6,11 @@ use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
 use super::{Moment, Planned, task};
-use crate::command::Scale;
-use crate::dependency;
 use crate::error::{Missing, Refusal, SpecFault};
+use crate::log::command::Scale;
 use crate::operation::Targets;
 use crate::state::State;
+use crate::task::dependency;
 
 pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Planned, Refusal> {
     let Some(stack) = state.stacks.get(&request.stack) else {

@@ -8,8 +8,8 @@ use orch_spec::task::{TaskState, TaskStatus};
 
 use super::Verb;
 use super::draft::Draft;
-use crate::command::UpOptions;
 use crate::error::{DataFault, Missing, Refusal};
+use crate::log::command::UpOptions;
 use crate::state::{Task, Volume};
 
 /// What a restore or a rollback adds to an `up`.

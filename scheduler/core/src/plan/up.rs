@@ -13,13 +13,13 @@ use super::draft::Draft;
 use super::replicas::{self, Cascade};
 use super::stack_data::Restored;
 use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, stack_data, task};
-use crate::command::{ApplyStack, UpOptions, UpdateService};
-use crate::dependency::{self, namespace_services};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
+use crate::log::command::{ApplyStack, UpOptions, UpdateService};
 use crate::operation::Targets;
-use crate::policy::carry_policy;
+use crate::plan::policy::carry_policy;
 use crate::rules;
 use crate::state::{Revision, RevisionId, RolloutState, Service, State, Task};
+use crate::task::dependency::{self, namespace_services};
 
 /// More containers would not fit into the largest network either.
 const MAX_STACK_TASKS: u64 = 50_000;
@@ -239,8 +239,8 @@ pub(crate) fn bring_up(
         }
         let (present, is_awaited) = (draft.stack.services.get(name), awaited.contains(name.as_str()));
         let was_of_swarm = present.is_some_and(|it| draft.revision(it.revision).spec.labels.contains_key(swarm::LABEL));
-        if present.is_none() && crate::restart::differs_from_swarm(draft.state, service, is_awaited)
-            || was_of_swarm && crate::restart::applies(draft.state, service, is_awaited)
+        if present.is_none() && crate::task::restart::differs_from_swarm(draft.state, service, is_awaited)
+            || was_of_swarm && crate::task::restart::applies(draft.state, service, is_awaited)
         {
             draft.warn(format!(
                 "service {name} has no restart policy: after exit code 0 it stays stopped, unlike in Swarm; `restart: always` changes that"
@@ -460,7 +460,7 @@ pub(super) fn replan(
 
 /// In a cluster, placement settings must use known node properties.
 fn check_placement(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<(), Refusal> {
-    if draft.state.is_cluster() { crate::place::check_constraints(service, spec) } else { Ok(()) }
+    if draft.state.is_cluster() { crate::task::place::check_constraints(service, spec) } else { Ok(()) }
 }
 
 /// Plans a service that was not selected but may have to follow one that is: joined containers, `restart: true`.

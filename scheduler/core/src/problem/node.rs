@@ -7,7 +7,7 @@ use orch_spec::id::NodeId;
 use orch_spec::task::DesiredTask;
 
 use super::{Now, Problem, ProblemKind};
-use crate::mtu::IPV6_MIN_MTU;
+use crate::network::mtu::IPV6_MIN_MTU;
 use crate::state::{Availability, MemberRole, Node, NodeState, State, Task};
 
 /// A task that has no node counts as a victim of a node that went down at most this long before, milliseconds.

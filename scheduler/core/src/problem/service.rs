@@ -6,9 +6,9 @@ use orch_spec::schedule::Overlap;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::{Now, Problem, ProblemKind, node};
-use crate::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP};
-use crate::prospect::{Awaited, Cause, Prospect};
 use crate::state::{Crash, Stack, State, Task};
+use crate::task::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP};
+use crate::task::prospect::{Awaited, Cause, Prospect};
 
 /// How long a replica may be missing, milliseconds: restarts and moves to another node take less.
 const GRACE_MS: u64 = 60_000;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::command::PutService;
+use crate::log::command::PutService;
 use crate::state::{Former, Releases, Series, State};
 
 /// From one write to the next request of a series, milliseconds. In between, the client asks a registry for the digest of an image.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use orch_spec::snapshot::{Cause, Policy};
 
 use super::Occasion;
-use crate::command::{ApplyStack, Command, Entry};
+use crate::log::command::{ApplyStack, Command, Entry};
 use crate::operation::{Answer, Verb};
 use crate::state::{ReleaseOrigin, Releases, StackData, StackSnapshot, State};
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use orch_spec::snapshot::Cause;
 
-use crate::admit::{Admitted, Origin, admit};
-use crate::command::{ApplyStack, Command, UpOptions};
 use crate::error::{Missing, Refusal, ReleaseFault};
+use crate::guards::admit::{Admitted, Origin, admit};
+use crate::guards::rights::Bound;
+use crate::log::command::{ApplyStack, Command, UpOptions};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan::{self, Restored};
-use crate::rights::Bound;
 use crate::state::{
     Former, Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, StackSnapshot, State, Task,
 };

@@ -9,14 +9,14 @@ use orch_spec::task::anonymous_volume;
 use orch_spec::{replicate, snapshot, swarm};
 use orch_stamp::Claim;
 
-use crate::dependency::namespace_services;
 use crate::error::{DataFault, Refusal};
-use crate::prospect::Prospect;
 use crate::state::{
     Network, NodeState, Release, Releases, Revision, SkipReason, SnapshotContent, SnapshotPart, Stack, State, Task,
     Volume,
 };
-use crate::volume_data::lineage;
+use crate::task::dependency::namespace_services;
+use crate::task::prospect::Prospect;
+use crate::volume::home::lineage;
 
 impl Task {
     /// The name of its anonymous volume at a path.

@@ -10,10 +10,10 @@ use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
 
 use super::folders::is_within;
-use crate::place::MountedFolder;
 use crate::state::{
     Availability, Exchange, NodeState, Revision, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Task,
 };
+use crate::task::place::MountedFolder;
 
 impl StackSnapshot {
     /// Whether a part has only what a restore has found on a node that was not the home of that folder.

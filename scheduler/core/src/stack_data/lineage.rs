@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::{KnownFolder, SnapshotPart, StackSnapshot, State, Volume};
-use crate::volume_data::lineage;
+use crate::volume::home::lineage;
 
 impl SnapshotPart {
     /// The first ID of its data, which moves, failovers and restores pass on.

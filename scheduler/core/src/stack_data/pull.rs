@@ -4,8 +4,8 @@ use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
 
 use crate::error::{DataFault, Refusal};
-use crate::place::holds;
 use crate::state::{Availability, NodeState, SnapshotPart, StackSnapshot, State};
+use crate::task::place::holds;
 
 impl State {
     /// The snapshot here that makes the pull of a backup needless: it is the same one, and can be restored.

@@ -9,20 +9,20 @@ use orch_spec::task::DesiredTask;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
 use super::Sizes;
-use crate::admit::{Admitted, Origin, admit};
-use crate::command::{ApplyStack, Command, RestoreStack, RestoreTarget, UpOptions};
 use crate::error::{DataFault, Refusal, VolumeFault};
+use crate::guards::admit::{Admitted, Origin, admit};
+use crate::guards::rights::Bound;
+use crate::log::command::{ApplyStack, Command, RestoreStack, RestoreTarget, UpOptions};
 use crate::operation::{Answer, Changes, Moment};
-use crate::place::{NodeCheck, Obstacle};
 use crate::plan::{self, Planned, Records, Restored};
-use crate::rights::Bound;
 use crate::rules;
 use crate::settle::Settling;
 use crate::state::{
     Exchange, Initiator, RestoreKind, RestoreSummary, Restoring, Revision, ScheduleHold, Service, SnapshotContent,
     SnapshotPart, SnapshotPhase, Stack, StackSnapshot, State, Task, Volume,
 };
-use crate::volume_data::{lineage, successor_id};
+use crate::task::place::{NodeCheck, Obstacle};
+use crate::volume::home::{lineage, successor_id};
 
 /// What a restore would do.
 #[derive(Debug, Clone)]

@@ -8,14 +8,14 @@ use orch_spec::snapshot::{Policy, When};
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::folders::is_within;
-use crate::command::ApplyStack;
+use crate::log::command::ApplyStack;
 use crate::operation::Moment;
-use crate::place::holds;
 use crate::plan;
 use crate::rules;
 use crate::state::{
     Availability, Node, NodeRole, NodeState, PausedSchedule, ScheduleHold, Stack, StackData, StackSnapshot, State, Task,
 };
+use crate::task::place::holds;
 
 /// How long a snapshot that is due waits for a stack that starts, milliseconds. Most databases create their files in this time.
 const START_LIMIT_MS: u64 = 60_000;

@@ -10,7 +10,7 @@ use orch_stamp::{Expected, Phase};
 use serde::{Deserialize, Serialize};
 
 use super::{Task, holder_of, reservation_holder};
-use crate::address::Pool;
+use crate::state::address::Pool;
 
 /// The definition of a network. A changed definition means a new network under the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

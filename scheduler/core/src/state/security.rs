@@ -404,8 +404,8 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, Entry};
     use crate::error::Refusal;
+    use crate::log::command::{Command, Entry};
 
     struct Cluster {
         state: State,

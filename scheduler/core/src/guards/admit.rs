@@ -1,0 +1,183 @@
+//! The one way into the state for plans.
+//!
+//! [`admit`] compares the records of a finished plan with the state, and never sees the command. [`State::copy_records`] takes only what it
+//! returns, so a new command, route or origin cannot skip a guard. A new guard belongs here, not in a planner or a handler.
+
+mod data;
+mod preview;
+mod protection;
+mod routes;
+
+use std::collections::BTreeSet;
+
+use orch_spec::id::NetworkName;
+
+pub(crate) use protection::check_inner_ranges;
+
+use crate::error::{Missing, Refusal};
+use crate::guards::rights::Bound;
+use crate::operation::Answer;
+use crate::plan::{Planned, Records};
+use crate::rules;
+use crate::state::{Network, Revision, RevisionId, Stack, State, Task, Volume};
+
+/// Why a plan was made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A user applies a stack file.
+    StackFile,
+    /// A user states another specification: `run`, `service update`, a new network.
+    Specification,
+    /// A user connects a container to a network.
+    Connection,
+    /// Any other request of a user.
+    Request,
+    /// A user restores a snapshot.
+    Restore,
+    /// A user asks for the former version of a service.
+    Rollback,
+    /// A failed update returns to the former version. It must not get stuck, so it is not refused for what only a user can put right.
+    AutomaticRollback,
+    /// A schedule, an automatic update or a time to live.
+    Unattended,
+    /// The next step of work that was admitted: of an update, a relocation or a job. It brings no new specification.
+    Continuation,
+}
+
+/// Records that may enter the state. Only [`admit`] makes one.
+pub(crate) struct Admitted(Records);
+
+impl Admitted {
+    pub(crate) fn records(&self) -> &Records {
+        &self.0
+    }
+
+    pub(crate) fn into_records(self) -> Records {
+        self.0
+    }
+}
+
+/// The state as a plan leaves it, beside the present one.
+#[derive(Clone, Copy)]
+struct Effects<'s> {
+    state: &'s State,
+    records: &'s Records,
+}
+
+impl<'s> Effects<'s> {
+    fn revision(self, id: RevisionId) -> &'s Revision {
+        self.records.revisions.get(&id).unwrap_or_else(|| self.state.revision(id))
+    }
+
+    fn network(self, name: &NetworkName) -> Option<&'s Network> {
+        self.records.networks.get(name).or_else(|| self.state.networks.get(name)).map(Network::planned)
+    }
+
+    fn volume(self, name: &str) -> Option<&'s Volume> {
+        self.records.volumes.get(name).or_else(|| self.state.volumes.get(name))
+    }
+
+    /// The stack before the plan.
+    fn present(self) -> Option<&'s Stack> {
+        self.state.stacks.get(&self.records.stack.as_ref()?.name)
+    }
+
+    /// The services that get another specification.
+    fn changed_services(self) -> impl Iterator<Item = (&'s String, &'s Revision)> {
+        let present = self.present();
+        let services = self.records.stack.iter().flat_map(|stack| &stack.services);
+        services.filter_map(move |(name, service)| {
+            let former = present.and_then(|it| it.services.get(name)).map(|it| it.revision);
+            (former != Some(service.revision)).then(|| (name, self.revision(service.revision)))
+        })
+    }
+
+    fn new_tasks(self) -> impl Iterator<Item = &'s Task> {
+        self.records.tasks.values().filter(|task| task.sequence > self.state.task_sequence)
+    }
+
+    fn new_volumes(self) -> impl Iterator<Item = &'s Volume> {
+        self.records.volumes.values().filter(|volume| !self.state.volumes.contains_key(&volume.name))
+    }
+
+    /// Warns of each node that is down, and has running containers that the plan stops, restarts or removes.
+    fn unreachable_nodes(self) -> BTreeSet<String> {
+        let warning = |task: &Task| {
+            let present =
+                self.state.tasks.get(&task.id).filter(|it| it.has_process() && self.state.is_on_down_node(it))?;
+            let host = self.state.hostname(present.node.as_ref()?);
+            ((present.desired, present.desired_generation) != (task.desired, task.desired_generation))
+                .then(|| format!("node {host} is down: its containers may keep running as they are until it returns"))
+        };
+        self.records.tasks.values().filter_map(warning).collect()
+    }
+
+    /// Refuses a specification whose networks or volumes have been removed since it was applied.
+    fn check_objects(self) -> Result<(), Missing> {
+        for (service, revision) in self.changed_services() {
+            if let Some(name) = revision.volumes.values().find(|name| self.volume(name).is_none()) {
+                return Err(Missing::RemovedVolume { name: name.clone(), service: service.clone() });
+            }
+            if let Some(name) = revision.networks.values().find(|name| self.network(name).is_none()) {
+                return Err(Missing::Network(name.0.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decides whether a plan may enter the state. `bound`: the limits of the client that has asked for it.
+pub(crate) fn admit(
+    state: &State,
+    origin: Origin,
+    bound: Option<&Bound>,
+    Planned { mut answer, mut records }: Planned,
+) -> Result<(Admitted, Answer), Refusal> {
+    if matches!(origin, Origin::Rollback | Origin::AutomaticRollback) {
+        answer.warnings.extend(routes::drop_taken(state, &mut records));
+    }
+    let effects = Effects { state, records: &records };
+    // Whole stacks are checked when a user states them. Otherwise what an older version has deployed would block `stop` and `down`.
+    let is_stated = matches!(origin, Origin::StackFile | Origin::Specification | Origin::Restore);
+    let checks_effects =
+        state.follows(rules::ADMISSION) && !matches!(origin, Origin::Continuation | Origin::AutomaticRollback);
+    let has_new_specification = is_stated || checks_effects && effects.changed_services().next().is_some();
+    if has_new_specification {
+        routes::check(effects)?;
+    } else if origin == Origin::Rollback {
+        routes::check_ports_of_all(effects)?;
+    }
+    bound.iter().try_for_each(|bound| bound.check_planned(state, &records))?;
+    if has_new_specification {
+        protection::check_networks(effects)?;
+    }
+    if is_stated || origin == Origin::Connection || checks_effects && effects.new_tasks().next().is_some() {
+        protection::check_egress(effects)?;
+    }
+    if checks_effects || matches!(origin, Origin::StackFile | Origin::Restore) {
+        data::check_expiry(effects)?;
+    }
+    if checks_effects {
+        protection::check_runtimes(effects)?;
+        effects.check_objects()?;
+        data::check_hidden_files(effects)?;
+        data::check_copy(effects)?;
+    }
+    if origin == Origin::Restore
+        || matches!(origin, Origin::Rollback | Origin::AutomaticRollback) && state.has_releases()
+    {
+        answer.warnings.extend(routes::lost_restrictions(effects));
+    }
+    if origin == Origin::Specification && checks_effects {
+        answer.warnings.extend(data::lost_failovers(effects));
+    }
+    if origin == Origin::Request && checks_effects {
+        answer.warnings.extend(routes::opened_paths(effects).into_iter().chain(effects.unreachable_nodes()));
+    }
+    Ok((Admitted(records), answer))
+}
+
+/// [`admit`] for the next step of admitted work.
+pub(crate) fn admit_continuation(state: &State, planned: Planned) -> Result<Admitted, Refusal> {
+    admit(state, Origin::Continuation, None, planned).map(|(admitted, _)| admitted)
+}

@@ -1,0 +1,147 @@
+//! Checks the planned routes of a stack against each other, and against those of other stacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
+
+use orch_spec::ingress::{KEY, Route, host};
+
+use super::Effects;
+use crate::error::{Clash, Refusal, SpecFault};
+use crate::network::ingress::{ServedRoute, check_ports, guard_above, is_open, routes_of};
+use crate::plan::Records;
+use crate::state::{Revision, State};
+
+pub(super) fn check(effects: Effects<'_>) -> Result<(), Refusal> {
+    let (state, Some(own)) = (effects.state, &effects.records.stack) else { return Ok(()) };
+    let others = state.routes().filter(|it| it.stack != own.name);
+    let (mut places, mut hosts) = (BTreeMap::new(), BTreeMap::new());
+    for served in others.chain(routes_of(own, |id| effects.revision(id))) {
+        let (owner, first) =
+            (places.insert(served.route.place(), served), *hosts.entry(&served.route.host).or_insert(served));
+        if served.stack != own.name {
+            continue;
+        }
+        let ServedRoute { service, revision, route, .. } = served;
+        if let Some(owner) = owner {
+            let owner = state.routes().find(|it| it.route.place() == route.place()).unwrap_or(owner);
+            let route = format!("{}{}", route.host, route.path);
+            return Err(Clash::Route { route, stack: owner.stack.to_owned(), service: owner.service.to_owned() }.into());
+        }
+        // The content of a secret may differ: stacks get a renewed one in turn.
+        if discriminant(&first.route.tls) != discriminant(&route.tls) {
+            return Err(Clash::Tls {
+                host: route.host.clone(),
+                stack: first.stack.to_owned(),
+                service: first.service.to_owned(),
+            }
+            .into());
+        }
+        let invalid = |why: &str| Err(SpecFault::Options(format!("service {service}: `{KEY}`: {why}")).into());
+        let settings = &state.ingress.settings;
+        if let Some(auth) = route.forward_auth.as_ref().filter(|it| settings.has_port(it.port)) {
+            let (stack, name) = auth.target(&own.name);
+            let login = [own].into_iter().chain(state.stacks.get(stack)).find(|it| it.name == stack);
+            if login.and_then(|it| it.services.get(name)).is_some_and(|it| effects.revision(it.revision).is_on_host()) {
+                return invalid("with `network_mode: host`, `forward_auth` needs a port that the ingress does not use");
+            }
+        }
+        if revision.is_on_host() {
+            // The proxy would send each request to itself.
+            if route.redirect.is_none() && route.port.is_none_or(|port| settings.has_port(port)) {
+                return invalid("with `network_mode: host`, a route needs a `port` that the ingress does not use");
+            }
+        } else if !revision.networks.values().filter_map(|name| effects.network(name)).any(is_open) {
+            return invalid("the service needs a network with IPv4 that is not `internal`, macvlan or ipvlan");
+        }
+        if own.data.copy.is_some() && !host::is_localhost(&route.host) {
+            return invalid("a copy has only names below .localhost");
+        }
+    }
+    Ok(check_ports_of_all(effects)?)
+}
+
+/// Refuses a published port that the ingress needs.
+pub(super) fn check_ports_of_all(effects: Effects<'_>) -> Result<(), Clash> {
+    let (state, Some(own)) = (effects.state, &effects.records.stack) else { return Ok(()) };
+    let has_routes = routes_of(own, |id| effects.revision(id)).next().is_some();
+    // A port of another stack concerns only a stack with routes.
+    let others = state.stacks.values().filter(|it| has_routes && it.name != own.name);
+    let listens = has_routes || state.routes().any(|it| it.stack != own.name);
+    for stack in others.chain([own]).filter(|_| listens) {
+        stack.services.iter().try_for_each(|(name, it)| {
+            check_ports(&state.ingress.settings, stack, name, effects.revision(it.revision))
+        })?;
+    }
+    Ok(())
+}
+
+/// Takes from a rollback the routes that have since gone to another service, or whose host another stack has. Returns warnings of that.
+pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
+    let Some(stack) = records.stack.as_ref().map(|stack| stack.name.clone()) else { return Vec::new() };
+    let own: BTreeSet<_> = state.stack_routes(&stack).map(|it| it.route.place()).collect();
+    let foreign = state.foreign_hosts(|other| other != stack);
+    let changed = Effects { state, records }.changed_services();
+    let changed: Vec<(String, Revision)> = changed.map(|(name, revision)| (name.clone(), revision.clone())).collect();
+    let mut warnings = Vec::new();
+    for (name, mut revision) in changed {
+        // The same plan may take the route from the service that has it now.
+        let effects = Effects { state, records };
+        let planned = effects.records.stack.iter().flat_map(|stack| routes_of(stack, |id| effects.revision(id)));
+        let taken: BTreeSet<_> = planned.filter(|it| it.service != name).map(|it| it.route.place()).collect();
+        let is_free = |route: &Route| {
+            !taken.contains(&route.place()) && (own.contains(&route.place()) || foreign(route).is_none())
+        };
+        let (free, taken): (Vec<Route>, Vec<Route>) = revision.routes.iter().cloned().partition(is_free);
+        warnings.extend(
+            taken
+                .iter()
+                .map(|it| format!("service {name} does not get {}{} back: another service has it", it.host, it.path)),
+        );
+        revision.set_routes(free);
+        let Some(id) = records.stack.as_ref().map(|stack| stack.services[&name].revision) else { continue };
+        let id = records.revise(state, id, revision);
+        records.stack.iter_mut().filter_map(|stack| stack.services.get_mut(&name)).for_each(|it| it.revision = id);
+    }
+    warnings
+}
+
+/// For a way back that removes a route, or adds one: another one of its host may then get the requests that a route has refused.
+pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
+    let Some(stack) = &effects.records.stack else { return Vec::new() };
+    let planned = || routes_of(stack, |id| effects.revision(id));
+    let stays = |route: &Route| planned().any(|it| it.route.place() == route.place());
+    let is_renamed = |lost: &ServedRoute<'_>| {
+        let is_guarded = |it: ServedRoute<'_>| {
+            it.service == lost.service && it.route.path == lost.route.path && it.route.is_restricted()
+        };
+        planned().all(|it| it.route.host != lost.route.host) && planned().any(is_guarded)
+    };
+    let lost = effects
+        .state
+        .policy_routes(&stack.name)
+        .filter(|it| it.route.is_restricted() && !stays(it.route) && !is_renamed(it));
+    let opened = planned().filter_map(|ServedRoute { route, .. }| {
+        let guard = guard_above(route, effects.state.policy_routes(&stack.name))?.route;
+        let text =
+            format!("{}{} is back, without the restrictions of {}{}", route.host, route.path, guard.host, guard.path);
+        (guard.restrictions() != route.restrictions()).then_some(text)
+    });
+    lost.map(|ServedRoute { service, route, .. }| {
+        let keys = if route.forward_auth.is_some() { "`forward_auth`" } else { "`allow` or `basic_auth`" };
+        format!("{}{} loses its {keys} with service {service}", route.host, route.path)
+    })
+    .chain(opened)
+    .collect()
+}
+
+/// For the removal of a service with a restricted route: an open route may get its requests.
+pub(super) fn opened_paths(effects: Effects<'_>) -> Vec<String> {
+    let Some(stack) = &effects.records.stack else { return Vec::new() };
+    let planned = || routes_of(stack, |id| effects.revision(id));
+    let is_lost = |it: &ServedRoute<'_>| it.route.is_restricted() && !stack.services.contains_key(it.service);
+    let warning = |ServedRoute { route, .. }| {
+        let open = planned().find(|it| it.route.covers(route) && guard_above(route, planned()).is_none())?;
+        Some(format!("{}{} loses its restrictions: service {} gets its requests", route.host, route.path, open.service))
+    };
+    effects.state.stack_routes(&stack.name).filter(is_lost).filter_map(warning).collect()
+}

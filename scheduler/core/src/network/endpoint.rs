@@ -1,0 +1,426 @@
+//! Endpoints: the backends of service names, virtual addresses and published ports, and which nodes have applied them.
+//!
+//! Everything is derived from tasks and nodes. The state stores only the result per task, so that the index of its last change is known: a
+//! node that has applied this index sends no new connections to a drained task.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use orch_assignment::{
+    Backend, EndpointAssignment, MeshAssignment, MeshPeer, MeshPortAssignment, OverlayAssignment, OwnTarget,
+    RemoteEndpoint, Row, ServiceAssignment, Topic,
+};
+use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::model::{EndpointMode, ServiceSpec};
+use orch_spec::task::{DesiredTask, Health, TaskState};
+
+use crate::network::tables::Rows;
+use crate::state::identity;
+use crate::state::{MeshPort, Network, Node, NodeState, Reservation, Serving, State, Task};
+
+/// How long a task waits at most for nodes to drain it, milliseconds: 1.5 times the time until an unreachable node becomes suspect, after
+/// which it no longer counts.
+const DRAIN_CONFIRMATION_LIMIT_MS: u64 = 3_000;
+/// How long a drained task keeps running, milliseconds, to answer the last requests that were sent to it. Longer requests are up to the
+/// program's own shutdown.
+pub const DRAIN_GRACE_MS: u64 = 200;
+/// The grace period of a service without `stop_grace_period`, milliseconds.
+const DEFAULT_STOP_GRACE_MS: u64 = 10_000;
+/// How long requests may delay a stop whose grace period has no limit, milliseconds.
+const MAX_REQUEST_WAIT_MS: u64 = 3_600_000;
+/// First VXLAN number: lower ones are common in manual configurations.
+const FIRST_VNI: u32 = 4096;
+/// Number of VXLAN numbers per cluster. The range of a cluster depends on its id, so that two clusters on one link do not collide.
+const VNIS_PER_CLUSTER: u32 = 1 << 16;
+
+/// Whether a task may receive connections.
+pub(crate) fn serving(state: &State, task: &Task) -> Serving {
+    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused)
+        && matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
+        && task.draining.is_none();
+    let node = task.node.as_ref().map_or(NodeState::Down, |node| state.node_state(node));
+    let has_run = matches!(task.status.state, TaskState::Running | TaskState::Paused | TaskState::Stopping);
+    if node == NodeState::Down || !runs {
+        let drains = task.draining.is_some() && has_run && node != NodeState::Down;
+        return if drains { Serving::Leaving } else { Serving::No };
+    }
+    if is_healthy(task) && node == NodeState::Ready { Serving::Ready } else { Serving::Unready }
+}
+
+fn is_healthy(task: &Task) -> bool {
+    task.status.state == TaskState::Running && matches!(task.status.health, Health::None | Health::Healthy)
+}
+
+/// Whether a task must be drained before it is stopped.
+pub(crate) fn must_drain(state: &State, task: &Task) -> bool {
+    !task.unordered
+        && task.has_process()
+        && if task.endpoints().is_empty() {
+            state.revision(task.revision).is_on_host() && state.is_routed(task)
+        } else {
+            state.is_cluster() || state.is_routed(task)
+        }
+}
+
+/// How long a task waits at most for nodes to drain it, milliseconds. Requests of the ingress get its grace period.
+pub(crate) fn drain_limit(state: &State, task: &Task) -> u64 {
+    if !state.is_routed(task) {
+        return DRAIN_CONFIRMATION_LIMIT_MS;
+    }
+    let of_file = state.revision(task.revision).spec.stop_grace_period.map(|time| time.as_millis());
+    let grace = task.stop_timeout.map(|seconds| seconds.saturating_mul(1000)).or(of_file);
+    let grace = grace.map_or(DEFAULT_STOP_GRACE_MS, |ms| u64::try_from(ms).unwrap_or(MAX_REQUEST_WAIT_MS));
+    if state.is_cluster() { grace.max(DRAIN_CONFIRMATION_LIMIT_MS) } else { grace }
+}
+
+/// Whether a task may be stopped: all nodes confirmed its draining a moment ago, or the time limit has passed.
+pub(crate) fn is_drained(state: &State, task: &Task) -> bool {
+    task.draining.is_some_and(|draining| draining.deadline <= state.time)
+}
+
+/// What the nodes have confirmed, read once for all tasks that drain. Settling changes no report and no state of a node.
+#[derive(Default)]
+pub(crate) struct Confirmations {
+    /// The oldest version of endpoints that a ready node has.
+    of_cluster: Option<u64>,
+    /// The same by network and the number of its nodes, which settling may raise.
+    of_networks: BTreeMap<(NetworkName, usize), u64>,
+    of_proxies: Option<ProxyReports>,
+}
+
+/// What the proxies have reported together.
+struct ProxyReports {
+    /// `None` = one has not reported yet.
+    oldest_version: Option<u64>,
+    busy: BTreeSet<TaskId>,
+}
+
+impl ProxyReports {
+    fn of(state: &State) -> Self {
+        // A proxy outlives its agent, and would send requests to the next task that has the address.
+        let is_silent =
+            |node: &&Node| node.state == NodeState::Suspect && node.ingress.is_some() && state.has_releases();
+        let nodes = state.proxy_nodes().chain(state.nodes.values().filter(is_silent));
+        let reports = Vec::from_iter(nodes.map(|node| node.ingress.as_ref()));
+        Self {
+            oldest_version: reports.iter().map(|report| report.map(|it| it.version)).min().unwrap_or(Some(u64::MAX)),
+            busy: reports.iter().flatten().flat_map(|it| it.busy.iter().cloned()).collect(),
+        }
+    }
+}
+
+impl Confirmations {
+    /// Whether all nodes that could send connections to a task have removed it from load balancing.
+    pub(crate) fn has_drained(&mut self, state: &State, task: &Task) -> bool {
+        let Some(draining) = task.draining else { return false };
+        if state.is_cluster() && self.oldest_of_senders(state, task) < draining.index {
+            return false;
+        }
+        if task.serving == Serving::No || !state.is_routed(task) {
+            return true;
+        }
+        let proxies = self.of_proxies.get_or_insert_with(|| ProxyReports::of(state));
+        proxies.oldest_version >= Some(draining.index) && !proxies.busy.contains(&task.id)
+    }
+
+    fn oldest_of_senders(&mut self, state: &State, task: &Task) -> u64 {
+        let of_cluster = *self.of_cluster.get_or_insert_with(|| oldest_applied(state.nodes.values()));
+        // That node may still publish a port that the service had until now.
+        if of_cluster < state.mesh_changed || uses_mesh(state, task) {
+            return of_cluster;
+        }
+        let of_network = |network: &Network| {
+            let nodes = network.nodes.iter().filter_map(|id| state.nodes.get(id));
+            *self
+                .of_networks
+                .entry((network.name.clone(), network.nodes.len()))
+                .or_insert_with(|| oldest_applied(nodes))
+        };
+        task.networks().filter_map(|name| state.networks.get(name)).map(of_network).min().unwrap_or(u64::MAX)
+    }
+}
+
+fn oldest_applied<'s>(nodes: impl Iterator<Item = &'s Node>) -> u64 {
+    nodes.filter(|node| node.state == NodeState::Ready).map(|node| node.applied).min().unwrap_or(u64::MAX)
+}
+
+/// Whether a task is a backend of ports that every node publishes, or of routes.
+fn uses_mesh(state: &State, task: &Task) -> bool {
+    let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+    !task.one_off && service.is_some_and(|service| !service.mesh_ports.is_empty()) || state.is_routed(task)
+}
+
+/// The key of a service's virtual addresses.
+pub(crate) fn service_key(stack: &str, service: &str) -> String {
+    format!("{stack}/{service}")
+}
+
+impl State {
+    /// Updates whether a task may receive connections. Returns whether that has changed.
+    pub(crate) fn refresh_serving(&mut self, id: &TaskId) -> bool {
+        let index = self.index;
+        let Some(task) = self.tasks.get(id) else { return false };
+        let now = serving(self, task);
+        if now == task.serving {
+            return false;
+        }
+        self.touch_endpoints(id);
+        if let Some(task) = self.tasks.get_mut(id) {
+            task.serving = now;
+            task.changed = index;
+        }
+        true
+    }
+
+    /// Before a network is removed: see [`Node::stale_subnets`].
+    pub(crate) fn note_stale_subnets(&mut self, name: &NetworkName) {
+        let Some(network) = self.networks.get(name).filter(|_| self.follows(crate::rules::STALE_SUBNETS)) else {
+            return;
+        };
+        for node in self.nodes.values_mut().filter(|it| it.state != NodeState::Ready && it.applied < self.mesh_changed)
+        {
+            node.stale_subnets.extend(network.pool4.as_ref().map(|pool| pool.subnet));
+        }
+    }
+
+    /// Marks the endpoints of a task's networks as changed.
+    pub(crate) fn touch_endpoints(&mut self, id: &TaskId) {
+        let index = self.index;
+        let Some(task) = self.tasks.get(id) else { return };
+        let names: Vec<NetworkName> = task.networks().cloned().collect();
+        if uses_mesh(self, task) {
+            self.mesh_changed = index;
+        }
+        for name in names {
+            if let Some(network) = self.networks.get_mut(&name) {
+                network.endpoints_changed = index;
+            }
+        }
+    }
+
+    /// Each node that routes traffic to a stack's tasks, with the version of endpoints that it must have applied to do so correctly. Empty
+    /// on a single host, where the task's own node knows them already.
+    #[must_use]
+    pub fn leading(&self, stack: &str) -> BTreeMap<NodeId, u64> {
+        let mut wanted: BTreeMap<NodeId, u64> = BTreeMap::new();
+        if !self.is_cluster() {
+            return wanted;
+        }
+        let mut want = |node: &NodeId, version: u64| {
+            let known = wanted.entry(node.clone()).or_default();
+            *known = version.max(*known);
+        };
+        let names: BTreeSet<&NetworkName> = self.stack_tasks(stack).flat_map(Task::networks).collect();
+        for network in names.into_iter().filter_map(|name| self.networks.get(name)) {
+            network.nodes.iter().for_each(|node| want(node, network.endpoints_changed));
+        }
+        let services = self.stacks.get(stack).into_iter().flat_map(|stack| stack.services.values());
+        if services.into_iter().any(|service| !service.mesh_ports.is_empty()) {
+            self.nodes.keys().for_each(|node| want(node, self.mesh_changed));
+        }
+        wanted
+    }
+
+    /// Whether every ready node has applied this value of `mesh_changed`.
+    #[must_use]
+    pub fn has_applied_ports(&self, index: u64) -> bool {
+        !self.is_cluster() || self.nodes.values().all(|node| node.state != NodeState::Ready || node.applied >= index)
+    }
+
+    /// The ready nodes of [`State::leading`] that have not applied their version yet.
+    pub fn behind<'s>(&'s self, wanted: &BTreeMap<NodeId, u64>) -> impl Iterator<Item = &'s Node> {
+        self.nodes.iter().filter_map(|(id, node)| {
+            let lags = wanted.get(id).is_some_and(|version| node.applied < *version);
+            (lags && node.state == NodeState::Ready).then_some(node)
+        })
+    }
+
+    /// Assigns the next VXLAN number. Numbers are assigned in turn, so that one is reused as late as possible.
+    pub(crate) fn next_vni(&mut self) -> u32 {
+        let base = self.vni_base();
+        let taken: BTreeSet<u32> =
+            self.networks.values().flat_map(|network| [network.vni, network.planned().vni]).flatten().collect();
+        // The first number of the range is that of the ingress mesh.
+        let found = (1..VNIS_PER_CLUSTER)
+            .map(|step| 1 + (self.vni_cursor + step - 1) % (VNIS_PER_CLUSTER - 1))
+            .find(|offset| !taken.contains(&(base + offset)))
+            .unwrap_or(1);
+        self.vni_cursor = found % (VNIS_PER_CLUSTER - 1);
+        base + found
+    }
+
+    fn vni_base(&self) -> u32 {
+        let id = identity::global_id(&self.cluster);
+        let ranges = ((1 << 24) - FIRST_VNI) / VNIS_PER_CLUSTER;
+        FIRST_VNI + u32::from_le_bytes([id[0], id[1], id[2], 0]) % ranges * VNIS_PER_CLUSTER
+    }
+}
+
+/// Adds the services and published ports of a stack, without their backends.
+pub(crate) fn add_services(state: &State, stack: &str, rows: &mut Rows) {
+    let Some(record) = state.stacks.get(stack).filter(|_| state.is_cluster()) else { return };
+    for (name, service) in &record.services {
+        let revision = state.revision(service.revision);
+        let mode = revision.spec.deploy.endpoint_mode.unwrap_or(EndpointMode::Vip);
+        for network in revision.networks.values() {
+            let vip = state.networks.get(network).and_then(|network| network.vips.get(&service_key(stack, name)));
+            let vips = vip.into_iter().flat_map(|vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)]).flatten();
+            let vips: Vec<IpAddr> = vips.filter(|_| mode == EndpointMode::Vip).collect();
+            rows.of_network(network).push(Row::Service(Box::new(ServiceAssignment {
+                network: network.clone(),
+                stack: stack.to_owned(),
+                service: name.clone(),
+                endpoint_mode: if vips.is_empty() { EndpointMode::Dnsrr } else { mode },
+                vips,
+                backends: Vec::new(),
+            })));
+        }
+        for port in &service.mesh_ports {
+            rows.of(Topic::Ports).push(Row::Port(Box::new(MeshPortAssignment {
+                stack: stack.to_owned(),
+                service: name.clone(),
+                host_ip: port.host_ip,
+                published: port.published,
+                target: port.target,
+                protocol: port.protocol.clone(),
+                backends: Vec::new(),
+            })));
+        }
+    }
+}
+
+/// The backends of a task on one network, or on its first. `is_last`: no task of the service is ready.
+pub(crate) fn backends(
+    task: &Task,
+    network: Option<&NetworkName>,
+    is_last: bool,
+    own_targets: &[OwnTarget],
+) -> Vec<Row> {
+    let Some(node) = task.node.as_ref().filter(|_| !task.one_off && task.serving != Serving::No) else {
+        return Vec::new();
+    };
+    let mut endpoints = task.endpoints().iter();
+    let endpoint = match network {
+        Some(network) => endpoints.find(|endpoint| endpoint.network == *network),
+        None => endpoints.next(),
+    };
+    let addresses = endpoint.into_iter().flat_map(|one| [one.ipv4.map(IpAddr::V4), one.ipv6.map(IpAddr::V6)]).flatten();
+    let ready = task.serving == Serving::Ready || is_last && task.serving == Serving::Unready && is_healthy(task);
+    let row = |backend| Row::Backend(task.stack.clone(), task.service.clone(), (task.slot, task.sequence), backend);
+    addresses
+        .map(|address| row(Backend { address, node: node.clone(), ready, own_targets: own_targets.to_vec() }))
+        .collect()
+}
+
+/// The published ports of a service that have other targets in a task's own specification. So an update that fails leaves them open.
+pub(crate) fn own_targets(ports: &[MeshPort], own: &ServiceSpec) -> Vec<OwnTarget> {
+    let differing = |port: &MeshPort| {
+        let targets = Vec::from_iter(own.ports.iter().filter(|it| port.fits(it)).map(|it| it.target));
+        let target = *targets.first().filter(|_| !targets.contains(&port.target))?;
+        Some(OwnTarget { host_ip: port.host_ip, published: port.published, protocol: port.protocol.clone(), target })
+    };
+    ports.iter().filter_map(differing).collect()
+}
+
+/// The addresses at which other nodes reach a task on one network: only once it is assigned, and only those that it already holds.
+pub(crate) fn remote_addresses(state: &State, task: &Task, endpoint: &EndpointAssignment) -> [Option<IpAddr>; 2] {
+    // A task that takes over from another has the same addresses, and does not exist before the other is removed.
+    let exists =
+        task.assigned.is_some() && !task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
+    let Some(network) = state.networks.get(&endpoint.network).filter(|_| exists && state.is_cluster()) else {
+        return [None; 2];
+    };
+    // The task serves until its replacement may start, however many have been planned since.
+    let waits_in_slot = |other: &Task| {
+        let has_former = other.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
+        (&other.stack, &other.service, other.slot) == (&task.stack, &task.service, task.slot)
+            && (other.assigned.is_none() || has_former)
+            && task.has_process()
+            && !task.lost
+    };
+    let is_successor = |other: &Task| other.takes_over.as_ref() == Some(&task.id) || waits_in_slot(other);
+    let is_own = |address: &IpAddr| {
+        let holder =
+            network.pools().find_map(|pool| pool.held.get(address)).and_then(|it| it.as_str().strip_prefix("task:"));
+        holder.is_some_and(|id| id == task.id.as_str() || state.tasks.get(&TaskId::from(id)).is_some_and(is_successor))
+    };
+    [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)].map(|address| address.filter(is_own))
+}
+
+/// The row of one of the [`remote_addresses`].
+pub(crate) fn remote(task: &Task, endpoint: &EndpointAssignment, ip: IpAddr) -> Option<Row> {
+    let mac = endpoint.mac.clone().unwrap_or_else(|| mac_of(endpoint.ipv4.map_or(ip, IpAddr::V4)));
+    Some(Row::Endpoint(RemoteEndpoint { ip, mac, node: task.node.clone()? }))
+}
+
+/// The endpoints of a standalone container as seen from other nodes.
+pub(crate) fn reserved(container: &Reservation) -> impl Iterator<Item = RemoteEndpoint> {
+    let addresses = [container.ipv4.map(IpAddr::V4), container.ipv6.map(IpAddr::V6)].into_iter().flatten();
+    let first = addresses.clone().next();
+    let mac = container.mac.clone().or_else(|| first.map(mac_of)).unwrap_or_default();
+    let node = container.node.clone();
+    addresses.filter_map(move |ip| Some(RemoteEndpoint { ip, mac: mac.clone(), node: node.clone()? }))
+}
+
+/// The MAC address that every node derives from an IP address.
+fn mac_of(address: IpAddr) -> String {
+    let bytes = match address {
+        IpAddr::V4(four) => four.octets(),
+        IpAddr::V6(six) => {
+            let bytes = six.octets();
+            [bytes[12], bytes[13], bytes[14], bytes[15]]
+        }
+    };
+    let digits = bytes.map(|byte| hex::encode([byte]));
+    format!("02:42:{}", digits.join(":"))
+}
+
+/// A node's place in the mesh; `None` = its address is unknown, or it is down and another node has its address by now. That happens when a
+/// host was reinstalled: it is a new node, and the old one is listed until it is removed.
+fn mesh_peer(id: &NodeId, node: &Node, is_in_use: impl Fn(IpAddr) -> bool) -> Option<MeshPeer> {
+    let underlay = node.facts.address.filter(|address| node.state != NodeState::Down || !is_in_use(*address))?;
+    let [high, low] = node.number.to_be_bytes();
+    // 198.18.0.0/15 is reserved for benchmarks (RFC 2544): no host routes it, and containers never use it.
+    let address = std::net::Ipv4Addr::new(198, 19, high, low);
+    Some(MeshPeer { node: id.clone(), underlay, number: node.number, address })
+}
+
+/// The addresses of the nodes that are not down.
+fn used_addresses(state: &State) -> impl Iterator<Item = IpAddr> {
+    state.nodes.values().filter(|node| node.state != NodeState::Down).filter_map(|node| node.facts.address)
+}
+
+/// Adds the nodes of a cluster.
+pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
+    if !state.is_cluster() {
+        return;
+    }
+    let used = BTreeSet::from_iter(used_addresses(state));
+    let peers = state.nodes.iter().filter_map(|(id, node)| mesh_peer(id, node, |address| used.contains(&address)));
+    rows.of(Topic::Nodes).extend(peers.map(Row::Node));
+}
+
+/// What connects the nodes of a network, without its rows and a node's own address.
+pub(crate) fn overlay(state: &State, network: &Network, changes_mtu: bool) -> Option<OverlayAssignment> {
+    let (vni, udp_port) = (network.vni?, state.cluster_settings.as_ref()?.overlay_port);
+    Some(OverlayAssignment { vni, udp_port, changes_mtu, ..OverlayAssignment::default() })
+}
+
+/// How published ports reach tasks on other nodes, without the rows of those.
+pub(crate) fn mesh(state: &State, own: &NodeId) -> Option<MeshAssignment> {
+    let udp_port = state.cluster_settings.as_ref()?.overlay_port;
+    let own = state
+        .nodes
+        .get(own)
+        .and_then(|node| mesh_peer(own, node, |address| used_addresses(state).any(|it| it == address)));
+    Some(MeshAssignment { vni: state.vni_base(), udp_port, own, ..MeshAssignment::default() })
+}
+
+/// The version of a node's endpoints.
+pub(crate) fn version(state: &State, networks: &[&Network]) -> u64 {
+    if !state.is_cluster() {
+        return 0;
+    }
+    let changed = networks.iter().map(|network| network.endpoints_changed);
+    changed.chain([state.mesh_changed]).max().unwrap_or(0)
+}

@@ -1,0 +1,95 @@
+//! What a drain or another change of a node does to tasks, before anyone makes it.
+
+use orch_spec::id::{NodeId, TaskId};
+
+use crate::log::command::{Command, Entry, UpdateNode};
+use crate::node::rebalance::TaskMove;
+use crate::state::{Availability, State, Task};
+use crate::task::job;
+use crate::task::prospect::Prospect;
+
+/// A task on a node that is to be drained.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DrainedTask {
+    /// The task.
+    pub task: TaskId,
+    /// Its container's name.
+    pub container: String,
+    /// What happens to it.
+    pub fate: Fate,
+}
+
+/// What a drain does to a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fate {
+    /// It is replaced on this node.
+    Moves(NodeId),
+    /// It stops, and its replacement waits.
+    Waits {
+        /// Why no node takes it.
+        why: String,
+        /// Volumes whose data is only on the drained node.
+        volumes: Vec<String>,
+    },
+    /// It is removed without a replacement: its service has a task on every node.
+    Ends,
+    /// It continues until it exits: `orch run` has started it.
+    Stays,
+}
+
+/// Whether a container has ended, and does not run again by itself. It keeps its log and exit code on its node, and a drain does not wait for it.
+pub fn has_ended(state: &State, task: &Task) -> bool {
+    let has_finished = matches!(state.prospect(task), Prospect::Finished(_)) && !task.is_retiring();
+    job::has_stopped(&task.status) && (task.one_off || job::is_task(state, task) || has_finished)
+}
+
+/// The state after these commands. The state machine itself decides, on a copy; a refused command changes nothing.
+fn after(state: &State, commands: Vec<Command>) -> State {
+    let mut changed = state.clone();
+    for command in commands {
+        let (now_ms, time_ms) = (state.time, Some(state.time));
+        let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator: None, goal: None, command };
+        let _ = changed.apply(changed.index + 1, &entry);
+    }
+    changed
+}
+
+/// The tasks that these commands would replace on other nodes.
+pub fn moves(state: &State, commands: Vec<Command>) -> Vec<TaskMove> {
+    let changed = after(state, commands);
+    let moved = |task: &Task| {
+        let next = changed.slot_replica(task)?;
+        let (from, to) = (task.node.clone()?, next.node.clone()?);
+        (from != to).then(|| TaskMove { task: task.id.clone(), container: task.container_name.clone(), from, to })
+    };
+    state.tasks.values().filter(|task| task.is_replica()).filter_map(moved).collect()
+}
+
+/// What a drain of the node would do now.
+pub fn plan(state: &State, node: &NodeId) -> Vec<DrainedTask> {
+    let request = UpdateNode { node: node.clone(), availability: Some(Availability::Drain), ..UpdateNode::default() };
+    let drained = after(state, vec![Command::UpdateNode(request)]);
+    let tasks = state.nodes.get(node).into_iter().flat_map(|node| &node.tasks).filter_map(|id| state.tasks.get(id));
+    let mut tasks: Vec<_> = tasks.filter(|task| !task.is_retiring() && !has_ended(state, task)).collect();
+    tasks.sort_by(|a, b| (&a.stack, a.order()).cmp(&(&b.stack, b.order())));
+    let fate = |task: &Task| {
+        if task.one_off {
+            return Fate::Stays;
+        }
+        let mut replicas = drained.slot_tasks(&task.stack, &task.service, task.slot).filter(|next| next.is_replica());
+        match replicas.next_back() {
+            None => Fate::Ends,
+            Some(next) if next.id == task.id => Fate::Stays,
+            Some(next) => match &next.node {
+                Some(node) => Fate::Moves(node.clone()),
+                None => Fate::Waits { why: next.unplaced.clone(), volumes: state.pinning_volumes(task) },
+            },
+        }
+    };
+    let planned = tasks.into_iter().map(|task| DrainedTask {
+        task: task.id.clone(),
+        container: task.container_name.clone(),
+        fate: fate(task),
+    });
+    planned.collect()
+}

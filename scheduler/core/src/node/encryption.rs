@@ -1,0 +1,291 @@
+//! Switches the encryption between nodes and replaces their keys, without a pause of the traffic.
+//!
+//! Each step waits until all nodes that are not down have confirmed the one before. A node that returns gets the present step.
+
+use orch_assignment::{EncryptionAssignment, EncryptionReport, EncryptionStep, NodeFacts, NodeKeys, Row};
+use orch_spec::id::NodeId;
+use orch_spec::network_option::ENCRYPTION_PORT;
+
+use crate::error::ProtectionFault;
+use crate::operation::{Changes, Moment};
+use crate::rules;
+use crate::state::{EncryptionCommand, KeyStep, Node, NodeState, State, Timer};
+
+/// How long nodes test a new way, milliseconds. WireGuard repeats a handshake three times meanwhile.
+const TEST_TIMEOUT_MS: u64 = 18_000;
+/// So many fit into a line of a table.
+const MAX_NAMED_PEERS: usize = 5;
+
+/// Whether the steps wait for a node.
+fn is_awaited(node: &Node) -> bool {
+    node.state != NodeState::Down && node.has_ability(NodeFacts::ENCRYPTION)
+}
+
+impl State {
+    /// Whether all managers know encryption and `x-egress`.
+    pub fn protects_traffic(&self) -> bool {
+        self.follows(rules::ENCRYPTION) && self.follows(rules::EGRESS)
+    }
+
+    /// Whether a node gets neither tunnels nor new tasks, because its version would send in clear.
+    pub(crate) fn is_cut_off(&self, node: &Node) -> bool {
+        self.encryption.step >= EncryptionStep::Sending && !node.has_ability(NodeFacts::ENCRYPTION)
+    }
+
+    /// Checks that no network has the addresses of the tunnels.
+    ///
+    /// # Errors
+    /// Names one.
+    pub fn check_can_encrypt(&self) -> Result<(), ProtectionFault> {
+        self.networks.values().try_for_each(crate::guards::admit::check_inner_ranges)
+    }
+
+    /// Checks that encryption may be off.
+    ///
+    /// # Errors
+    /// A network needs it.
+    pub fn check_needs_no_encryption(&self) -> Result<(), ProtectionFault> {
+        let found = self.networks.values().find(|network| network.is_encrypted() || network.planned().is_encrypted());
+        found.map_or(Ok(()), |network| Err(ProtectionFault::Needed { network: network.name.clone() }))
+    }
+
+    pub(crate) fn change_encryption(
+        &mut self,
+        command: EncryptionCommand,
+        changes: &mut Changes,
+    ) -> Result<(), ProtectionFault> {
+        if !self.is_cluster() {
+            return Err(ProtectionFault::NoCluster);
+        }
+        match command {
+            EncryptionCommand::Rotate if !self.encryption.is_on() => return Err(ProtectionFault::NoKeys),
+            EncryptionCommand::Rotate => self.encryption.old_keys = self.nodes.keys().cloned().collect(),
+            EncryptionCommand::On if !self.encryption.is_wanted => {
+                if let Some(old) = self.nodes.values().find(|node| !node.has_ability(NodeFacts::ENCRYPTION)) {
+                    return Err(ProtectionFault::OldNode { node: old.facts.hostname.clone() });
+                }
+                self.check_can_encrypt()?;
+                self.check_encrypted_mtu()?;
+                // A node without peers has no traffic to keep, and one that joins must never send in clear.
+                if self.nodes.len() <= 1 {
+                    self.encryption.step = EncryptionStep::On;
+                }
+                self.reverse_encryption(changes);
+            }
+            EncryptionCommand::Off if self.encryption.is_wanted => {
+                self.check_needs_no_encryption()?;
+                self.reverse_encryption(changes);
+            }
+            EncryptionCommand::On | EncryptionCommand::Off => {}
+        }
+        self.encryption.error = None;
+        Ok(())
+    }
+
+    /// Checks that each node could still run the overlay networks with IPv6.
+    fn check_encrypted_mtu(&self) -> Result<(), ProtectionFault> {
+        let with_ipv6 = self.networks.values().find(|it| it.is_ipv6_overlay());
+        let Some(network) = with_ipv6.filter(|_| self.follows(rules::ENCRYPTED_MTU)) else { return Ok(()) };
+        let small =
+            self.nodes.values().find_map(|it| it.mtu_without_ipv6(true).map(|mtu| (it.facts.hostname.clone(), mtu)));
+        small.map_or(Ok(()), |(node, mtu)| Err(ProtectionFault::SmallMtu { network: network.name.clone(), node, mtu }))
+    }
+
+    fn reverse_encryption(&mut self, changes: &mut Changes) {
+        self.encryption.is_wanted = !self.encryption.is_wanted;
+        self.assign_encryption(changes);
+    }
+
+    /// Has all nodes apply and confirm the present record.
+    fn assign_encryption(&mut self, changes: &mut Changes) {
+        (self.encryption.index, self.mesh_changed) = (self.index, self.index);
+        changes.objects = true;
+        if self.encryption.is_testing() {
+            self.encryption.deadline = self.time + TEST_TIMEOUT_MS;
+            self.set_timer(self.encryption.deadline, Timer::Encryption);
+        }
+    }
+
+    pub(crate) fn record_encryption(&mut self, id: &NodeId, report: &EncryptionReport, changes: &mut Changes) {
+        let mut report = report.clone();
+        // Peers know a node by its key alone.
+        let others =
+            || self.nodes.iter().filter(|(other, _)| *other != id).filter_map(|(_, it)| it.encryption.as_ref());
+        let is_own = |key: &Option<String>| key.is_some() && (*key == report.key || *key == report.next_key);
+        let former = self.nodes.get(id).and_then(|node| node.encryption.as_ref());
+        let has_new_key = former.is_none_or(|it| (&it.key, &it.next_key) != (&report.key, &report.next_key));
+        if has_new_key && others().flat_map(|other| [&other.key, &other.next_key]).any(is_own) {
+            (report.key, report.next_key, report.error) = (None, None, Some("another node has its key".to_owned()));
+        }
+        let Some(node) = self.nodes.get_mut(id).filter(|_| self.encryption.step != EncryptionStep::Off) else { return };
+        if node.encryption.as_ref().is_none_or(|former| former.key != report.key) {
+            self.mesh_changed = self.index;
+        }
+        changes.objects |= node.encryption.as_ref() != Some(&report);
+        node.encryption = Some(report);
+    }
+
+    /// Whether a node follows the present record.
+    pub fn has_confirmed_encryption(&self, node: &Node) -> bool {
+        match self.encryption.step {
+            EncryptionStep::Off => node.applied >= self.encryption.index,
+            _ => node.encryption.as_ref().is_some_and(|report| report.index == self.encryption.index),
+        }
+    }
+
+    fn is_encryption_confirmed(&self) -> bool {
+        self.nodes.values().filter(|node| is_awaited(node)).all(|node| self.has_confirmed_encryption(node))
+    }
+
+    /// Whether all nodes that are not down have finished the last change.
+    pub fn is_encryption_settled(&self) -> bool {
+        self.encryption.next_step().is_none() && self.encryption.rotating.is_none() && self.is_encryption_confirmed()
+    }
+
+    /// What keeps a node from its peers that are not down.
+    pub fn encryption_problem(&self, node: &Node) -> Option<String> {
+        if self.is_cut_off(node) {
+            return Some("an older orch without encryption".to_owned());
+        }
+        let report = node.encryption.as_ref()?;
+        let names = |peers: &std::collections::BTreeSet<NodeId>| {
+            let peers = peers.iter().filter_map(|id| self.nodes.get(id)).filter(|peer| is_awaited(peer));
+            let names: Vec<&str> = peers.map(|peer| peer.facts.hostname.as_str()).collect();
+            match names.split_at_checked(MAX_NAMED_PEERS).filter(|(_, more)| !more.is_empty() && self.has_batches()) {
+                Some((first, more)) => Some(format!("{} and {} more", first.join(", "), more.len())),
+                None => (!names.is_empty()).then(|| names.join(", ")),
+            }
+        };
+        let port = self.cluster_settings.as_ref()?.overlay_port;
+        // A broken interface must not keep a cluster from switching off.
+        if !self.encryption.is_wanted {
+            return names(&report.unheard).map(|peers| format!("no packet from {peers}: is UDP {port} open?"));
+        }
+        let unreached =
+            names(&report.unreached).map(|peers| format!("no handshake with {peers}: is UDP {ENCRYPTION_PORT} open?"));
+        let unheard = names(&report.unheard).map(|peers| {
+            format!("no packet from {peers}: does the host's firewall admit UDP {port} on the links orw-*?")
+        });
+        report.error.clone().or(unreached).or(unheard)
+    }
+
+    /// Why the test of the new way has not succeeded. Silence explains most, then a node's own error, then a missing handshake.
+    fn test_failure(&self) -> Option<String> {
+        let failures = self.nodes.values().filter(|node| is_awaited(node)).filter_map(|node| {
+            let is_confirmed = self.has_confirmed_encryption(node);
+            let problem = if is_confirmed { self.encryption_problem(node)? } else { "no answer".to_owned() };
+            let report = node.encryption.as_ref().filter(|_| is_confirmed);
+            Some((
+                report.map(|report| (report.error.is_none(), report.unreached.is_empty())),
+                format!("{}: {problem}", node.facts.hostname),
+            ))
+        });
+        failures.min().map(|(_, failure)| failure)
+    }
+
+    /// Takes the next step, if the nodes are ready for it.
+    pub(crate) fn advance_encryption(&mut self, moment: Moment, changes: &mut Changes) {
+        let Some(next) = self.encryption.next_step().filter(|_| self.encryption.rotating.is_none()) else {
+            return self.advance_rotation(moment, changes);
+        };
+        if let Some(failure) = self.encryption.is_testing().then(|| self.test_failure()).flatten() {
+            if self.time >= self.encryption.deadline {
+                self.event(moment, "cluster", "encryption_fails", "", "", "", &[("why", failure.clone())]);
+                self.encryption.error = Some(failure);
+                self.reverse_encryption(changes);
+            }
+            return;
+        }
+        if self.encryption.step != EncryptionStep::Off && !self.is_encryption_confirmed() {
+            return;
+        }
+        self.encryption.step = next;
+        self.assign_encryption(changes);
+        match next {
+            EncryptionStep::On => self.event(moment, "cluster", "encryption_on", "", "", "", &[]),
+            EncryptionStep::Off => {
+                self.nodes.values_mut().for_each(|node| node.encryption = None);
+                self.event(moment, "cluster", "encryption_off", "", "", "", &[]);
+                let old = self.nodes.iter().filter(|(_, node)| !node.has_ability(NodeFacts::ENCRYPTION));
+                for id in old.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+                    self.settle_node(moment, &id, changes);
+                }
+            }
+            EncryptionStep::Prepared | EncryptionStep::Sending => {}
+        }
+    }
+
+    fn advance_rotation(&mut self, moment: Moment, changes: &mut Changes) {
+        self.encryption.old_keys.retain(|id| self.nodes.contains_key(id));
+        let mut next = None;
+        if let Some((id, step)) = self.encryption.rotating.clone()
+            && let Some(report) = self.working_link(&id)
+        {
+            if !self.is_encryption_confirmed() {
+                return;
+            }
+            match step {
+                KeyStep::Make => {
+                    let Some(key) = report.next_key.clone() else { return };
+                    next = Some((id, KeyStep::Publish(key)));
+                }
+                KeyStep::Publish(key) if report.next_key.as_ref() == Some(&key) => {
+                    next = Some((id, KeyStep::Change(key)))
+                }
+                KeyStep::Change(key) if report.key.as_ref() == Some(&key) => {
+                    self.encryption.old_keys.remove(&id);
+                    let name = self.nodes.get(&id).map(|node| node.facts.hostname.clone()).unwrap_or_default();
+                    self.event(moment, "node", "new_key", &id.0, &name, "", &[]);
+                }
+                // The state was restored, and the node no longer has this key. It begins again.
+                KeyStep::Publish(_) | KeyStep::Change(_) => {}
+            }
+        }
+        if next.is_none() && self.encryption.is_on() {
+            let first = self.encryption.old_keys.iter().find(|id| self.working_link(id).is_some());
+            next = first.map(|id| (id.clone(), KeyStep::Make));
+        }
+        if next != self.encryption.rotating {
+            self.encryption.rotating = next;
+            self.assign_encryption(changes);
+        }
+    }
+
+    /// The report of a node that can replace its key now.
+    fn working_link(&self, id: &NodeId) -> Option<&EncryptionReport> {
+        self.nodes.get(id).filter(|node| is_awaited(node))?.encryption.as_ref().filter(|report| report.error.is_none())
+    }
+
+    /// A node's part in the encryption, without [`State::encryption_rows`].
+    pub(crate) fn encryption_of(&self, own: &NodeId) -> Option<EncryptionAssignment> {
+        let encryption = Some(&self.encryption).filter(|it| it.step != EncryptionStep::Off)?;
+        Some(EncryptionAssignment {
+            step: encryption.step,
+            index: encryption.index,
+            is_testing: encryption.is_testing(),
+            needs_next_key: matches!(self.key_step(own), Some(KeyStep::Make | KeyStep::Publish(_))),
+            recorded: self.nodes.get(own).and_then(|node| node.encryption.clone()),
+            ..EncryptionAssignment::default()
+        })
+    }
+
+    /// What all nodes know of each other's encryption.
+    pub(crate) fn encryption_rows(&self) -> impl Iterator<Item = Row> {
+        let reports = self.nodes.iter().filter_map(|(id, node)| Some((id, node.encryption.as_ref()?)));
+        let user_space = reports.clone().any(|(_, report)| report.is_user_space).then_some(Row::UserSpace);
+        let keys = reports.filter_map(|(id, report)| {
+            let mut keys = NodeKeys { key: report.key.clone()?, ..NodeKeys::default() };
+            match self.key_step(id) {
+                Some(KeyStep::Publish(next)) => keys.next_key = Some(next.clone()),
+                Some(KeyStep::Change(next)) => (keys.is_changing, keys.key) = (keys.key != *next, next.clone()),
+                Some(KeyStep::Make) | None => {}
+            }
+            Some(Row::Keys(id.clone(), keys))
+        });
+        keys.chain(user_space)
+    }
+
+    fn key_step(&self, id: &NodeId) -> Option<&KeyStep> {
+        self.encryption.rotating.as_ref().filter(|(node, _)| node == id).map(|(_, step)| step)
+    }
+}

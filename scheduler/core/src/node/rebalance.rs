@@ -1,0 +1,200 @@
+//! Rebalancing: moves of tasks from full to empty nodes, one after the other.
+//!
+//! Nodes that join or return get no tasks by themselves: a running task is not stopped only for an even distribution. A user may ask for it.
+//! Each move makes the distribution more even by the order that placement uses: branches of spread preferences, tasks of the service, all
+//! tasks. None of these gets worse for the sake of a later one, so the moves end. The new task is ready before the old one stops.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::DesiredTask;
+
+use crate::error::{Missing, Refusal, SpecFault};
+use crate::guards::admit::{Origin, admit};
+use crate::log::command::MoveTask;
+use crate::operation::{Changes, Moment};
+use crate::plan::{self, Relocation};
+use crate::rules;
+use crate::settle::Settling;
+use crate::state::{Node, State, Task};
+use crate::task::gate::{self, Cache};
+use crate::task::place::{NodeCheck, domains, local_volumes};
+
+/// Smallest difference between two nodes, or branches, that a move reduces.
+const LEAST_DIFFERENCE: usize = 2;
+
+/// A move of a task to another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskMove {
+    /// The task.
+    pub task: TaskId,
+    /// Its container's name.
+    pub container: String,
+    /// Its node.
+    pub from: NodeId,
+    /// The node that gets its replacement.
+    pub to: NodeId,
+}
+
+/// How much a move evens out: at the first place where the two nodes differ. The later in the order, the less it counts.
+type Gain = (Reverse<usize>, usize, usize);
+
+/// The moves that make the distribution of tasks even, at most `most`.
+pub fn plan(state: &State, most: usize) -> Vec<TaskMove> {
+    let mut state = state.clone();
+    let mut moves = Vec::new();
+    while moves.len() < most {
+        let Some(next) = best_move(&state) else { break };
+        let Some(task) = state.tasks.get(&next.task).cloned() else { break };
+        state.leave_node(&task);
+        if let Some(task) = state.tasks.get_mut(&next.task) {
+            task.node = Some(next.to.clone());
+        }
+        state.enter_node(&next.task);
+        moves.push(next);
+    }
+    moves
+}
+
+fn best_move(state: &State) -> Option<TaskMove> {
+    if !state.is_cluster() {
+        return None;
+    }
+    let mut best: Option<(Gain, TaskMove)> = None;
+    let mut cache = Cache::default();
+    for (stack, record) in &state.stacks {
+        for service in record.services.keys() {
+            // The youngest of each node: its connections are the fewest.
+            let mut youngest: BTreeMap<&NodeId, &Task> = BTreeMap::new();
+            for task in state.service_tasks(stack, service).filter(|task| why_fixed(state, task, &mut cache).is_none())
+            {
+                let Some(node) = &task.node else { continue };
+                let known = youngest.entry(node).or_insert(task);
+                if known.sequence < task.sequence {
+                    *known = task;
+                }
+            }
+            for (from, task) in youngest {
+                let Some((gain, to)) = best_target(state, task, from) else { continue };
+                if best.as_ref().is_none_or(|(known, _)| gain > *known) {
+                    let container = task.container_name.clone();
+                    best = Some((gain, TaskMove { task: task.id.clone(), container, from: from.clone(), to }));
+                }
+            }
+        }
+    }
+    best.map(|(_, next)| next)
+}
+
+/// The best other node for a task; `None` if no move makes the distribution more even.
+fn best_target(state: &State, task: &Task, from: &NodeId) -> Option<(Gain, NodeId)> {
+    let check = NodeCheck::new(state, task);
+    let source = state.nodes.get(from)?;
+    let keys = &state.revision(task.revision).spec.deploy.placement.spread;
+    let mut best: Option<(Gain, NodeId)> = None;
+    for (id, node) in state.nodes.iter().filter(|(id, _)| *id != from) {
+        let Some(gain) = gain(state, &check, keys, (from, source), (id, node)) else { continue };
+        let suits = check.obstacle(id, node, None).is_none() && !state.is_faulty_for(id, task);
+        if suits && best.as_ref().is_none_or(|(known, _)| gain > *known) {
+            best = Some((gain, id.clone()));
+        }
+    }
+    best
+}
+
+/// What a move between two nodes evens out; `None` if it does not.
+fn gain(
+    state: &State,
+    check: &NodeCheck<'_>,
+    keys: &[String],
+    from: (&NodeId, &Node),
+    to: (&NodeId, &Node),
+) -> Option<Gain> {
+    let present = |id: &NodeId| check.present_on(id);
+    let all = from.1.tasks.len().saturating_sub(to.1.tasks.len());
+    let (source, target) = (domains(keys, from.0, from.1), domains(keys, to.0, to.1));
+    if let Some(level) = (0..keys.len()).find(|level| source[*level] != target[*level]) {
+        let tasks_in = |branch: &[String]| -> usize {
+            let inside = |(id, node): &(&NodeId, &Node)| domains(keys, id, node).starts_with(branch);
+            state.nodes.iter().filter(inside).map(|(id, _)| present(id)).sum()
+        };
+        let difference = tasks_in(&source[..=level]).saturating_sub(tasks_in(&target[..=level]));
+        return (difference >= LEAST_DIFFERENCE).then_some((Reverse(level), difference, all));
+    }
+    let difference = present(from.0).saturating_sub(present(to.0));
+    match difference {
+        0 => None,
+        1 => (all >= LEAST_DIFFERENCE).then_some((Reverse(keys.len() + 1), all, 0)),
+        _ => Some((Reverse(keys.len()), difference, all)),
+    }
+}
+
+/// Why a task cannot be moved without an interruption; `None` = it can.
+fn why_fixed(state: &State, task: &Task, cache: &mut Cache) -> Option<&'static str> {
+    let revision = state.revision(task.revision);
+    let stack = state.stacks.get(&task.stack)?;
+    let is_joined = || state.stack_tasks(&task.stack).any(|other| other.namespace_parents().any(|id| *id == task.id));
+    if !task.is_replica() || task.desired != DesiredTask::Running || task.unavailable_since.is_some() {
+        Some("it does not run or is not ready")
+    } else if stack.removing.is_some() || stack.services.get(&task.service).is_none_or(|service| service.is_rolling()) {
+        Some("its service is being updated")
+    } else if state.slot_tasks(&task.stack, &task.service, task.slot).count() > 1 {
+        Some("it is being replaced")
+    } else if revision.spec.deploy.mode.is_global() {
+        Some("its service runs on every node")
+    } else if local_volumes(state, revision).next().is_some() {
+        Some("its volume is on its node")
+    } else if state.is_held_by_folder(task) {
+        Some("its included folder is on its node")
+    } else if task.namespace_parents().next().is_some() || is_joined() {
+        Some("it shares a namespace with another container")
+    } else if !plan::can_overlap(state, &revision.spec) {
+        Some("two containers cannot have its name, address or port")
+    } else if state.tracks_requests() && !task.ungated && gate::lacks_dependency(state, task, cache) {
+        Some("a new container would wait for a service that it depends on")
+    } else {
+        None
+    }
+}
+
+impl State {
+    /// Whether all managers know how to move single tasks.
+    pub fn can_move_tasks(&self) -> bool {
+        self.follows(rules::MOVE_TASKS)
+    }
+
+    /// Replaces a task on another node; it stops when its replacement is ready.
+    pub(crate) fn move_task(
+        &mut self,
+        moment: Moment,
+        request: &MoveTask,
+        changes: &mut Changes,
+    ) -> Result<(), Refusal> {
+        let MoveTask { task: id, to } = request;
+        let Some(task) = self.tasks.get(id).cloned() else { return Err(Missing::Task(id.to_string()).into()) };
+        let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
+        let obstacle = || NodeCheck::new(self, &task).obstacle(to, node, None);
+        let why = match why_fixed(self, &task, &mut Cache::default()) {
+            Some(why) => Some(why.to_owned()),
+            None if task.node.as_ref() == Some(to) => Some("it is there already".to_owned()),
+            None => obstacle().map(|obstacle| format!("the node {}", obstacle.on_one())),
+        };
+        if let Some(why) = why {
+            let (name, host) = (&task.container_name, &node.facts.hostname);
+            return Err(SpecFault::Options(format!("{name} cannot move to {host}: {why}")).into());
+        }
+        let relocation = Relocation { task: id.clone(), lost: false, beside: true, by: None };
+        let planned = plan::plan_relocations(self, &task.stack, &[relocation], &BTreeMap::new(), &[], moment)?;
+        let (admitted, _) = admit(self, Origin::Request, None, planned)?;
+        self.copy_records(moment, admitted, None, changes);
+        let new = self.slot_replica(&task);
+        if let Some(new) = new.map(|new| new.id.clone()) {
+            self.assign(&BTreeMap::from([(new, to.clone())]), moment.nonce);
+        }
+        let mut settling = Settling::new(self, moment, changes);
+        settling.mark_stack(&task.stack);
+        settling.run();
+        Ok(())
+    }
+}

@@ -1,0 +1,312 @@
+//! Reports of nodes. A report describes the current status, so applying it twice changes nothing, but repeats an event
+//! of dropped log lines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_assignment::NodeReport;
+use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
+
+use crate::error::Refusal;
+use crate::operation::{Changes, Moment};
+use crate::settle::{Settling, is_leaving};
+use crate::state::{ReportOrder, State};
+use crate::task::job;
+
+/// What the reports of an entry leave to settle.
+#[derive(Default)]
+struct Marks {
+    /// Tasks with a new status, …
+    touched: Vec<TaskId>,
+    /// … and those of them that are gone.
+    removed: Vec<TaskId>,
+    /// Stacks with a task that has failed too often.
+    failing: BTreeSet<String>,
+    frees_resources: bool,
+    /// A node may have taken a task out of load balancing.
+    confirms_drains: bool,
+}
+
+impl State {
+    /// Whether [`Command::Reports`](crate::Command::Reports) and [`Command::ObserveNodes`](crate::Command::ObserveNodes) are known to every
+    /// manager.
+    pub fn has_batches(&self) -> bool {
+        self.follows(crate::rules::BATCHES)
+    }
+
+    /// Refuses reports that are older than the last one. A half-dead connection or an abandoned proposal may deliver them late.
+    pub(crate) fn report(
+        &mut self,
+        moment: Moment,
+        reports: &[(&NodeId, ReportOrder, &NodeReport)],
+        changes: &mut Changes,
+    ) -> Result<(), Refusal> {
+        let mut turns = BTreeMap::new();
+        for &(node, turn, _) in reports.iter().filter(|(_, turn, _)| *turn != ReportOrder::default()) {
+            let last = turns.insert(node, turn).or_else(|| Some(self.nodes.get(node)?.last_report));
+            if let Some(last) = last.filter(|last| turn < *last) {
+                return Err(Refusal::Superseded { node: node.0.clone(), session: last.session });
+            }
+        }
+        // The rare reports come first: they settle at once, and must not find the others half done.
+        for &(node, _, report) in reports {
+            if self.record_rare_report(moment, node, report, changes) {
+                self.name_reporter(node);
+            }
+        }
+        let mut marks = Marks::default();
+        for &(node, _, report) in reports {
+            match report {
+                NodeReport::Tasks(statuses) => {
+                    self.record_statuses(moment, node, statuses, &mut marks, changes);
+                    self.name_reporter(node);
+                }
+                NodeReport::Applied { version } => {
+                    if let Some(node) = self.nodes.get_mut(node).filter(|node| node.applied < *version) {
+                        (node.applied, marks.confirms_drains) = (*version, true);
+                        node.stale_subnets.clear();
+                    }
+                }
+                NodeReport::Ingress(report) => {
+                    self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));
+                    marks.confirms_drains = true;
+                }
+                _ => {}
+            }
+        }
+        self.settle_marks(moment, marks, changes);
+        for (node, turn) in turns {
+            self.nodes.get_mut(node).into_iter().for_each(|node| node.last_report = turn);
+        }
+        Ok(())
+    }
+
+    fn settle_marks(&mut self, moment: Moment, marks: Marks, changes: &mut Changes) {
+        let mut settling = Settling::new(self, moment, changes);
+        if marks.frees_resources {
+            settling.mark_placement();
+        }
+        if marks.confirms_drains {
+            settling.confirm_drains();
+        }
+        marks.touched.iter().for_each(|id| settling.mark_task(id));
+        marks.failing.iter().for_each(|stack| settling.mark_relocation(stack));
+        marks.removed.iter().for_each(|id| settling.remove_task(id));
+        settling.run();
+    }
+
+    /// Records and settles a report that leaves no [`Marks`]. Returns whether it is one.
+    fn record_rare_report(
+        &mut self,
+        moment: Moment,
+        node: &NodeId,
+        report: &NodeReport,
+        changes: &mut Changes,
+    ) -> bool {
+        match report {
+            NodeReport::Tasks(_) | NodeReport::Applied { .. } | NodeReport::Ingress(_) => return false,
+            NodeReport::Facts(facts) => self.record_facts(moment, node, facts, changes),
+            NodeReport::NetworksRemoved(names) => self.record_removed_networks(moment, node, names, changes),
+            NodeReport::VolumesRemoved(names) => self.record_removed_volumes(moment, node, names, changes),
+            NodeReport::Volumes { all, copies } => self.record_copies(moment, node, *all, copies, changes),
+            NodeReport::Encryption(report) => self.record_encryption(node, report, changes),
+            NodeReport::LogsDropped(dropped) => {
+                let attributes = [
+                    ("service", dropped.service.clone()),
+                    ("node", node.0.clone()),
+                    ("container", dropped.container.clone()),
+                    ("lines", dropped.lines.to_string()),
+                    ("reason", dropped.reason.clone()),
+                ];
+                self.event(
+                    moment,
+                    "container",
+                    "logs_dropped",
+                    &dropped.task,
+                    &dropped.name,
+                    &dropped.stack,
+                    &attributes,
+                );
+            }
+            NodeReport::Underlay(failures) => self.record_underlay(moment, node, failures, changes),
+        }
+        true
+    }
+
+    fn record_statuses(
+        &mut self,
+        moment: Moment,
+        node: &NodeId,
+        statuses: &[TaskStatus],
+        marks: &mut Marks,
+        changes: &mut Changes,
+    ) {
+        let index = self.index;
+        let (mut touched, mut frees_resources) = (Vec::new(), false);
+        // A manager of an earlier version would drop this field.
+        let removes_stopped = self.follows(crate::rules::AS_COMPOSE);
+        let keeps_anonymous_volumes = self.follows_stamps();
+        let keeps_reason = self.follows(crate::rules::TYPED_REASONS);
+        let keeps_memory_kills = self.follows(crate::rules::PROBLEMS);
+        for status in statuses {
+            let Some(task) = self.tasks.get_mut(&status.task) else { continue };
+            // Ignore tasks that are not assigned to this node.
+            if task.node.as_ref() != Some(node) || task.assigned.is_none() || task.cleared || task.status == *status {
+                continue;
+            }
+            let former = std::mem::replace(&mut task.status, status.clone());
+            if task.status.confirmed_stop.take() == task.unconfirmed_stop {
+                task.unconfirmed_stop = None;
+            }
+            task.status.anonymous_volumes.retain(|_| keeps_anonymous_volumes);
+            task.status.reason.take_if(|_| !keeps_reason);
+            task.status.memory_kill_at.take_if(|_| !keeps_memory_kills);
+            task.changed = index;
+            if task.remove_ended
+                && (task.desired == DesiredTask::Running || removes_stopped && task.desired == DesiredTask::Stopped)
+                && status.state == TaskState::Exited
+            {
+                (task.desired, task.remove_volumes) = (DesiredTask::Removed, true);
+            }
+            let changes_use = job::has_stopped(status) != job::has_stopped(&former);
+            frees_resources |= changes_use && self.tasks.get(&status.task).is_some_and(|task| job::is_task(self, task));
+            if status.container.is_empty() && !former.anonymous_volumes.is_empty() {
+                self.record_anonymous_volumes(&status.task, &former.anonymous_volumes);
+                changes.objects = true;
+            }
+            self.refresh_availability(&status.task);
+            self.note_crash(&status.task, &former);
+            if status.image_ports != former.image_ports {
+                self.touch_endpoints(&status.task);
+            }
+            if self.note_failure(moment, &status.task, &former) {
+                marks.failing.extend(self.tasks.get(&status.task).map(|task| task.stack.clone()));
+            }
+            self.status_events(moment, &former, status);
+            touched.push(status.task.clone());
+        }
+        if frees_resources {
+            self.recount_usage(node);
+            marks.frees_resources = true;
+        }
+        let removed = statuses.iter().filter(|it| it.state == TaskState::Removed && touched.contains(&it.task));
+        marks.removed.extend(removed.map(|status| status.task.clone()));
+        marks.touched.extend(touched);
+    }
+
+    /// Records the events between two statuses of a task.
+    fn status_events(&mut self, moment: Moment, old: &TaskStatus, new: &TaskStatus) {
+        let id = &new.task;
+        let had_died = self.follows(crate::rules::ONE_DIE_EVENT)
+            && old.finished_at.is_some()
+            && old.finished_at >= new.started_at
+            && !old.sleeping;
+        let mut emit = |action: &'static str, attributes: &[(&'static str, String)]| {
+            self.task_event(moment, id, action, attributes)
+        };
+        if old.container.is_empty() && !new.container.is_empty() {
+            emit("create", &[("container", new.container.clone()), ("image", new.image_id.clone())]);
+        }
+        let code = [("exit_code", new.exit_code.map_or_else(String::new, |code| code.to_string()))];
+        let has_slept = new.sleeps > old.sleeps;
+        if has_slept {
+            emit("sleep", &[]);
+        }
+        let ended = new.finished_at.is_some() && new.finished_at != old.finished_at && !has_slept;
+        if ended {
+            if new.oom_killed {
+                emit("oom", &[]);
+            }
+            emit("die", &code);
+        }
+        if new.started_at.is_some() && new.started_at != old.started_at {
+            let is_woken = (old.sleeping || has_slept) && new.restart_generation == old.restart_generation;
+            emit(
+                if is_woken {
+                    "wake"
+                } else if old.started_at.is_some() {
+                    "restart"
+                } else {
+                    "start"
+                },
+                &[],
+            );
+        }
+        if new.health != old.health && new.health != Health::None {
+            let health = match new.health {
+                Health::None | Health::Starting => "starting",
+                Health::Healthy => "healthy",
+                Health::Unhealthy => "unhealthy",
+            };
+            emit("health_status", &[("health", health.to_owned())]);
+        }
+        if new.state == old.state {
+            return;
+        }
+        match new.state {
+            TaskState::Paused => emit("pause", &[]),
+            TaskState::Running if old.state == TaskState::Paused => emit("unpause", &[]),
+            TaskState::Failed => emit("fail", &[("error", new.error.clone())]),
+            TaskState::Exited if !ended && !had_died => emit("die", &code),
+            TaskState::Removed => emit("destroy", &[]),
+            _ => {}
+        }
+    }
+
+    fn record_removed_networks(&mut self, moment: Moment, node: &NodeId, names: &[NetworkName], changes: &mut Changes) {
+        for name in names {
+            // A network that is still wanted will be recreated by its node; only those that are being removed count.
+            if let Some(network) = self.networks.get_mut(name).filter(|network| is_leaving(network)) {
+                network.nodes.remove(node);
+            }
+        }
+        let mut settling = Settling::new(self, moment, changes);
+        for name in names {
+            settling.mark_network(name);
+        }
+        settling.run();
+    }
+
+    fn record_removed_volumes(
+        &mut self,
+        moment: Moment,
+        node: &NodeId,
+        names: &[(String, Option<String>)],
+        changes: &mut Changes,
+    ) {
+        let index = self.index;
+        for (name, error) in names {
+            changes.objects |= self.nodes.get_mut(node).and_then(|it| it.anonymous_volumes.remove(name)).is_some();
+            let Some(volume) = self.volumes.get_mut(name).filter(|volume| volume.removing && volume.users.is_empty())
+            else {
+                continue;
+            };
+            match error {
+                None => {
+                    volume.nodes.remove(node);
+                    self.nodes.get_mut(node).and_then(|node| node.volumes.as_mut()?.remove(name));
+                }
+                Some(error) => {
+                    volume.removing = false;
+                    volume.error.clone_from(error);
+                    let stack = volume.stack.clone();
+                    self.event(moment, "volume", "fail", name, name, &stack, &[("error", error.clone())]);
+                }
+            }
+            if let Some(volume) = self.volumes.get_mut(name) {
+                volume.changed = index;
+            }
+            changes.objects = true;
+        }
+        let stacks: Vec<String> =
+            names.iter().filter_map(|(name, _)| self.volumes.get(name)).map(|volume| volume.stack.clone()).collect();
+        let mut settling = Settling::new(self, moment, changes);
+        for (name, _) in names {
+            settling.mark_volume(name);
+        }
+        for stack in stacks {
+            settling.mark_stack(&stack);
+        }
+        settling.run();
+    }
+}

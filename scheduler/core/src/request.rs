@@ -1,0 +1,9 @@
+//! Requests: each command is planned, admitted, executed and settled (`apply`), and then gets its result (`tracking`).
+
+pub(crate) mod apply;
+pub(crate) mod auto_update;
+pub(crate) mod file_object;
+pub(crate) mod initiator;
+pub(crate) mod place_volume;
+pub(crate) mod start_job;
+pub(crate) mod tracking;

@@ -1,0 +1,131 @@
+//! Secrets and configs created by users: their creation, change and removal.
+//!
+//! A change creates a new version. In the same entry, all services that use it get a specification with the new content; their tasks are
+//! replaced as by an `up` with a changed file.
+
+use std::sync::Arc;
+
+use orch_spec::model::ContentBytes;
+
+use crate::error::{Clash, Missing, Refusal, SpecFault, Unmet};
+use crate::guards::admit::{Origin, admit};
+use crate::log::command::{ChangeObject, Command, LabelObject, NewObject};
+use crate::operation::{Changes, Moment};
+use crate::plan::{self, is_name};
+use crate::state::identity::sha256_hex;
+use crate::state::{FileObject, ObjectKind, State};
+
+fn check(kind: ObjectKind, name: &str, content: &ContentBytes) -> Result<(), Refusal> {
+    let word = kind.as_str();
+    if !is_name(name) {
+        return Err(SpecFault::Name { kind: word, name: name.to_owned() }.into());
+    }
+    let (size, limit) = (content.0.len(), kind.limit());
+    if size == 0 {
+        return Err(SpecFault::Options(format!("{word} {name} is empty")).into());
+    }
+    if size > limit {
+        let text = format!("{word} {name} has {size} bytes; the limit is {limit}");
+        return Err(SpecFault::Options(text).into());
+    }
+    Ok(())
+}
+
+impl State {
+    pub(crate) fn create_object(&mut self, moment: Moment, request: &NewObject) -> Result<(), Refusal> {
+        let NewObject { kind, name, content, labels } = request;
+        check(*kind, name, content)?;
+        if self.objects(*kind).contains_key(name) {
+            return Err(Clash::Exists { kind: kind.as_str(), name: name.clone() }.into());
+        }
+        let object = FileObject {
+            name: name.clone(),
+            version: 1,
+            digest: sha256_hex(&content.0),
+            content: Arc::clone(content),
+            labels: labels.clone(),
+            created_at: moment.now_ms,
+            updated_at: moment.now_ms,
+        };
+        self.objects_mut(*kind).insert(name.clone(), object);
+        self.event(moment, kind.as_str(), "create", name, name, "", &[]);
+        Ok(())
+    }
+
+    /// Changes an object and all services that use it. Returns warnings.
+    pub(crate) fn change_object(
+        &mut self,
+        moment: Moment,
+        command: &Command,
+        request: &ChangeObject,
+        changes: &mut Changes,
+    ) -> Result<Vec<String>, Refusal> {
+        let ChangeObject { kind, name, content } = request;
+        check(*kind, name, content)?;
+        let (word, digest) = (kind.as_str(), sha256_hex(&content.0));
+        let Some(object) = self.objects_mut(*kind).get_mut(name) else {
+            return Err(Missing::Object { kind: word, name: name.clone() }.into());
+        };
+        if object.digest == digest {
+            return Ok(Vec::new());
+        }
+        (object.content, object.digest) = (Arc::clone(content), digest);
+        (object.version, object.updated_at) = (object.version + 1, moment.now_ms);
+        let version = object.version.to_string();
+        self.event(moment, word, "update", name, name, "", &[("version", version)]);
+        let mut warnings = Vec::new();
+        for (stack, service) in self.object_users(*kind, name) {
+            // A run keeps the content that it began with.
+            let record = self.stacks.get(&stack).and_then(|stack| stack.services.get(&service));
+            if record.is_some_and(|record| record.job(&service).is_some()) {
+                continue;
+            }
+            let planned = plan::plan_files(self, &stack, &service, moment);
+            match planned.and_then(|planned| admit(self, Origin::Request, None, planned)) {
+                Ok((admitted, answer)) => {
+                    warnings.extend(answer.warnings);
+                    self.execute(moment, command, admitted, changes);
+                }
+                // Stacks that are being removed do not need the new version.
+                Err(Refusal::Busy { .. }) => {}
+                Err(refusal) => warnings.push(format!("service {stack}_{service} keeps the former content: {refusal}")),
+            }
+        }
+        Ok(warnings)
+    }
+
+    pub(crate) fn label_object(&mut self, moment: Moment, request: &LabelObject) -> Result<(), Refusal> {
+        let LabelObject { kind, name, labels, version } = request;
+        let word = kind.as_str();
+        let Some(object) = self.objects_mut(*kind).get_mut(name) else {
+            return Err(Missing::Object { kind: word, name: name.clone() }.into());
+        };
+        if object.version != *version {
+            return Err(Unmet::OtherVersion(format!("{word} {name}")).into());
+        }
+        if object.labels != *labels {
+            object.labels.clone_from(labels);
+            (object.version, object.updated_at) = (version + 1, moment.now_ms);
+            self.event(moment, word, "update", name, name, "", &[("version", (version + 1).to_string())]);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove_object(&mut self, moment: Moment, kind: ObjectKind, name: &str) -> Result<(), Refusal> {
+        let word = kind.as_str();
+        if !self.objects(kind).contains_key(name) {
+            return Err(Missing::Object { kind: word, name: name.to_owned() }.into());
+        }
+        let named = |(stack, service): &(String, String)| {
+            let labels = &self.revision(self.stacks[stack].services[service].revision).spec.labels;
+            format!("service {}", orch_spec::swarm::service_name(stack, service, labels))
+        };
+        let users: Vec<String> = self.object_users(kind, name).iter().map(named).collect();
+        if !users.is_empty() {
+            return Err(Refusal::InUse { kind: word, name: name.to_owned(), users });
+        }
+        self.objects_mut(kind).remove(name);
+        self.event(moment, word, "remove", name, name, "", &[]);
+        Ok(())
+    }
+}

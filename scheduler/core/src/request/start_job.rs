@@ -1,0 +1,177 @@
+//! Starts runs of jobs.
+
+use std::sync::Arc;
+
+use orch_spec::id::TaskId;
+use orch_spec::schedule::Overlap;
+use orch_spec::task::DesiredTask;
+
+use crate::error::{Missing, Refusal, SpecFault};
+use crate::guards::admit::{Origin, admit};
+use crate::guards::rights::Bound;
+use crate::log::command::{Command, StartRun};
+use crate::operation::{Answer, Changes, Moment};
+use crate::plan;
+use crate::rules;
+use crate::settle::Settling;
+use crate::settle::job_run;
+use crate::state::{JobRun, RevisionId, Service, State};
+use crate::task::job;
+
+/// Runs of a job at the same time. With `overlap: allow`, a job that never ends would fill the cluster.
+const MAX_ACTIVE_RUNS: usize = 100;
+
+impl State {
+    /// Whether any job has a schedule.
+    #[must_use]
+    pub fn has_scheduled_jobs(&self) -> bool {
+        let mut services = self.stacks.values().flat_map(|stack| stack.services.values());
+        services.any(|service| !service.orphan && self.revision(service.revision).spec.is_scheduled())
+    }
+
+    /// For a restored state: the times up to now may have had runs that it does not know, so none of them is due.
+    pub fn skip_schedules(&mut self, now_ms: u64) {
+        let services = self.stacks.values_mut().flat_map(|stack| stack.services.values_mut());
+        for service in services.filter(|service| service.scheduled_until > 0) {
+            service.scheduled_until = service.scheduled_until.max(now_ms);
+        }
+    }
+
+    /// Whether all managers know runs of jobs.
+    pub fn can_start_runs(&self) -> bool {
+        self.follows(rules::JOB_RUNS)
+    }
+
+    /// Starts a run of a job. A scheduled time that had its run, or was skipped, changes nothing.
+    pub(crate) fn start_run(
+        &mut self,
+        moment: Moment,
+        command: &Command,
+        request: &StartRun,
+        bound: Option<&Bound>,
+        changes: &mut Changes,
+    ) -> Result<Answer, Refusal> {
+        let StartRun { stack, job, scheduled_at } = request;
+        let (overlap, is_due) = self.check_run(request)?;
+        if !is_due {
+            return Ok(Answer::default());
+        }
+        let index = self.index;
+        if let Some(record) = self.stacks.get_mut(stack).filter(|_| scheduled_at.is_some()) {
+            record.changed = index;
+            if let Some(service) = record.services.get_mut(job) {
+                service.scheduled_until = scheduled_at.unwrap_or_default();
+            }
+            changes.stacks.insert(stack.clone());
+        }
+        let record = self.stacks.get(stack);
+        let active = record.into_iter().flat_map(|record| record.runs(job)).filter(|(_, run)| run.is_active());
+        let active: Vec<(String, u64)> = active.map(|(name, run)| (name.clone(), run.number)).collect();
+        let overlap = if active.len() < MAX_ACTIVE_RUNS { overlap } else { Overlap::Skip };
+        let mut former = Vec::new();
+        match (overlap, active.first()) {
+            (Overlap::Skip, Some((_, number))) if scheduled_at.is_some() => {
+                let why = format!("run {number} is still in progress");
+                self.event(moment, "job", "skip", &format!("{stack}_{job}"), job, stack, &[("reason", why)]);
+                return Ok(Answer::default());
+            }
+            (Overlap::Skip, Some((_, number))) => {
+                return Err(SpecFault::Options(format!("run {number} of job {job} is still in progress")).into());
+            }
+            (Overlap::Replace, _) => {
+                for (name, _) in &active {
+                    former.extend(self.replace_run(moment, stack, name));
+                }
+            }
+            (Overlap::Allow, _) | (_, None) => {}
+        }
+        let origin = if scheduled_at.is_some() { Origin::Unattended } else { Origin::Request };
+        let bound = bound.filter(|_| self.follows(rules::ADMISSION));
+        match plan::plan_run_of_job(self, request, &former, moment).and_then(|it| admit(self, origin, bound, it)) {
+            Ok((admitted, answer)) => {
+                let name = answer.run.clone().unwrap_or_default();
+                self.execute(moment, command, admitted, changes);
+                let run = self.stacks.get(stack).map_or(0, |record| record.services.get(job).map_or(0, |job| job.runs));
+                let attributes = [("run", run.to_string()), ("service", name)];
+                self.event(moment, "job", "start", &format!("{stack}_{job}"), job, stack, &attributes);
+                Ok(answer)
+            }
+            // No client reads the refusal of a scheduled run: it becomes the result.
+            Err(refusal) if scheduled_at.is_some() => {
+                self.record_refused_run(moment, request, &refusal);
+                job_run::drop_surplus(self, moment, stack, job, changes);
+                let mut settling = Settling::new(self, moment, changes);
+                settling.mark_stack(stack);
+                settling.run();
+                Ok(Answer::default())
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// The overlap policy of a job, and whether the run is to be started.
+    fn check_run(&self, request: &StartRun) -> Result<(Overlap, bool), Refusal> {
+        let StartRun { stack, job, scheduled_at } = request;
+        let Some(record) = self.stacks.get(stack) else { return Err(Missing::Stack(stack.clone()).into()) };
+        if record.removing.is_some() {
+            return Err(Refusal::Busy { stack: stack.clone() });
+        }
+        let Some(service) = record.services.get(job) else {
+            let (stack, has) = (stack.clone(), record.services.keys().cloned().collect());
+            return Err(Missing::Service { stack, service: job.clone(), has }.into());
+        };
+        let spec = &self.revision(service.revision).spec;
+        if !job::is_job(self, spec) || service.job(job).is_some() || !self.follows(rules::JOB_RUNS) {
+            return Err(SpecFault::Options(format!("service {job} is not a job")).into());
+        }
+        let is_due = |at: u64| spec.is_scheduled() && !service.orphan && at > service.scheduled_until;
+        Ok((spec.overlap(), scheduled_at.is_none_or(is_due)))
+    }
+
+    /// Removes the tasks of a run that another one replaces; its result stays.
+    fn replace_run(&mut self, moment: Moment, stack: &str, name: &str) -> Vec<TaskId> {
+        let tasks: Vec<TaskId> = self.service_tasks(stack, name).map(|task| task.id.clone()).collect();
+        let index = self.index;
+        for id in &tasks {
+            if let Some(task) = self.tasks.get_mut(id) {
+                (task.desired, task.remove_volumes, task.changed) = (DesiredTask::Removed, true, index);
+            }
+            self.mark_unsettled(id);
+        }
+        let run = self.stacks.get(stack).and_then(|stack| stack.services.get(name)).and_then(|s| s.run.clone());
+        if let Some(run) = run {
+            let error = "was replaced by the next run".to_owned();
+            self.record_run(moment, stack, name, JobRun { finished_at: Some(moment.now_ms), error, ..run });
+        }
+        tasks
+    }
+
+    fn record_refused_run(&mut self, moment: Moment, request: &StartRun, refusal: &Refusal) {
+        let StartRun { stack, job, scheduled_at } = request;
+        let Some(record) = self.stacks.get_mut(stack) else { return };
+        let Some(mut service) = record.services.get(job).cloned() else { return };
+        let (name, number) = plan::next_run(record, job);
+        if let Some(job) = record.services.get_mut(job) {
+            job.runs = number;
+        }
+        // Each service has specifications of its own, which are dropped with its last task.
+        let revision = Arc::clone(self.revision(service.revision));
+        self.revision_sequence += 1;
+        service.revision = RevisionId(self.revision_sequence);
+        self.revisions.insert(service.revision, revision);
+        let run = JobRun {
+            job: job.clone(),
+            number,
+            scheduled_at: *scheduled_at,
+            started_at: moment.now_ms,
+            finished_at: Some(moment.now_ms),
+            error: refusal.to_string(),
+            ..JobRun::default()
+        };
+        let service = Service { revision: service.revision, image_id: service.image_id, ..Service::default() };
+        if let Some(record) = self.stacks.get_mut(stack) {
+            record.services.insert(name.clone(), service);
+        }
+        self.record_run(moment, stack, &name, run);
+    }
+}

@@ -1,0 +1,266 @@
+//! What became of a request.
+//!
+//! A client that watches a stack sees merged snapshots, and cannot know what happened between them. The state machine sees every entry. So it
+//! keeps a record of each request with a goal, judges it after each entry, and sets its result once.
+
+mod contrary;
+mod exit;
+mod judge;
+
+use orch_assignment::NodeReport;
+use orch_spec::id::TaskId;
+use orch_spec::request::{Goal, RequestResult};
+use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
+
+use self::judge::Verdict;
+use crate::log::command::{Command, Entry};
+use crate::operation::{Changes, Targets};
+use crate::rules;
+use crate::settle::Settling;
+use crate::state::{OpenRequest, Progress, State, Task, TaskIndex, Timer, TrackedRequest, Wish};
+use crate::task::job;
+use crate::task::prospect::Prospect;
+
+/// How long a result is kept, milliseconds: a client may have to wait for its agent to restart.
+const RESULT_LIFETIME_MS: u64 = 600_000;
+/// Maximum number of records. It bounds their share of a snapshot, and the work for requests whose clients are gone.
+const MAX_TRACKED_REQUESTS: usize = 1024;
+
+/// A request beside the state that it is judged by.
+#[derive(Clone, Copy)]
+struct Subject<'s> {
+    state: &'s State,
+    /// Its log index.
+    id: u64,
+    goal: &'s Goal,
+    open: &'s OpenRequest,
+}
+
+impl<'s> Subject<'s> {
+    /// `now_ms`: the leader's clock.
+    fn judge(self, now_ms: u64) -> Verdict {
+        match self.goal {
+            Goal::Exited(rule) => exit::judge(self, rule),
+            _ => judge::judge(self, now_ms),
+        }
+    }
+
+    fn service(self, name: &str) -> Option<&'s crate::state::Service> {
+        self.state.stacks.get(&self.open.targets.stack)?.services.get(name)
+    }
+
+    fn service_tasks(self, name: &str) -> impl Iterator<Item = &'s Task> {
+        self.state.service_tasks(&self.open.targets.stack, name)
+    }
+
+    /// Whether a service has run to its end, so that its removal undoes nothing.
+    fn has_finished(self, name: &str) -> bool {
+        let has_exited = |task| matches!(self.state.prospect(task), Prospect::Finished(_));
+        self.service_tasks(name).filter(|task| task.is_replica()).all(has_exited)
+            && !self.service(name).is_some_and(|service| service.is_rolling())
+    }
+
+    /// Its tasks. Containers of `run` belong to their user, unless they are named or removed. Every node has its own task of a global
+    /// service, so nothing waits for that of a lost one.
+    fn tasks(self) -> impl Iterator<Item = &'s Task> {
+        self.tasks_but_settled(|_| false)
+    }
+
+    /// The same without the settled tasks of the selected services.
+    fn tasks_but_settled(self, is_selected: impl Fn(&str) -> bool) -> impl Iterator<Item = &'s Task> {
+        let targets = &self.open.targets;
+        let stack = self.state.stacks.get(&targets.stack);
+        let index = move |name: &String| {
+            if is_selected(name) { stack?.unsettled_tasks.get(name) } else { stack?.tasks.get(name) }
+        };
+        let ids = targets.services.iter().filter_map(index).flat_map(TaskIndex::iter);
+        let of_services = ids.filter_map(move |id| self.state.tasks.get(id));
+        let is_lost = move |task: &Task| {
+            self.state.revision(task.revision).spec.deploy.mode.is_global() && self.state.is_on_down_node(task)
+        };
+        let of_services =
+            of_services.filter(move |task| (!task.one_off || *self.goal == Goal::Removed) && !is_lost(task));
+        of_services.chain(targets.tasks.keys().filter_map(move |id| self.state.tasks.get(id)))
+    }
+}
+
+impl State {
+    /// Whether requests have records, and [`Command::Change`] is known to every manager.
+    pub fn tracks_requests(&self) -> bool {
+        self.follows(rules::REQUEST_RESULTS)
+    }
+
+    /// Begins the record of the entry that was just carried out. Returns its ID.
+    pub(crate) fn track(&mut self, goal: &Goal, targets: &Targets) -> u64 {
+        let progress = Progress::Open(Box::new(self.open_request(goal, targets)));
+        self.make_room_for_request();
+        self.tracked.insert(self.index, TrackedRequest { stack: targets.stack.clone(), goal: goal.clone(), progress });
+        self.index
+    }
+
+    /// What the judge has to remember of the entry that was just carried out.
+    pub(crate) fn open_request(&self, goal: &Goal, targets: &Targets) -> OpenRequest {
+        let mut open = OpenRequest { targets: targets.clone(), ..OpenRequest::default() };
+        let subject = Subject { state: self, id: self.index, goal, open: &open };
+        let restarted = subject.tasks().filter(|task| task.status.restarts > 0);
+        let restarts = restarted.map(|task| (task.id.clone(), task.status.restarts)).collect();
+        let is_rolling = |name: &&String| subject.service(name).is_some_and(|service| service.is_rolling());
+        // `start` and `restart` are about the containers that exist, whichever version they have.
+        let awaits_updates = targets.sets_versions || targets.since.is_some() || *goal == Goal::Ready;
+        let updates = targets.services.iter().filter(|_| awaits_updates).filter(is_rolling).cloned().collect();
+        let wishes = targets.services.iter().filter_map(|name| Some((name.clone(), wish(subject, name)?))).collect();
+        (open.restarts, open.updates, open.wishes) = (restarts, updates, wishes);
+        open
+    }
+
+    fn make_room_for_request(&mut self) {
+        let now = self.time;
+        self.tracked.retain(|_, request| match request.progress {
+            Progress::Open(_) => true,
+            Progress::Ended { at, .. } => now < at.saturating_add(RESULT_LIFETIME_MS),
+        });
+        if self.tracked.len() >= MAX_TRACKED_REQUESTS {
+            let oldest = self.tracked.iter().min_by_key(|(id, request)| (request.result().is_none(), **id));
+            oldest.map(|(id, _)| *id).and_then(|id| self.tracked.remove(&id));
+        }
+    }
+
+    /// Judges the open requests that an entry may have ended. Returns the tasks whose acts have failed with them.
+    pub(crate) fn judge_requests(&mut self, entry: &Entry, changes: &mut Changes) -> Vec<TaskId> {
+        let mut tracked = std::mem::take(&mut self.tracked);
+        let mut refused = Vec::new();
+        for (&id, request) in &mut tracked {
+            let Progress::Open(open) = &mut request.progress else { continue };
+            let Some(result) = self.judge_open(id, &request.goal, open, entry, changes) else { continue };
+            if matches!(result, RequestResult::Failed(_)) {
+                let subject = Subject { state: self, id, goal: &request.goal, open };
+                refused.extend(subject.tasks().filter(|task| is_refused_act(self, task)).map(|task| task.id.clone()));
+            }
+            request.progress = Progress::Ended { at: self.time, result };
+        }
+        self.tracked = tracked;
+        refused
+    }
+
+    /// The result of an open request, if an entry has ended it.
+    pub(crate) fn judge_open(
+        &mut self,
+        id: u64,
+        goal: &Goal,
+        open: &mut OpenRequest,
+        entry: &Entry,
+        changes: &Changes,
+    ) -> Option<RequestResult> {
+        let subject = Subject { state: self, id, goal, open };
+        if is_unaffected(subject, &entry.command, changes) {
+            return None;
+        }
+        let is_request = entry.command.reports().next().is_none() && !matches!(entry.command, Command::Tick);
+        let (contrary, verdict) = (contrary::find(subject, is_request), subject.judge(entry.now_ms));
+        let fulfilled = Vec::from_iter(open.wishes.keys().filter(|name| subject.has_finished(name)).cloned());
+        fulfilled.iter().for_each(|name| drop(open.wishes.remove(name)));
+        if let Some(fault) = contrary {
+            let initiator = crate::request::initiator::requester(entry).unwrap_or_default();
+            return Some(RequestResult::Superseded { by: self.index, initiator, fault });
+        }
+        match verdict {
+            Verdict::Ended(result) => return Some(result),
+            Verdict::Waiting(awaited) => (open.awaited, open.steady_since) = (awaited, None),
+            Verdict::Steadying { ms } => {
+                (open.awaited, open.steady_since) = (None, open.steady_since.or(Some(entry.now_ms)));
+                self.set_timer(self.time.saturating_add(ms), Timer::Request);
+            }
+            Verdict::Decided(code) => (open.awaited, open.exit_code) = (None, Some(code)),
+        }
+        None
+    }
+
+    /// Takes back acts whose requests have failed, so that they do not happen at some later time, when their dependencies recover.
+    /// Returns whether there was one.
+    pub(crate) fn withdraw(&mut self, mut refused: Vec<TaskId>, entry: &Entry, changes: &mut Changes) -> bool {
+        refused.retain(|id| self.tasks.get(id).is_some_and(|task| is_refused_act(self, task)));
+        if refused.is_empty() {
+            return false;
+        }
+        for id in &refused {
+            let Some(task) = self.tasks.get_mut(id) else { continue };
+            if task.released && task.has_process() {
+                task.desired_generation = task.assigned_generation;
+            } else if task.released || task.was_started() {
+                task.desired = DesiredTask::Stopped;
+            } else {
+                task.desired = DesiredTask::Created;
+            }
+            task.changed = self.index;
+        }
+        let mut settling = Settling::new(self, entry.moment(), changes);
+        refused.iter().for_each(|id| settling.mark_task(id));
+        settling.run();
+        true
+    }
+
+    /// Open requests that should have a result. Always empty, unless an entry was wrongly taken not to affect one; for tests.
+    pub fn unjudged_requests(&self) -> Vec<u64> {
+        let has_result = |&(&id, request): &(&u64, &TrackedRequest)| {
+            let Progress::Open(open) = &request.progress else { return false };
+            let subject = Subject { state: self, id, goal: &request.goal, open };
+            // At time 0, no uptime suffices.
+            contrary::find(subject, true).is_some() || matches!(subject.judge(0), Verdict::Ended(_))
+        };
+        self.tracked.iter().filter(has_result).map(|(id, _)| *id).collect()
+    }
+}
+
+/// Whether a dependency blocks something that is to happen once: the command of `run`, the start of a tool, or the restart of a container
+/// that runs. That a service runs is no act but a state, and stays wanted. So does the run of a job, which users see in its list.
+fn is_refused_act(state: &State, task: &Task) -> bool {
+    let job = || state.stacks.get(&task.stack)?.services.get(&task.service)?.job(&task.service);
+    let is_tool = || {
+        state.revision(task.revision).may_be_tool()
+            && job().is_none()
+            && !state.service_tasks(&task.stack, &task.service).any(Task::has_process)
+    };
+    let is_act = if task.released { task.has_process() } else { task.one_off };
+    task.desired == DesiredTask::Running && !task.blocked.is_empty() && (is_act || is_tool())
+}
+
+/// What a request has left a service as, if that has anything to create or run.
+fn wish(subject: Subject<'_>, name: &str) -> Option<Wish> {
+    let replicas = || subject.service_tasks(name).filter(|task| task.is_replica());
+    let is_wanted = |task: &Task| match subject.goal {
+        Goal::Created => task.status.container.is_empty() && !task.cleared,
+        _ => task.desired == DesiredTask::Running && task.status.state != TaskState::Exited || task.awaits_restart(),
+    };
+    let service = subject.service(name).filter(|_| replicas().any(is_wanted))?;
+    let revision = subject.state.revision(service.revision);
+    Some(Wish {
+        hash: revision.hash.clone(),
+        image_id: if revision.updates_itself { String::new() } else { service.image_id.clone() },
+        stopped_slots: replicas().filter(|task| task.is_kept_stopped()).map(|task| task.slot).collect(),
+    })
+}
+
+/// Whether a report cannot end a request. Judging looks at all of its tasks, and a large stack sends thousands of reports.
+fn is_unaffected(subject: Subject<'_>, command: &Command, changes: &Changes) -> bool {
+    let (state, stack) = (subject.state, &subject.open.targets.stack);
+    let is_about_tasks = |report: &NodeReport| matches!(report, NodeReport::Tasks(_) | NodeReport::Applied { .. });
+    if command.reports().next().is_none() || !command.reports().all(is_about_tasks) {
+        return false;
+    }
+    if !changes.stacks.contains(stack) {
+        return true;
+    }
+    let awaited = subject.open.awaited.as_ref().and_then(|id| state.tasks.get(id));
+    let is_of_awaited_job = |status: &TaskStatus| {
+        let pair = awaited.zip(state.tasks.get(&status.task)).filter(|_| *subject.goal == Goal::Ready);
+        pair.is_some_and(|(awaited, task)| awaited.service == task.service && job::is_task(state, task))
+    };
+    let is_progress = |status: &TaskStatus| {
+        matches!(subject.goal, Goal::Stopped | Goal::Removed)
+            || (status.state, status.exit_code) == (TaskState::Exited, Some(0)) && is_of_awaited_job(status)
+            || status.state <= TaskState::Running && status.health != Health::Unhealthy
+    };
+    awaited.is_some_and(|task| task.changed < state.index)
+        && state.stacks.get(stack).is_some_and(|stack| stack.changed < state.index)
+        && command.statuses().all(is_progress)
+}

@@ -1,0 +1,89 @@
+//! Notices that a later request has undone what an open one waits for. A later request for the same does not.
+
+use orch_spec::request::{Exits, Fault, Goal};
+use orch_spec::task::DesiredTask;
+
+use super::Subject;
+use crate::state::{RolloutState, Task, Wait, Wish};
+use crate::task::prospect::Prospect;
+
+/// What was done, if the wait would never end or end as a false success. `is_request`: the entry is neither a report nor a tick.
+pub(super) fn find(subject: Subject<'_>, is_request: bool) -> Option<Fault> {
+    let (state, open) = (subject.state, subject.open);
+    let of_service =
+        |name: &str, what| Fault::of_service(name, format!("service {name} was {what} by another command"));
+    let of_container = |name: &str, what| Fault::new(format!("container {name} was {what} by another command"));
+    let mut wishes = open.wishes.iter();
+    let service = match subject.goal {
+        Goal::Created | Goal::Started | Goal::Ready => {
+            wishes.find_map(|(name, wish)| Some(of_service(name, undone(subject, name, wish, is_request)?)))
+        }
+        Goal::Stopped => {
+            let is_started = |task: &&Task| {
+                // The stop has ended the hand-overs of its time.
+                let hands_over = task.waiting.iter().any(Wait::is_for_successor) && !state.is_on_down_node(task);
+                !task.is_kept_stopped() && (!task.is_retiring() || hands_over)
+            };
+            let started = subject.tasks().filter(is_started).find(|task| !state.prospect(task).has_ended());
+            started.map(|task| of_service(&task.service, "started"))
+        }
+        Goal::Exited(rule) if rule.ends_on != Exits::Nothing && open.exit_code.is_none() => {
+            let decides = |name: &&String| rule.from.as_ref().is_none_or(|from| from == *name);
+            let removed =
+                open.wishes.keys().filter(decides).find(|name| !subject.service_tasks(name).any(Task::is_replica));
+            let text = |name| format!("service {name} was removed before its exit code was known");
+            removed.map(|name| Fault::of_service(name, text(name)))
+        }
+        Goal::Removed => {
+            let is_leaving = state.stacks.get(&open.targets.stack).is_some_and(|stack| stack.removing.is_some());
+            let mut volumes = open.targets.volumes.iter().filter_map(|name| state.volumes.get(name));
+            let used = volumes.find(|it| !it.removing && it.error.is_empty() && !is_leaving);
+            used.map(|it| Fault::new(format!("volume {} is used again by another command", it.name)))
+        }
+        Goal::Exited(_) | Goal::Paused | Goal::Unpaused => None,
+    };
+    service.or_else(|| {
+        let mut tasks = open.targets.tasks.iter();
+        tasks.find_map(|(id, name)| Some(of_container(name, undone_task(subject, state.tasks.get(id))?)))
+    })
+}
+
+/// What has happened to a service that was to be created or to run.
+fn undone(subject: Subject<'_>, name: &str, wish: &Wish, is_request: bool) -> Option<&'static str> {
+    let replicas = || subject.service_tasks(name).filter(|task| task.is_replica());
+    let Some(service) = subject.service(name).filter(|_| replicas().next().is_some()) else { return Some("removed") };
+    let is_stopped = |task: &Task| task.is_kept_stopped() && !wish.stopped_slots.contains(&task.slot);
+    // The control plane itself stops a job at its deadline, and rolls a failed update back. Both are failures.
+    let is_late = service.run.as_ref().is_some_and(|run| !run.error.is_empty());
+    let is_rolled_back = service.rollout.as_ref().is_some_and(|rollout| {
+        let goes_back = [RolloutState::RollingBack, RolloutState::RollbackPaused, RolloutState::RolledBack];
+        goes_back.contains(&rollout.state) && !rollout.asked && rollout.begun >= subject.id
+    });
+    let has_other_image =
+        ![&wish.image_id, &service.image_id].contains(&&String::new()) && wish.image_id != service.image_id;
+    let is_changed = has_other_image || subject.state.revision(service.revision).hash != wish.hash;
+    // The many entries of an update leave no replica stopped.
+    let may_be_stopped = is_request || !service.is_rolling();
+    if *subject.goal != Goal::Created && !is_late && may_be_stopped && replicas().any(is_stopped) {
+        Some("stopped")
+    } else {
+        (subject.open.targets.sets_versions && is_changed && !is_rolled_back).then_some("changed")
+    }
+}
+
+/// The same for a single task; `None` = it is gone.
+fn undone_task(subject: Subject<'_>, task: Option<&Task>) -> Option<&'static str> {
+    let desired = task.map_or(DesiredTask::Removed, |task| task.desired);
+    // The exit of a container of `run --rm` removes it.
+    let has_run =
+        task.is_some_and(|task| task.remove_ended && matches!(subject.state.prospect(task), Prospect::Finished(_)));
+    match (subject.goal, desired) {
+        (Goal::Stopped | Goal::Exited(_) | Goal::Removed, _) => None,
+        (_, DesiredTask::Removed) => (!has_run).then_some("removed"),
+        (Goal::Created, _) => None,
+        (_, DesiredTask::Created | DesiredTask::Stopped) => Some("stopped"),
+        (Goal::Paused, DesiredTask::Running) => Some("unpaused"),
+        (Goal::Unpaused, DesiredTask::Paused) => Some("paused"),
+        (_, DesiredTask::Running | DesiredTask::Paused) => None,
+    }
+}

@@ -1,0 +1,391 @@
+//! Compares the tasks of a request with its goal.
+
+use std::collections::BTreeSet;
+
+use orch_spec::id::TaskId;
+use orch_spec::request::{Fault, Goal, RequestResult};
+use orch_spec::task::{DesiredTask, Health, TaskState};
+
+use super::Subject;
+use crate::state::{AnonymousVolume, NodeState, Rollout, RolloutState, State, Task, Volume, Wait};
+use crate::task::prospect::{Awaited, Cause, Prospect};
+
+/// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
+const READY_UPTIME_MS: u64 = 300;
+/// The same for a container that was restarted by its policy: many fail a second after each start.
+const READY_UPTIME_AFTER_RESTART_MS: u64 = 3_000;
+/// Restarts from which on a container is in a crash loop: three seconds of a container that exits at once. With fewer, it may still be
+/// waiting for another service, as many programs do by exiting and being restarted.
+const CRASH_LOOP_RESTARTS: u32 = 5;
+/// Docker's measure of a run that has succeeded, after which restarts are quick again.
+const GOOD_RUN_MS: u64 = 10_000;
+/// Faults in one result. Results are part of the state, and the first faults tell the reason.
+const MAX_FAULTS: usize = 100;
+
+/// How far a request is.
+pub(super) enum Verdict {
+    /// Something is missing, such as this task.
+    Waiting(Option<TaskId>),
+    /// Only uptime is missing.
+    Steadying {
+        ms: u64,
+    },
+    /// Its exit code is known, and containers are still starting.
+    Decided(i32),
+    Ended(RequestResult),
+}
+
+/// How far one task is.
+enum Judgement {
+    Good,
+    Steadying {
+        ms: u64,
+    },
+    Waiting,
+    /// A failure once all other tasks are done. One that keeps crashing may need those.
+    BadAtLast(Fault),
+    Bad(Fault),
+}
+
+pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
+    let state = subject.state;
+    let (updating, mut faults) = judge_updates(subject);
+    let (mut awaited, mut uptime_ms, mut last_faults) = (None, 0, Vec::new());
+    let has_failed_update = !faults.is_empty();
+    // In an update only a task that is stuck counts, and that is not settled.
+    for task in subject.tasks_but_settled(|name| updating.contains(name)).filter(|_| !has_failed_update) {
+        let prospect = state.prospect(task);
+        let judgement = match subject.goal {
+            _ if updating.contains(task.service.as_str()) => judge_in_update(subject, task, prospect),
+            Goal::Created | Goal::Started | Goal::Ready if task.is_retiring() && !task.remove_ended => {
+                // Its replacement is judged.
+                good_if(task.waiting.iter().any(Wait::is_for_successor))
+            }
+            Goal::Created => judge_creation(state, task, prospect),
+            Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
+            Goal::Started | Goal::Ready if let Some(fault) = blocking_fault(subject, task, prospect) => {
+                Judgement::Bad(fault)
+            }
+            Goal::Started => judge_start(task, prospect),
+            Goal::Ready if state.revision(task.revision).spec.deploy.mode.is_job() => judge_job(task, prospect),
+            Goal::Ready => judge_readiness(subject, task, prospect, now_ms),
+            Goal::Stopped | Goal::Paused | Goal::Unpaused if state.is_on_down_node(task) && !prospect.has_ended() => {
+                out_of_reach(state, task)
+            }
+            Goal::Paused => good_if(task.status.state == TaskState::Paused || prospect.has_ended()),
+            Goal::Unpaused => good_if(task.status.state != TaskState::Paused),
+            Goal::Stopped | Goal::Exited(_) => good_if(prospect.has_ended()),
+            // One that has a replacement belongs to a later update.
+            Goal::Removed => good_if(!task.is_retiring() || task.waiting.iter().any(Wait::is_for_successor)),
+        };
+        match judgement {
+            Judgement::Good => {}
+            Judgement::Steadying { ms } => uptime_ms = uptime_ms.max(ms),
+            Judgement::Waiting => awaited = Some(task),
+            Judgement::BadAtLast(fault) => last_faults.push(fault),
+            Judgement::Bad(fault) => faults.push(fault),
+        }
+    }
+    if faults.is_empty() {
+        if awaited.is_some() || !updating.is_empty() || is_removing(subject) {
+            return Verdict::Waiting(awaited.map(|task| task.id.clone()));
+        }
+        if uptime_ms > 0 {
+            return Verdict::Steadying { ms: uptime_ms };
+        }
+        faults.extend(
+            last_faults
+                .into_iter()
+                .chain(late_jobs(subject))
+                .chain(lost_services(subject))
+                .chain(kept_volumes(subject)),
+        );
+    }
+    faults.truncate(MAX_FAULTS);
+    Verdict::Ended(if faults.is_empty() { RequestResult::REACHED } else { RequestResult::Failed(faults) })
+}
+
+fn out_of_reach(state: &State, task: &Task) -> Judgement {
+    let (name, node) = (&task.container_name, task.node.as_ref().map_or("", |node| state.hostname(node)));
+    Judgement::BadAtLast(fault(
+        task,
+        format!("container {name} is on {node}, which is down; the node does this when it returns"),
+    ))
+}
+
+fn good_if(is_good: bool) -> Judgement {
+    if is_good { Judgement::Good } else { Judgement::Waiting }
+}
+
+/// The services whose updates are in progress, and the updates that have failed.
+fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
+    let (mut updating, mut faults) = (BTreeSet::new(), Vec::new());
+    let starts = matches!(subject.goal, Goal::Created | Goal::Started | Goal::Ready);
+    for name in subject.open.targets.services.iter().filter(|_| starts) {
+        let is_awaited = |rollout: &&Rollout| {
+            rollout.begun >= subject.open.targets.since.unwrap_or(subject.id) || subject.open.updates.contains(name)
+        };
+        let Some(rollout) = subject.service(name).and_then(|it| it.rollout.as_ref()).filter(is_awaited) else {
+            continue;
+        };
+        let why = if rollout.message.is_empty() { String::new() } else { format!(": {}", rollout.message) };
+        // The rollback is the work that it waits for, or a request for the former version has found it in progress.
+        let targets = &subject.open.targets;
+        let is_wanted = targets.since == Some(rollout.begun)
+            || targets.sets_versions && rollout.begun < targets.since.unwrap_or(subject.id);
+        let text = match rollout.state {
+            RolloutState::Paused => format!("the update of service {name} is paused{why}"),
+            RolloutState::RollbackPaused => format!("the rollback of service {name} is paused{why}"),
+            RolloutState::RolledBack if !rollout.asked && !is_wanted => {
+                format!("the update of service {name} was rolled back{why}")
+            }
+            RolloutState::Completed | RolloutState::RolledBack => continue,
+            RolloutState::Updating | RolloutState::RollingBack => {
+                updating.insert(name.as_str());
+                faults.extend(holding_faults(subject, name, rollout));
+                continue;
+            }
+        };
+        faults.push(Fault::of_service(name, text));
+    }
+    (updating, faults)
+}
+
+/// The faults of the replicas that hold an update up without failing it: paused ones, and failed ones that it has not created itself.
+fn holding_faults(subject: Subject<'_>, name: &str, rollout: &Rollout) -> Vec<Fault> {
+    let state = subject.state;
+    let mut new = rollout.replacements.values().filter_map(|it| state.tasks.get(&it.task));
+    let is_paused = |it: &&Task| it.desired == DesiredTask::Paused && !it.is_ready();
+    let mut faults = Vec::from_iter(new.clone().filter(is_paused).map(paused));
+    if rollout.monitored.is_empty() && rollout.pauses.is_empty() && new.all(|it| state.waits_for_replicas(it)) {
+        let generation = subject.service(name).map_or(0, |it| it.generation);
+        let is_untolerated = |it: &&Task| it.generation >= generation && !rollout.failed.contains(&it.id);
+        let wanted = subject.service_tasks(name).filter(|it| it.is_replica() && it.desired == DesiredTask::Running);
+        faults.extend(wanted.filter(is_untolerated).filter_map(|it| lasting_fault(subject, it, state.prospect(it))));
+    }
+    faults
+}
+
+/// An update handles the failures of its tasks. But it waits for a failed dependency until its deadline, and only an update of that
+/// dependency would end this sooner.
+fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Judgement {
+    let fault =
+        start_fault(task, prospect).filter(|_| is_stuck(subject, task) && !needs_advancing_update(subject, task));
+    fault.map_or(Judgement::Good, Judgement::Bad)
+}
+
+/// Whether a new task of an update neither gets ready nor fails by itself.
+fn is_stuck(subject: Subject<'_>, task: &Task) -> bool {
+    let is_new = task.is_replica() && subject.service(&task.service).is_some_and(|it| it.generation <= task.generation);
+    let prospect = subject.state.prospect(task);
+    let is_blocked = matches!(prospect, Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::ClosedNode));
+    is_new && (is_blocked || task.desired == DesiredTask::Paused && !task.is_ready())
+}
+
+/// Whether a task depends, also by way of others, on a service whose update is not stuck.
+fn needs_advancing_update(subject: Subject<'_>, task: &Task) -> bool {
+    let (mut unseen, mut seen) = (vec![task.revision], BTreeSet::new());
+    while let Some(revision) = unseen.pop() {
+        for name in subject.state.revision(revision).spec.depends_on.keys().filter(|name| seen.insert(*name)) {
+            let Some(service) = subject.service(name) else { continue };
+            if service.is_rolling() && !subject.service_tasks(name).any(|it| is_stuck(subject, it)) {
+                return true;
+            }
+            unseen.push(service.revision);
+        }
+    }
+    false
+}
+
+/// `create` wants a container, whatever became of an earlier start.
+fn judge_creation(state: &State, task: &Task, prospect: Prospect) -> Judgement {
+    let prospect = match prospect {
+        _ if state.needs_closed_node(task) => Prospect::Never(Cause::ClosedNode),
+        _ if task.waiting.iter().any(Wait::is_turn) => Prospect::Waits(Awaited::Turn),
+        _ if task.assigned.is_none() && !task.blocked.is_empty() => Prospect::Never(Cause::Blocked),
+        _ => prospect,
+    };
+    match prospect {
+        _ if !task.status.container.is_empty() => Judgement::Good,
+        Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
+        Prospect::Never(Cause::Unwanted) if task.desired == DesiredTask::Stopped => {
+            Judgement::Bad(fault(task, format!("container {} was stopped before it was created", task.container_name)))
+        }
+        _ => start_fault(task, prospect).map_or(Judgement::Waiting, Judgement::Bad),
+    }
+}
+
+fn judge_start(task: &Task, prospect: Prospect) -> Judgement {
+    if let Some(fault) = start_fault(task, prospect) {
+        return Judgement::Bad(fault);
+    }
+    match prospect {
+        Prospect::Runs | Prospect::Retries | Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
+        Prospect::MayRun | Prospect::Waits(Awaited::Node | Awaited::Others) | Prospect::Never(_) => Judgement::Waiting,
+    }
+}
+
+/// A job is ready when it has completed. Its restart policy says how often it is tried.
+fn judge_job(task: &Task, prospect: Prospect) -> Judgement {
+    match prospect {
+        Prospect::Finished(code) => {
+            let attempt = task.status.restarts + 1;
+            judge_exit(task, code, &if attempt == 1 { String::new() } else { format!(" in attempt {attempt}") })
+        }
+        Prospect::Never(_) => start_fault(task, prospect).map_or(Judgement::Waiting, Judgement::Bad),
+        Prospect::Runs | Prospect::MayRun | Prospect::Retries | Prospect::Waits(_) => Judgement::Waiting,
+    }
+}
+
+fn judge_exit(task: &Task, code: Option<i32>, when: &str) -> Judgement {
+    let Some(code) = code.filter(|code| *code != 0) else { return Judgement::Good };
+    let why = if task.status.oom_killed { ", out of memory" } else { "" };
+    Judgement::Bad(fault(task, format!("container {} exited ({code}{why}){when}", task.container_name)))
+}
+
+fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms: u64) -> Judgement {
+    if let Some(fault) = start_fault(task, prospect) {
+        return Judgement::Bad(fault);
+    }
+    let status = &task.status;
+    match (prospect, status.health) {
+        (Prospect::Runs | Prospect::MayRun, _) if task.desired == DesiredTask::Paused => Judgement::Bad(paused(task)),
+        (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
+        (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(unhealthy(task)),
+        // A migration may still fail, also when the services behind it run already.
+        (Prospect::Runs, _) if subject.state.is_awaited(task) => Judgement::Waiting,
+        (Prospect::Runs, Health::Healthy) => Judgement::Good,
+        (Prospect::Runs, Health::None) => {
+            let needed = if restarts_since_request(subject, task) == 0 {
+                READY_UPTIME_MS
+            } else {
+                READY_UPTIME_AFTER_RESTART_MS
+            };
+            let since = status.started_at.unwrap_or(0).min(subject.open.steady_since.unwrap_or(now_ms));
+            match needed.saturating_sub(now_ms.saturating_sub(since)) {
+                0 => Judgement::Good,
+                ms => Judgement::Steadying { ms },
+            }
+        }
+        (Prospect::Finished(code), _) => judge_exit(task, code, ""),
+        (Prospect::Retries, _) => crash_loop(subject, task).map_or(Judgement::Waiting, Judgement::BadAtLast),
+        (Prospect::Runs, Health::Starting) | (Prospect::MayRun | Prospect::Waits(_) | Prospect::Never(_), _) => {
+            Judgement::Waiting
+        }
+    }
+}
+
+fn restarts_since_request(subject: Subject<'_>, task: &Task) -> u32 {
+    task.status.restarts.saturating_sub(subject.open.restarts.get(&task.id).copied().unwrap_or(0))
+}
+
+/// The fault of a task that its node starts again, once that has happened too often.
+fn crash_loop(subject: Subject<'_>, task: &Task) -> Option<Fault> {
+    let (status, name, restarts) = (&task.status, &task.container_name, restarts_since_request(subject, task));
+    // The loop may have begun before the request.
+    let run_ms = status.finished_at.zip(status.started_at).map(|(end, start)| end.saturating_sub(start));
+    let is_short = run_ms.is_some_and(|ms| ms < GOOD_RUN_MS);
+    let restarts = if is_short && restarts < CRASH_LOOP_RESTARTS { status.restarts } else { restarts };
+    let code = status.exit_code.unwrap_or(0);
+    (restarts >= CRASH_LOOP_RESTARTS).then(|| {
+        fault(task, format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times"))
+    })
+}
+
+/// The fault of a task that has started, and stays unavailable.
+fn lasting_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
+    match (prospect, task.status.health) {
+        (Prospect::Retries, _) => crash_loop(subject, task),
+        (Prospect::Runs, Health::Unhealthy) => Some(unhealthy(task)),
+        (Prospect::Finished(code), _) if let Judgement::Bad(fault) = judge_exit(task, code, "") => Some(fault),
+        _ => None,
+    }
+}
+
+/// The fault of a task that stays unavailable while other replicas wait for their turn in a restart.
+fn blocking_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
+    let fault = lasting_fault(subject, task, prospect);
+    let waits = |other: &Task| other.awaits_restart() && other.waiting.iter().any(Wait::is_for_siblings);
+    fault.filter(|_| subject.state.has_releases() && subject.service_tasks(&task.service).any(waits))
+}
+
+fn paused(task: &Task) -> Fault {
+    fault(task, format!("container {} is paused", task.container_name))
+}
+
+fn unhealthy(task: &Task) -> Fault {
+    fault(task, format!("container {} is unhealthy", task.container_name))
+}
+
+fn fault(task: &Task, text: String) -> Fault {
+    Fault { task: Some(task.id.to_string()), ..Fault::of_service(&task.service, text) }
+}
+
+/// Why a task has not started, if that is a failure.
+pub(super) fn start_fault(task: &Task, prospect: Prospect) -> Option<Fault> {
+    let (status, name) = (&task.status, &task.container_name);
+    let cannot_start = |cause: &String| Fault {
+        cause: cause.clone(),
+        ..fault(task, format!("container {name} cannot start: {cause}"))
+    };
+    match prospect {
+        Prospect::Never(Cause::Blocked | Cause::BlockedRestart) => Some(cannot_start(&task.blocked)),
+        Prospect::Never(Cause::ClosedNode) => Some(cannot_start(&task.unplaced)),
+        Prospect::Never(Cause::Failed) | Prospect::Retries if status.state == TaskState::Failed => Some(Fault {
+            cause: status.error.clone(),
+            reason: status.reason,
+            exit_code: status.error_code,
+            ..fault(task, format!("container {name}: {}", status.error))
+        }),
+        Prospect::Runs
+        | Prospect::MayRun
+        | Prospect::Retries
+        | Prospect::Waits(_)
+        | Prospect::Finished(_)
+        | Prospect::Never(Cause::Unwanted | Cause::Failed) => None,
+    }
+}
+
+/// Nothing waits for the task of a global service on a lost node. But without any other task, that service is not ready.
+fn lost_services(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
+    let is_lost = move |name: &&String| {
+        let mut replicas = subject.service_tasks(name).filter(|it| it.is_replica() && !it.is_kept_stopped()).peekable();
+        replicas.peek().is_some() && replicas.all(|it| it.has_process() && subject.state.is_on_down_node(it))
+    };
+    let lost = subject.open.targets.services.iter().filter(move |_| *subject.goal == Goal::Ready).filter(is_lost);
+    lost.map(|name| Fault::of_service(name, format!("service {name} has containers only on nodes that are down")))
+}
+
+/// A job that took too long has stopped tasks, which are no failures by themselves.
+fn late_jobs(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
+    let services = subject.open.targets.services.iter().filter(move |_| *subject.goal == Goal::Ready);
+    // A way back may have given it completed tasks since its last run.
+    let has_completed = move |name: &&String| {
+        let mut replicas = subject.service_tasks(name).filter(|it| it.is_replica()).peekable();
+        replicas.peek().is_some() && replicas.all(|it| subject.state.has_completed(it))
+    };
+    let runs =
+        services.filter(move |name| !has_completed(name)).filter_map(move |name| subject.service(name)?.run.as_ref());
+    runs.filter(|run| !run.error.is_empty()).map(|run| Fault::new(format!("job {} {}", run.job, run.error)))
+}
+
+fn volumes<'s>(subject: Subject<'s>) -> impl Iterator<Item = &'s Volume> {
+    subject.open.targets.volumes.iter().filter_map(move |name| subject.state.volumes.get(name))
+}
+
+/// Whether the stack, a task or a volume of the request is still being removed. A node that is down removes its copy when it returns.
+fn is_removing(subject: Subject<'_>) -> bool {
+    let (state, targets) = (subject.state, &subject.open.targets);
+    let answers = |volume: &Volume| volume.nodes.iter().any(|node| state.node_state(node) != NodeState::Down);
+    let is_awaited = |(node, name, it): (_, _, &AnonymousVolume)| {
+        it.removing && targets.volumes.contains(name) && state.node_state(node) != NodeState::Down
+    };
+    targets.removes_stack && state.stacks.get(&targets.stack).is_some_and(|stack| stack.removing.is_some())
+        || targets.removals.iter().filter_map(|id| state.tasks.get(id)).any(|task| !state.is_on_down_node(task))
+        || volumes(subject).any(|volume| volume.removing && answers(volume))
+        || !targets.volumes.is_empty() && state.anonymous_volumes(&targets.stack).any(is_awaited)
+}
+
+fn kept_volumes(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
+    volumes(subject).filter(|it| !it.error.is_empty()).map(|it| Fault::new(format!("volume {}: {}", it.name, it.error)))
+}

@@ -1,0 +1,88 @@
+//! Shared `pre_start` steps of a rolling update, such as migrations. They run before the first replica is replaced, each as a run of its own
+//! beside the replicas, so that a failed step leaves the service as it was.
+
+use orch_spec::model::HookSpec;
+
+use crate::guards::admit::admit_continuation;
+use crate::operation::{Changes, Moment};
+use crate::plan;
+use crate::rules;
+use crate::state::{JobRun, Rollout, RolloutState, State};
+
+/// How far the steps are.
+pub(crate) enum Progress {
+    /// There are none, or all have completed.
+    Done,
+    /// The update waits for a step. `started`: just now.
+    Running { started: bool },
+    /// A step has failed.
+    Failed(String),
+}
+
+/// Starts the next step when the last one has completed.
+pub(crate) fn advance(
+    state: &mut State,
+    moment: Moment,
+    stack: &str,
+    name: &str,
+    rollout: &mut Rollout,
+    changes: &mut Changes,
+) -> Progress {
+    let Some(service) = state.stacks.get(stack).and_then(|stack| stack.services.get(name)) else {
+        return Progress::Done;
+    };
+    // A rollback goes to a version whose steps have run.
+    let is_update = rollout.state == RolloutState::Updating && state.follows(rules::STEPS_BEFORE_UPDATE);
+    if !is_update || rollout.done > 0 || !rollout.replacements.is_empty() {
+        return Progress::Done;
+    }
+    let (generation, spec) = (service.generation, state.revision(service.revision).spec.clone());
+    let steps: Vec<(usize, &HookSpec)> =
+        spec.pre_start.iter().enumerate().filter(|(_, step)| !step.per_replica).collect();
+    if steps.is_empty() || service.prepared_generation == generation {
+        return Progress::Done;
+    }
+    if let Some(name) = &rollout.step_run {
+        let place = steps.get(rollout.steps_done).map_or(0, |(place, _)| *place);
+        let run = state.stacks.get(stack).and_then(|stack| stack.services.get(name)).and_then(|run| run.run.as_ref());
+        match run.map(|run| (run.is_active(), run.exit_code, run.error.as_str())) {
+            None => return Progress::Failed(format!("pre_start[{place}] was removed")),
+            Some((true, ..)) => return Progress::Running { started: false },
+            Some((false, Some(0), "")) => {}
+            Some((false, Some(code), "")) => {
+                return Progress::Failed(format!("pre_start[{place}] exited with code {code} in {name}"));
+            }
+            Some((false, _, error)) => {
+                return Progress::Failed(format!("pre_start[{place}] failed in {name}: {error}"));
+            }
+        }
+        rollout.steps_done += 1;
+        rollout.step_run = None;
+    }
+    let Some((place, step)) = steps.get(rollout.steps_done) else {
+        if let Some(service) = state.stacks.get_mut(stack).and_then(|stack| stack.services.get_mut(name)) {
+            service.prepared_generation = generation;
+        }
+        rollout.message.clear();
+        return Progress::Done;
+    };
+    // The former update may have been replaced by this one while its step ran. Two migrations must not run at the same time.
+    let record = state.stacks.get(stack);
+    // A service that was a job before may have an unfinished run of its own tasks, which this update replaces.
+    let is_step = |(service, run): &(&String, &JobRun)| *service != name && run.is_active();
+    if let Some((run, _)) = record.and_then(|record| record.runs(name).find(is_step)) {
+        rollout.message = format!("waiting for {run} of the former update");
+        return Progress::Running { started: false };
+    }
+    match plan::plan_step(state, stack, name, step, moment)
+        .and_then(|(it, run)| Ok((admit_continuation(state, it)?, run)))
+    {
+        Ok((admitted, run)) => {
+            state.copy_records(moment, admitted, None, changes);
+            rollout.message = format!("waiting for pre_start[{place}] in {run}");
+            rollout.step_run = Some(run);
+            Progress::Running { started: true }
+        }
+        Err(refusal) => Progress::Failed(format!("pre_start[{place}] cannot start: {refusal}")),
+    }
+}

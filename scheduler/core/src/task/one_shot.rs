@@ -1,0 +1,135 @@
+//! Tells services that are meant to exit from servers. A stack file does not say which is which.
+//!
+//! A *tool* is such a service with a profile. It may reset data, so only a user's request runs it.
+
+use orch_spec::model::{RestartCondition, ServiceSpec};
+use orch_spec::task::{DesiredTask, TaskState};
+
+use crate::state::{Release, Revision, Service, Stack, StackSnapshot, State, Task};
+use crate::task::prospect::Prospect;
+
+/// A container that has run longer counts as a server, unless its file says otherwise; milliseconds.
+const LONGEST_ONE_SHOT_MS: u64 = 600_000;
+
+impl Revision {
+    /// Whether it has what only a server has: ports, routes or a health check.
+    fn serves(&self) -> bool {
+        !self.spec.ports.is_empty() || !self.routes.is_empty() || self.spec.healthcheck.is_some()
+    }
+
+    /// Whether it has a profile, so that not every `up` starts it.
+    pub(crate) fn has_profile(&self) -> bool {
+        !self.spec.profiles.is_empty()
+    }
+
+    /// Whether it has a profile, and nothing that shows a server.
+    pub(crate) fn may_be_tool(&self) -> bool {
+        let always_runs = self.spec.restart_policy().is_some_and(|it| it.condition == RestartCondition::Any);
+        self.has_profile() && !self.serves() && (!always_runs || self.spec.deploy.mode.is_job())
+    }
+}
+
+impl State {
+    /// Whether a task was meant to exit, and has done so by itself, with success.
+    pub(crate) fn has_completed(&self, task: &Task) -> bool {
+        task.desired == DesiredTask::Running
+            && self.prospect(task) == Prospect::Finished(Some(0))
+            && self.is_one_shot(task)
+    }
+
+    /// Whether a task that has exited was meant to. A server exits with success, too, when its host shuts down, and a rollback must start it.
+    fn is_one_shot(&self, task: &Task) -> bool {
+        let revision = self.revision(task.revision);
+        let run_ms =
+            task.status.finished_at.zip(task.status.started_at).map_or(0, |(end, start)| end.saturating_sub(start));
+        revision.spec.deploy.mode.is_job()
+            || self.is_awaited(task)
+            || !revision.serves() && run_ms < LONGEST_ONE_SHOT_MS
+    }
+
+    /// Whether a service of a profile has run to its end. A plain `up` would not run it again, so a restore must not: it may reset data.
+    pub(crate) fn is_finished_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
+        let is_needed = || {
+            self.file_services(stack)
+                .any(|(other, _, it)| it.spec.depends_on.contains_key(name) && !self.has_ended(stack, other, it))
+        };
+        self.has_ended(stack, name, revision) && !is_needed()
+    }
+
+    fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
+        let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
+        let has_ended = |task: &Task| {
+            task.desired == DesiredTask::Running
+                && task.status.state == TaskState::Exited
+                && task.status.exit_code == Some(0)
+        };
+        let is_scaled_down = stack.services.get(name).is_some_and(|service| service.replicas == 0);
+        !is_scaled_down && revision.has_profile() && revision.spec.schedule().is_none() && tasks.all(has_ended)
+    }
+
+    /// Whether a service of a profile has failed. A restore gives it its data, and does not start it: it may be a tool that resets data.
+    pub(crate) fn is_failed_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
+        let tasks = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
+        self.follows(crate::rules::OWN_DATA)
+            && revision.has_profile()
+            && tasks().next().is_some()
+            && tasks().all(|task| match task.desired {
+                DesiredTask::Running => task.status.state == TaskState::Exited,
+                // An earlier restore has left it so.
+                desired => desired == DesiredTask::Created,
+            })
+            && !self.has_dependent(stack, name)
+    }
+
+    fn has_dependent(&self, stack: &Stack, name: &str) -> bool {
+        self.file_services(stack).any(|(.., it)| it.spec.depends_on.contains_key(name))
+    }
+
+    /// The services of a snapshot that ran when it was taken, and have shown themselves to be tools: since then, or earlier with the same command.
+    pub(crate) fn known_tools(&self, stack: &str, snapshot: &StackSnapshot) -> Vec<String> {
+        let Some(releases) = self.releases.get(stack) else { return Vec::new() };
+        let present = releases.kept.iter().rfind(|it| it.index <= snapshot.named).map_or(0, |it| it.number);
+        let services = &snapshot.content.spec.services;
+        let is_tool = |&(name, spec): &(&String, &ServiceSpec)| {
+            let has_same_command = |release: &Release| {
+                let then = release.services.get(name).map(|it| &self.revision(it.revision).spec);
+                then.is_some_and(|it| (&it.entrypoint, &it.command) == (&spec.entrypoint, &spec.command))
+            };
+            let mut completions = releases.kept.iter().filter(|it| it.completed.contains(name));
+            !spec.profiles.is_empty()
+                && services.values().all(|it| !it.depends_on.contains_key(name))
+                && (self.service_tasks(stack, name).any(|it| it.is_replica() && self.has_completed(it))
+                    || completions.any(|it| it.number >= present || has_same_command(it)))
+        };
+        services.iter().filter(is_tool).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Before a change of a stack: notes the services with a profile that run.
+    pub(crate) fn note_running_profiles(&mut self, name: &str, now_ms: u64) {
+        // A second plan of this entry would find the services of the next release.
+        let Some(stack) = self.stacks.get(name).filter(|it| it.removing.is_none() && it.changed < self.index) else {
+            return;
+        };
+        let is_server = |(service, record): (&String, &Service)| {
+            let revision =
+                Some(self.revision(record.revision)).filter(|it| it.has_profile() && !it.spec.deploy.mode.is_job())?;
+            let runs = |task: &&Task| task.is_replica() && !task.is_kept_stopped() && task.has_process();
+            let since = self.service_tasks(name, service).filter(runs).filter_map(|it| it.status.started_at).min()?;
+            Some((service.clone(), !revision.may_be_tool() || now_ms.saturating_sub(since) >= LONGEST_ONE_SHOT_MS))
+        };
+        let running = stack.services.iter().filter_map(is_server).collect();
+        if let Some(present) = self.releases.get_mut(name).and_then(|it| it.kept.last_mut()) {
+            present.running_profiles = running;
+        }
+    }
+
+    /// How a way back treats a service with a profile that ran at the end of a release, and whose tasks of that version are gone:
+    /// whether it starts the service. `None` for all others; their tasks show what they are.
+    pub(crate) fn starts_again(&self, stack: &Stack, name: &str, release: &Release) -> Option<bool> {
+        let (is_server, version) = (*release.running_profiles.get(name)?, stack.services.get(name)?);
+        let tasks = || self.service_tasks(&stack.name, name);
+        (!tasks().any(|it| it.revision == version.revision && it.image_id == version.image_id)).then(|| {
+            is_server || self.has_dependent(stack, name) || tasks().any(|it| it.is_replica() && it.has_process())
+        })
+    }
+}

@@ -1,0 +1,657 @@
+//! Placement: selects a node for each task.
+//!
+//! Waiting tasks of one service are placed together. Every node is checked once for all of them. Then the tasks are distributed: to the
+//! emptiest branch of the spread preferences, there to the node with the fewest tasks of the service, then to the one with the fewest tasks
+//! at all; a hash of the entry's nonce breaks ties. Nodes are never overcommitted: a placed task counts until it is gone from its node.
+
+mod obstacle;
+mod spread;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::model::ServiceSpec;
+use orch_spec::task::PortAssignment;
+
+pub use obstacle::{Explanation, Obstacle};
+pub(crate) use obstacle::{check_constraints, holds};
+use spread::Candidate;
+pub(crate) use spread::domains;
+
+use crate::state::{Availability, Node, NodeState, Revision, State, Task, Usage};
+use crate::task::job;
+use crate::volume::home::Home;
+
+/// The resources reserved for a task of this specification.
+pub(crate) fn demand(spec: &ServiceSpec) -> Usage {
+    let resources = spec.resources();
+    let unsigned = |amount: i64| u64::try_from(amount).unwrap_or(0);
+    Usage {
+        cpus: resources.reserved_cpus.map_or(0, |cpus| cpus.0),
+        memory: resources.reserved_memory.map_or(0, |memory| unsigned(memory.0)),
+        pids: resources.pids.map_or(0, unsigned),
+        generic: resources.generic.iter().map(|(kind, count)| (kind.clone(), unsigned(*count))).collect(),
+    }
+}
+
+/// Full names of the volumes that tie tasks of a specification to one node, because their data is local.
+pub(crate) fn local_volumes<'s>(state: &'s State, revision: &'s Revision) -> impl Iterator<Item = &'s String> {
+    let moves = revision.spec.deploy.mode.is_global();
+    revision.volumes.values().filter(move |name| {
+        !moves
+            && state
+                .volumes
+                .get(*name)
+                .is_some_and(|volume| volume.driver == "local" && !is_remote(&volume.driver_opts))
+    })
+}
+
+/// Whether tasks stop when their node no longer suits them, and no other takes them. Users of Swarm remove a node's label to stop its tasks.
+pub(crate) fn stops_on_unsuitable_node(state: &State, spec: &ServiceSpec) -> bool {
+    state.has_versions() && spec.labels.contains_key(orch_spec::swarm::LABEL)
+}
+
+impl State {
+    /// A service whose mounts a task inherits (`volumes_from`), and that has replicas, but none on this node.
+    pub(crate) fn missing_source<'s>(&self, stack: &str, spec: &'s ServiceSpec, node: &NodeId) -> Option<&'s String> {
+        let sources = spec.volumes_from.iter().filter(|from| !from.container && self.follows_stamps());
+        sources.map(|from| &from.source).find(|source| {
+            let mut replicas = self.service_tasks(stack, source).filter(|task| task.is_replica()).peekable();
+            replicas.peek().is_some() && !replicas.any(|task| task.node.as_ref() == Some(node) && !task.cleared)
+        })
+    }
+
+    /// Volumes that tie a task to its node, because no other node has their data.
+    pub fn pinning_volumes(&self, task: &Task) -> Vec<String> {
+        let volumes = local_volumes(self, self.revision(task.revision));
+        let is_local = |name: &&String| self.volumes.get(*name).is_some_and(|volume| volume.pinned == task.node);
+        volumes.filter(is_local).cloned().collect()
+    }
+}
+
+/// Whether the local driver mounts a remote file system, which is the same on every node.
+fn is_remote(options: &BTreeMap<String, String>) -> bool {
+    matches!(options.get("type").map(String::as_str), Some("nfs" | "nfs4" | "cifs" | "ceph" | "glusterfs" | "9p"))
+}
+
+/// An included folder that a service mounts.
+#[derive(Debug)]
+pub(crate) struct MountedFolder<'s> {
+    pub(crate) path: String,
+    pub(crate) is_written: bool,
+    /// `None` = no task has written to it. It has several if tasks wrote to it on several nodes before it was included.
+    pub(crate) homes: Option<&'s BTreeSet<NodeId>>,
+}
+
+/// Checks nodes for the tasks of one service and specification.
+pub(crate) struct NodeCheck<'s> {
+    state: &'s State,
+    stack: &'s str,
+    revision: &'s Revision,
+    demand: Usage,
+    ports: Vec<PortAssignment>,
+    /// The only possible node.
+    bound: Option<&'s NodeId>,
+    /// The platform of its image, if known.
+    image_platform: Option<&'s String>,
+    /// The nodes that hold its volumes (`None` = a person has to choose one), and the first of these volumes.
+    volume_nodes: BTreeSet<Option<&'s NodeId>>,
+    first_volume: Option<&'s String>,
+    /// A volume of it that is being moved.
+    moving_volume: Option<&'s String>,
+    /// A volume of it that a node may have and has not reported yet.
+    unreported_volume: Option<&'s String>,
+    /// The included folders that it mounts.
+    folders: Vec<MountedFolder<'s>>,
+    /// The services of `volumes_from` must be on the node.
+    needs_sources: bool,
+    /// Number of tasks of the service per node, including those placed in this pass.
+    present: BTreeMap<&'s NodeId, u32>,
+    /// Resources reserved in this pass.
+    reserved: BTreeMap<&'s NodeId, Usage>,
+}
+
+impl<'s> NodeCheck<'s> {
+    pub(crate) fn new(state: &'s State, task: &'s Task) -> Self {
+        Self::with(state, task, state.revision(task.revision))
+    }
+
+    /// As `new`, with a specification other than the task's own.
+    pub(crate) fn with(state: &'s State, task: &'s Task, revision: &'s Revision) -> Self {
+        let mut present: BTreeMap<&NodeId, u32> = BTreeMap::new();
+        let replicas = state.service_tasks(&task.stack, &task.service);
+        let replicas = replicas.filter(|other| other.is_replica() && !job::has_ended(state, other));
+        for node in replicas.filter_map(|other| other.node.as_ref()) {
+            *present.entry(node).or_default() += 1;
+        }
+        let home = |name: &'s String| match state.home(state.volumes.get(name)?) {
+            Home::Anywhere | Home::Unreported => None,
+            Home::Node(node) => Some((name, Some(node))),
+            Home::Undecided => Some((name, None)),
+        };
+        let pinned: Vec<(&String, Option<&NodeId>)> = local_volumes(state, revision).filter_map(home).collect();
+        Self {
+            state,
+            stack: &task.stack,
+            revision,
+            demand: demand(&revision.spec),
+            image_platform: state.platforms.get(&task.image_id),
+            bound: task.bound.as_ref(),
+            ports: task.ports().iter().filter(|port| port.host_ports != (0, 0)).cloned().collect(),
+            first_volume: pinned.first().map(|(name, _)| *name),
+            volume_nodes: pinned.into_iter().map(|(_, node)| node).collect(),
+            moving_volume: local_volumes(state, revision).find(|name| state.is_moving(name)),
+            unreported_volume: local_volumes(state, revision)
+                .find(|name| state.volumes.get(*name).is_some_and(|volume| state.home(volume) == Home::Unreported)),
+            folders: state.mounted_folders(&task.stack, revision),
+            needs_sources: true,
+            present,
+            reserved: BTreeMap::new(),
+        }
+    }
+
+    /// The same check as if the volumes were on every node.
+    pub(crate) fn without_volumes(self) -> Self {
+        Self { first_volume: None, moving_volume: None, unreported_volume: None, needs_sources: false, ..self }
+    }
+
+    /// Number of tasks of the service on a node.
+    pub(crate) fn present_on(&self, id: &NodeId) -> usize {
+        self.present.get(id).copied().unwrap_or(0) as usize
+    }
+
+    /// Why a node cannot run the task, if it cannot. `replaced` is the task that it replaces. Obstacles that users can do least about come
+    /// first.
+    pub(crate) fn obstacle(&self, id: &NodeId, node: &Node, replaced: Option<&Task>) -> Option<Obstacle> {
+        if self.bound.is_none_or(|bound| bound == id) && node.state != NodeState::Ready {
+            return Some(Obstacle::State(node.state));
+        }
+        self.obstacle_if_up(id, node, replaced)
+    }
+
+    /// As `obstacle`, ignoring whether the node is up.
+    pub(crate) fn obstacle_if_up(&self, id: &NodeId, node: &Node, replaced: Option<&Task>) -> Option<Obstacle> {
+        let replaced = replaced.filter(|replaced| replaced.node.as_ref() == Some(id));
+        if self.bound.is_some_and(|bound| bound != id) {
+            return Some(Obstacle::OtherNode);
+        }
+        if node.availability != Availability::Active {
+            return Some(Obstacle::Availability(node.availability));
+        }
+        // Placement settings have no effect on a single host, as with Compose.
+        if !self.state.is_cluster() {
+            return None;
+        }
+        if let Some(volume) = self.moving_volume {
+            return Some(Obstacle::Moving(volume.clone()));
+        }
+        if let Some(volume) = self.unreported_volume {
+            return Some(Obstacle::Unreported(volume.clone()));
+        }
+        if let Some(source) =
+            self.state.missing_source(self.stack, &self.revision.spec, id).filter(|_| self.needs_sources)
+        {
+            return Some(Obstacle::Source(source.clone()));
+        }
+        if let Some(kind) = self.missing_resource(id, node, replaced) {
+            return Some(Obstacle::Resource(kind));
+        }
+        let placement = &self.revision.spec.deploy.placement;
+        if let Some(unmet) = placement.constraints.iter().find(|constraint| !obstacle::holds(constraint, id, node)) {
+            return Some(Obstacle::Constraint(unmet.to_string()));
+        }
+        if self.state.is_cut_off(node) {
+            return Some(Obstacle::Version("encryption"));
+        }
+        if self.revision.needs_devices && self.revision.spec.cdi_devices(&node.facts.cdi_devices()).is_err() {
+            return Some(Obstacle::Devices);
+        }
+        let keys = [
+            (orch_spec::egress::KEY, self.revision.limits_egress),
+            (orch_spec::log_driver::ABILITY, self.revision.sends_logs),
+            (orch_spec::ingress::KEY, !self.revision.routes.is_empty()),
+            (orch_assignment::NodeFacts::ROUTE_KEYS, self.revision.is_on_host() && !self.revision.routes.is_empty()),
+            (
+                orch_assignment::NodeFacts::KEEP_ID,
+                self.revision.spec.userns_mode == orch_spec::model::NamespaceMode::KeepId,
+            ),
+            (orch_spec::idle::KEY, self.revision.idle_ms.is_some()),
+        ];
+        if let Some((key, _)) = keys.into_iter().find(|(key, is_used)| *is_used && !node.has_ability(key)) {
+            return Some(Obstacle::Version(key));
+        }
+        if let Some(controller) = obstacle::missing_controller(self.state, &self.revision.spec, node) {
+            return Some(Obstacle::Controller(controller));
+        }
+        let runs = |platform: &str| obstacle::runs_for(self.state, &self.revision.spec, platform, node);
+        if let Some(wanted) = self.revision.spec.platform.as_deref().filter(|wanted| !runs(wanted)) {
+            return Some(Obstacle::Platform(wanted.to_owned()));
+        }
+        if let Some(image_platform) = self.image_platform.filter(|platform| !runs(platform)) {
+            return Some(Obstacle::Image(image_platform.clone()));
+        }
+        if let Some(folder) = self.folders.iter().find(|it| it.homes.is_some_and(|homes| !homes.contains(id))) {
+            return Some(Obstacle::Folder(folder.path.clone()));
+        }
+        if let Some(port) = self.ports.first().filter(|_| self.reserved.contains_key(id)) {
+            // Another task of this pass uses a port of this node. Which one is known only after the assignment.
+            return Some(Obstacle::Port(port.host_ports.0));
+        }
+        if let Some(port) = self.taken_port(node, replaced) {
+            return Some(Obstacle::Port(port));
+        }
+        let most = placement.max_replicas_per_node;
+        if most > 0 && self.present.get(id).copied().unwrap_or(0) >= most {
+            return Some(Obstacle::MaxReplicas(most));
+        }
+        if let Some(volume) =
+            self.first_volume.filter(|_| self.volume_nodes.len() > 1 || !self.volume_nodes.contains(&Some(id)))
+        {
+            return Some(Obstacle::Volume(volume.clone()));
+        }
+        None
+    }
+
+    /// The reserved resources of a node, without those that the task takes over from the one that it replaces.
+    fn used(&self, id: &NodeId, node: &Node, replaced: Option<&Task>) -> Usage {
+        let mut used = node.usage.clone();
+        if let Some(replaced) = replaced.filter(|replaced| !job::has_ended(self.state, replaced)) {
+            used.subtract(&demand(&self.state.revision(replaced.revision).spec).least(&self.demand));
+        }
+        if let Some(reserved) = self.reserved.get(id) {
+            used.add(reserved);
+        }
+        used
+    }
+
+    /// The resource that the node does not have enough of.
+    fn missing_resource(&self, id: &NodeId, node: &Node, replaced: Option<&Task>) -> Option<&'static str> {
+        let (used, capacity) = (self.used(id, node, replaced), node.capacity());
+        let short = |wanted: u64, used: u64, has: u64| wanted > 0 && has > 0 && used.saturating_add(wanted) > has;
+        if short(self.demand.cpus, used.cpus, capacity.cpus) {
+            return Some("CPU time");
+        }
+        if short(self.demand.memory, used.memory, capacity.memory) {
+            return Some("memory");
+        }
+        if short(self.demand.pids, used.pids, capacity.pids) {
+            return Some("processes");
+        }
+        let of = |amounts: &Usage, kind: &String| amounts.generic.get(kind).copied().unwrap_or(0);
+        let missing = |(kind, wanted): (&String, &u64)| of(&used, kind).saturating_add(*wanted) > of(&capacity, kind);
+        self.demand.generic.iter().any(missing).then_some("generic resources")
+    }
+
+    /// How many tasks a suitable node can take, at most `wanted`.
+    fn room(&self, id: &NodeId, node: &Node, wanted: usize) -> usize {
+        if !self.state.is_cluster() {
+            return wanted;
+        }
+        let (used, capacity) = (self.used(id, node, None), node.capacity());
+        let mut room = wanted;
+        let mut bound = |wanted: u64, used: u64, has: u64| {
+            if wanted > 0 && has > 0 {
+                room = room.min(usize::try_from(has.saturating_sub(used) / wanted).unwrap_or(usize::MAX));
+            }
+        };
+        bound(self.demand.cpus, used.cpus, capacity.cpus);
+        bound(self.demand.memory, used.memory, capacity.memory);
+        bound(self.demand.pids, used.pids, capacity.pids);
+        let of = |amounts: &Usage, kind: &String| amounts.generic.get(kind).copied().unwrap_or(0);
+        for (kind, wanted) in self.demand.generic.iter().filter(|(_, wanted)| **wanted > 0) {
+            let left = of(&capacity, kind).saturating_sub(of(&used, kind)) / wanted;
+            room = room.min(usize::try_from(left).unwrap_or(usize::MAX));
+        }
+        let most = self.revision.spec.deploy.placement.max_replicas_per_node;
+        if most > 0 {
+            let present = self.present.get(id).copied().unwrap_or(0);
+            room = room.min(most.saturating_sub(present) as usize);
+        }
+        if self.ports.is_empty() { room } else { room.min(1) }
+    }
+
+    /// A required port that another task publishes on the node.
+    fn taken_port(&self, node: &Node, replaced: Option<&Task>) -> Option<u16> {
+        if self.ports.is_empty() {
+            return None;
+        }
+        let others = node.tasks.iter().filter(|id| replaced.is_none_or(|replaced| replaced.id != **id));
+        let others = others.filter_map(|id| self.state.tasks.get(id)).filter(|task| !job::has_ended(self.state, task));
+        let others = others.flat_map(Task::ports);
+        let mut claims: Vec<(bool, &PortAssignment)> =
+            others.filter(|port| port.host_ports != (0, 0)).map(|port| (false, port)).collect();
+        claims.extend(self.ports.iter().map(|port| (true, port)));
+        // The range that ends first chooses first: if that fails, no other order works.
+        claims.sort_by_key(|(own, port)| (port.host_ports.1, port.host_ports.0, *own));
+        let mut taken: BTreeSet<(&str, u16)> = BTreeSet::new();
+        for (_, port) in claims {
+            let free = (port.host_ports.0..=port.host_ports.1).find(|number| taken.insert((&port.protocol, *number)));
+            if free.is_none() {
+                return Some(port.host_ports.0);
+            }
+        }
+        None
+    }
+
+    /// Counts a task that is placed on a node, possibly in place of the one that it replaces.
+    fn reserve(&mut self, id: &'s NodeId, replaced: Option<&Task>) {
+        *self.present.entry(id).or_default() += 1;
+        let mut own = self.demand.clone();
+        let shares = |replaced: &&Task| replaced.node.as_ref() == Some(id) && !job::has_ended(self.state, replaced);
+        if let Some(replaced) = replaced.filter(shares) {
+            own.subtract(&demand(&self.state.revision(replaced.revision).spec).least(&self.demand));
+        }
+        self.reserved.entry(id).or_default().add(&own);
+    }
+}
+
+/// The task whose place and resources a task takes over on its node: it starts only after that one is removed.
+pub(crate) fn replaced<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+    task.takes_over.as_ref().and_then(|id| state.tasks.get(id))
+}
+
+/// What tasks of one group have in common: joined containers form groups of their own (by creation number; 0 = not joined), then stack,
+/// service, specification and required node.
+type GroupKey<'s> = (u64, &'s str, &'s str, u64, Option<&'s NodeId>);
+
+/// Whether a node meets the constraints and the platform of a specification.
+pub(crate) fn meets(state: &State, spec: &ServiceSpec, id: &NodeId, node: &Node) -> bool {
+    let platform = spec.platform.as_deref();
+    spec.deploy.placement.constraints.iter().all(|constraint| obstacle::holds(constraint, id, node))
+        && platform.is_none_or(|wanted| obstacle::runs_for(state, spec, wanted, node))
+}
+
+/// The first constraint, or the platform, that a node does not meet.
+pub(crate) fn unmet(state: &State, spec: &ServiceSpec, id: &NodeId, node: &Node) -> Option<Obstacle> {
+    let constraint = spec.deploy.placement.constraints.iter().find(|constraint| !obstacle::holds(constraint, id, node));
+    let platform = || spec.platform.as_deref().filter(|wanted| !obstacle::runs_for(state, spec, wanted, node));
+    let constraint = constraint.map(|constraint| Obstacle::Constraint(constraint.to_string()));
+    constraint.or_else(|| platform().map(|wanted| Obstacle::Platform(wanted.to_owned())))
+}
+
+/// The nodes that run a task of a global service.
+pub(crate) fn global_nodes<'s>(state: &'s State, spec: &ServiceSpec) -> Vec<&'s NodeId> {
+    let fits = |(id, node): &(&NodeId, &Node)| node.takes_tasks() && meets(state, spec, id, node);
+    state.nodes.iter().filter(fits).map(|(id, _)| id).collect()
+}
+
+/// Tasks without a node, in groups that are placed together, each sorted by age.
+fn groups(state: &State) -> Vec<Vec<TaskId>> {
+    let mut groups: BTreeMap<GroupKey<'_>, Vec<(u64, TaskId)>> = BTreeMap::new();
+    for task in state.unplaced.iter().filter_map(|id| state.tasks.get(id)).filter(|task| !task.is_retiring()) {
+        // A joined container is placed after its network owner, which is always older.
+        // So is one that inherits mounts after its source.
+        let inherits = !state.revision(task.revision).spec.volumes_from.is_empty() && state.follows_stamps();
+        // And one that reads an included folder after the writer that decides where that is.
+        let reads = state.folders_of(task).iter().any(|it| !it.is_written && it.homes.is_none());
+        let joined = if task.namespace_parents().next().is_some() || inherits || reads { task.sequence } else { 0 };
+        let key = (joined, task.stack.as_str(), task.service.as_str(), task.revision.0, task.bound.as_ref());
+        groups.entry(key).or_default().push((task.sequence, task.id.clone()));
+    }
+    let by_age = |mut group: Vec<(u64, TaskId)>| {
+        group.sort();
+        group.into_iter().map(|(_, id)| id).collect()
+    };
+    groups.into_values().map(by_age).collect()
+}
+
+/// Places all tasks that some node can run. Returns the tasks that were placed, and those with a new reason why not, by group.
+pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
+    let mut all = Vec::new();
+    for mut tasks in groups(state) {
+        let mut touched = Vec::new();
+        // The other tasks of a job wait for their turn.
+        let room = tasks.first().and_then(|id| state.tasks.get(id)).map_or(0, |task| job::room(state, task));
+        let mut later = tasks.split_off(room.min(tasks.len()));
+        // Some tasks, for example with ports, are placed one per node and round.
+        loop {
+            let chosen = decide(state, &tasks, nonce);
+            if chosen.is_empty() {
+                break;
+            }
+            state.assign(&chosen, nonce);
+            tasks.retain(|id| !chosen.contains_key(id));
+            touched.extend(chosen.into_keys());
+        }
+        let reason = tasks.first().map(|id| unplaced_reason(state, id)).unwrap_or_default();
+        tasks.append(&mut later);
+        let index = state.index;
+        for id in tasks {
+            if let Some(task) = state.tasks.get_mut(&id).filter(|task| task.unplaced != reason) {
+                task.unplaced.clone_from(&reason);
+                task.changed = index;
+                touched.push(id);
+            }
+        }
+        all.push(touched);
+    }
+    all
+}
+
+/// Why a task has no node. A single host needs no explanation: it has no node, or the node accepts no tasks.
+fn unplaced_reason(state: &State, id: &TaskId) -> String {
+    let Some(task) = state.tasks.get(id).filter(|_| state.is_cluster()) else { return String::new() };
+    let volumes = || local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
+    if let Some(problem) =
+        volumes().find_map(|it| state.volume_trouble(it, None)).or_else(|| state.folder_trouble(task))
+    {
+        return problem;
+    }
+    let mut homes = volumes().filter_map(|volume| match state.home(volume) {
+        Home::Node(node) => Some((&volume.name, state.hostname(node))),
+        _ => None,
+    });
+    if let Some((one, here)) = homes.next()
+        && let Some((other, there)) = homes.find(|(_, there)| *there != here)
+    {
+        let way_out = if state.tracks_requests() {
+            "`orch volume mv` moves one"
+        } else {
+            "take one out of the service, and `orch volume mv` it"
+        };
+        return format!("volume {one} is on {here} and volume {other} on {there}: {way_out} to the other's node");
+    }
+    let Some(parent) = task.namespace_parents().find_map(|parent| state.tasks.get(parent)) else {
+        return Explanation::of(state, id).map_or_else(String::new, |explanation| explanation.to_string());
+    };
+    let name = &parent.container_name;
+    match parent.node.as_ref().and_then(|home| state.nodes.get_key_value(home)) {
+        None => format!("{name}, whose namespace it joins, has no node yet"),
+        Some((home, node)) => {
+            let obstacle = NodeCheck::new(state, task).obstacle(home, node, replaced(state, task));
+            match obstacle {
+                Some(one) => format!("it must run with {name} on {}, which {}", node.facts.hostname, one.on_one()),
+                None => "the containers whose namespaces it joins are on different nodes".to_owned(),
+            }
+        }
+    }
+}
+
+/// The node of a replica with anonymous volumes whose next version shares a new volume with this task. It would have to leave them.
+fn node_of_later_user<'s>(state: &'s State, task: &Task) -> Option<&'s NodeId> {
+    let stack = state.stacks.get(&task.stack).filter(|_| state.follows(crate::rules::ANONYMOUS_VOLUMES))?;
+    let own: BTreeSet<&String> = local_volumes(state, state.revision(task.revision)).collect();
+    let sharing = stack.services.iter().filter(|(name, service)| {
+        **name != task.service && local_volumes(state, state.revision(service.revision)).any(|it| own.contains(it))
+    });
+    let mut replicas = sharing.flat_map(|(name, _)| state.service_tasks(&task.stack, name));
+    replicas.find(|it| !it.one_off && !it.status.anonymous_volumes.is_empty())?.node.as_ref()
+}
+
+/// Selects nodes for the tasks of one group, as far as possible.
+fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeId> {
+    let mut chosen = BTreeMap::new();
+    let records: Vec<&Task> = tasks.iter().filter_map(|id| state.tasks.get(id)).collect();
+    let Some(first) = records.first().copied() else { return chosen };
+    let mut check = NodeCheck::new(state, first);
+    if first.namespace_parents().next().is_some() {
+        return beside_network_owner(state, first, &check);
+    }
+    // The first task decides where the data of a new volume or folder is, and the others must follow.
+    let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty()
+        || check.folders.iter().any(|it| it.is_written && it.homes.is_none());
+    let kept =
+        if together && records.len() > 1 { BTreeMap::new() } else { state.slot_homes(&first.stack, &first.service) };
+    let shared = together.then(|| node_of_later_user(state, first)).flatten();
+    // The node of the replaced task already has its image and anonymous volumes. So has that of the slot's last task before a `down`.
+    let mut rest = Vec::new();
+    for task in records {
+        let replaced = replaced(state, task);
+        let home = kept.get(&task.slot).copied().filter(|id| !state.is_faulty_for(id, task));
+        let former = || home.filter(|_| !task.renew_anonymous_volumes).or(shared);
+        let place = replaced
+            .and_then(|replaced| replaced.node.as_ref())
+            .or_else(former)
+            .and_then(|id| state.nodes.get_key_value(id));
+        match place.filter(|(id, node)| check.obstacle(id, node, replaced).is_none()) {
+            Some((id, _)) => {
+                check.reserve(id, replaced);
+                chosen.insert(task.id.clone(), id.clone());
+            }
+            None => rest.push(task),
+        }
+    }
+    if rest.is_empty() {
+        return chosen;
+    }
+    let spread = &check.revision.spec.deploy.placement.spread;
+    let fitting = state.nodes.iter().filter(|(id, node)| check.obstacle(id, node, None).is_none());
+    let candidates = fitting.map(|(id, node)| Candidate {
+        id,
+        room: check.room(id, node, rest.len()),
+        present: check.present.get(id).copied().unwrap_or(0) as usize,
+        tasks: node.tasks.len(),
+        tie: hash_bits(nonce ^ u64::from(node.number)),
+        domains: spread::domains(spread, id, node),
+    });
+    // Nodes on which the service keeps failing are the last choice, and so are those that only emulate its platform.
+    let platform = check.revision.spec.platform.as_deref();
+    let emulates =
+        |id: &NodeId| platform.zip(state.nodes.get(id)).is_some_and(|(wanted, node)| !obstacle::runs_on(wanted, node));
+    let (avoided, others) =
+        candidates.partition(|candidate| state.is_faulty_for(candidate.id, first) || emulates(candidate.id));
+    let (mut preferred, mut least_preferred) = (spread::Distribution::new(others), spread::Distribution::new(avoided));
+    let mut home = None;
+    for task in &rest {
+        let node = match home.filter(|_| together) {
+            Some(home) => preferred.take(home).or_else(|| least_preferred.take(home)),
+            None => preferred.next().or_else(|| least_preferred.next()),
+        };
+        let Some(node) = node else { break };
+        home = Some(node);
+        chosen.insert(task.id.clone(), node.clone());
+    }
+    chosen
+}
+
+/// A joined container runs on the node of its network owner.
+fn beside_network_owner(state: &State, task: &Task, check: &NodeCheck<'_>) -> BTreeMap<TaskId, NodeId> {
+    let parents = task.namespace_parents().filter_map(|id| state.tasks.get(id));
+    let homes: BTreeSet<Option<&NodeId>> = parents.map(|parent| parent.node.as_ref()).collect();
+    let home = homes.first().copied().flatten().filter(|_| homes.len() == 1);
+    let fits = |home: &&NodeId| {
+        state.nodes.get(*home).is_some_and(|node| check.obstacle(home, node, replaced(state, task)).is_none())
+    };
+    home.filter(fits).map(|home| (task.id.clone(), home.clone())).into_iter().collect()
+}
+
+/// Mixes the bits of a number (the finaliser of splitmix64), so that ties are not always broken alike.
+fn hash_bits(number: u64) -> u64 {
+    let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+impl State {
+    /// Assigns tasks of one specification to nodes.
+    pub(crate) fn assign(&mut self, chosen: &BTreeMap<TaskId, NodeId>, nonce: u64) {
+        let index = self.index;
+        let Some(first) = chosen.keys().find_map(|id| self.tasks.get(id)) else { return };
+        let (stack, record) = (first.stack.clone(), self.revision(first.revision).clone());
+        let own = demand(&record.spec);
+        let pinned: Vec<String> = local_volumes(self, &record).cloned().collect();
+        for (id, home) in chosen {
+            self.unplaced.remove(id);
+            let Some(task) = self.tasks.get_mut(id) else { continue };
+            task.node = Some(home.clone());
+            task.unplaced.clear();
+            task.changed = index;
+            if task.takes_over.is_some() {
+                self.enter_node(id);
+            } else if let Some(node) = self.nodes.get_mut(home)
+                && node.tasks.insert(id.clone())
+            {
+                node.usage.add(&own);
+            }
+            pinned.iter().for_each(|name| self.pin_first(name, home, nonce));
+        }
+        self.pin_folders(&stack);
+    }
+
+    /// Adds a task to its node, with its reserved resources.
+    pub(crate) fn enter_node(&mut self, id: &TaskId) {
+        let Some(task) = self.tasks.get(id) else { return };
+        let own = demand(&self.revision(task.revision).spec);
+        let shared = self.shared_demand(task, &own);
+        let Some(node) = task.node.clone() else { return };
+        let id = id.clone();
+        if let Some(node) = self.nodes.get_mut(&node)
+            && node.tasks.insert(id)
+        {
+            node.usage.add(&own);
+            node.usage.subtract(&shared);
+        }
+    }
+
+    /// Removes a task from its node, with its reserved resources.
+    pub(crate) fn leave_node(&mut self, task: &Task) {
+        self.unplaced.remove(&task.id);
+        let Some(id) = &task.node else { return };
+        if job::has_ended(self, task) {
+            // Its resources are free already.
+            self.nodes.get_mut(id).map(|node| node.tasks.remove(&task.id));
+            return;
+        }
+        let own = demand(&self.revision(task.revision).spec);
+        // Resources shared with its predecessor remain reserved, and those shared with its successor are now the successor's.
+        let mut shared = self.shared_demand(task, &own);
+        for successor in self.successors.get(&task.id).into_iter().flatten().filter_map(|id| self.tasks.get(id)) {
+            if successor.takes_over.as_ref() == Some(&task.id) && successor.node == task.node {
+                let theirs = demand(&self.revision(successor.revision).spec);
+                shared.add(&theirs.least(&own));
+            }
+        }
+        if let Some(node) = self.nodes.get_mut(id)
+            && node.tasks.remove(&task.id)
+        {
+            node.usage.add(&shared);
+            node.usage.subtract(&own);
+        }
+    }
+
+    /// Computes the reserved resources of a node from its tasks.
+    pub(crate) fn recount_usage(&mut self, id: &NodeId) {
+        let Some(node) = self.nodes.get(id) else { return };
+        let mut usage = Usage::default();
+        let tasks = node.tasks.iter().filter_map(|id| self.tasks.get(id));
+        for task in tasks.filter(|task| !job::has_ended(self, task)) {
+            let own = demand(&self.revision(task.revision).spec);
+            let shared = self.shared_demand(task, &own);
+            usage.add(&own);
+            usage.subtract(&shared);
+        }
+        if let Some(node) = self.nodes.get_mut(id) {
+            node.usage = usage;
+        }
+    }
+
+    /// The resources that a task shares with the one that it replaces on the same node: only one of them runs at a time.
+    fn shared_demand(&self, task: &Task, own: &Usage) -> Usage {
+        let replaced = task.takes_over.as_ref().and_then(|id| self.tasks.get(id));
+        match replaced.filter(|replaced| replaced.node == task.node && !job::has_ended(self, replaced)) {
+            Some(replaced) => demand(&self.revision(replaced.revision).spec).least(own),
+            None => Usage::default(),
+        }
+    }
+}
