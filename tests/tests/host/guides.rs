@@ -4,6 +4,22 @@ use orch_tests::guide;
 use orch_tests::host::Host;
 use orch_tests::tidy::File;
 
+/// The project in which README's reader types its commands.
+const COMPOSE_PROJECT: &str = "
+name: shop
+services:
+  web:
+    image: nginx:bookworm
+    ports: ['8080:80']
+    depends_on: {db: {condition: service_healthy}}
+  db:
+    image: postgres:15-bookworm
+    environment: {POSTGRES_PASSWORD: example}
+    volumes: ['data:/var/lib/postgresql/data']
+    healthcheck: {test: pg_isready -U postgres, interval: 1s, retries: 30}
+volumes: {data: {}}
+";
+
 /// A host with the images that the first pages would pull.
 fn host_for_the_shop() -> Host {
     let host = Host::new();
@@ -22,6 +38,7 @@ fn host_with_low_ports() -> Host {
 #[test]
 fn stack_of_readme_runs_as_shown() {
     let host = host_for_the_shop();
+    host.write("compose.yaml", COMPOSE_PROJECT);
     guide::run(&host, "README.md");
     host.orch(&["down", "-v"]).ok();
     host.leaves_no_trace();
