@@ -101,7 +101,7 @@ pub async fn run(control: Control, seen: impl Fn(&NodeId, Instant) -> Observatio
             let commands = due(state, now, |node| seen(node, from));
             let timer = state.next_timer().map(|at| Duration::from_millis(at.saturating_sub(now)));
             // Silence causes no event, so nodes are polled as long as there are others.
-            let has_others = state.is_cluster() && state.nodes.len() > 1;
+            let has_others = state.has_several_nodes();
             let poll = timer.map_or(NODE_POLL_INTERVAL, |timer| timer.min(NODE_POLL_INTERVAL));
             (commands, if has_others { Some(poll) } else { timer })
         });

@@ -61,7 +61,7 @@ impl Context {
             (new.cluster, new.managers, new.nodes) = Default::default();
         }
         // A context of a worker is for that host. A manager that has just joined knows no members yet.
-        if !view.open || view.role != "manager" || view.removed || view.members.is_empty() {
+        if !view.is_member() || view.role != "manager" || view.members.is_empty() {
             return new;
         }
         new.cluster.clone_from(&view.id);

@@ -76,6 +76,20 @@ pub struct ClusterView {
     pub backups: Option<BackupsView>,
 }
 
+impl ClusterView {
+    /// Whether the node that answers is in a cluster, and was not removed from it.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.open && !self.removed
+    }
+
+    /// Whether containers may run on another node than the one that answers.
+    #[must_use]
+    pub fn has_other_nodes(&self) -> bool {
+        self.role == "worker" || self.members.len() > 1
+    }
+}
+
 /// The version of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

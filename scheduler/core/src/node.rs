@@ -402,7 +402,7 @@ impl State {
 
     /// Assigns a VXLAN number to each of these networks that spans nodes and has none.
     pub(crate) fn assign_vnis(&mut self, names: &[NetworkName]) {
-        if !self.is_cluster() {
+        if !self.has_overlay() {
             return;
         }
         for name in names {

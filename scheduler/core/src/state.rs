@@ -4,6 +4,7 @@ pub(crate) mod address;
 mod authority;
 mod auto_update;
 mod backup;
+mod cluster;
 mod encryption;
 mod event;
 mod file_object;

@@ -154,7 +154,11 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
         }
         .to_owned(),
         // The service has a task for each node that can run one; some nodes have joined or left since the last `up`.
-        desired: if state.is_cluster() && spec.deploy.mode.is_global() { count(tasks.len()) } else { service.replicas },
+        desired: if state.places_tasks() && spec.deploy.mode.is_global() {
+            count(tasks.len())
+        } else {
+            service.replicas
+        },
         running: count(tasks.iter().filter(runs).count()),
         ready: count(tasks.iter().filter(ready).count()),
         image: spec.image.clone(),

@@ -148,7 +148,7 @@ impl Repository<'_> {
     }
 
     fn explain_spread(&self, error: ErrorDetail) -> ErrorDetail {
-        match self.data.read(|state| state.nodes.len() > 1) && orch_spec::snapshot::is_folder(&self.access.repo) {
+        match self.data.read(orch_core::State::has_several_nodes) && orch_spec::snapshot::is_folder(&self.access.repo) {
             true => error
                 .with_hint("in a cluster, a folder must be the same on the managers and on the nodes of the volumes"),
             false => error,

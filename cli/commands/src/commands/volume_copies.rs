@@ -46,7 +46,7 @@ impl Copies {
     /// Asks all nodes, or only one, for their volumes.
     pub(crate) async fn find(client: &Client, only: Option<&str>) -> Result<Self> {
         let cluster = client.call(&routes::CLUSTER, [], &()).await?;
-        let is_member = cluster.open && !cluster.removed;
+        let is_member = cluster.is_member();
         let nodes: Vec<NodeView> = match only {
             Some(name) => vec![client.call(&routes::NODE, [name], &()).await?],
             None if is_member && cluster.role != "worker" => match client.call(&routes::NODES, [], &()).await {

@@ -49,7 +49,7 @@ fn unavailable(message: &str) -> Refusal {
 impl Docker {
     /// The cluster of this host; `None` on a single host.
     pub(crate) async fn cluster(&self) -> Option<ClusterView> {
-        self.orch.call(&routes::CLUSTER, [], &()).await.ok().filter(|cluster| cluster.open && !cluster.removed)
+        self.orch.call(&routes::CLUSTER, [], &()).await.ok().filter(ClusterView::is_member)
     }
 
     /// What only managers and single hosts know; `None` on a worker.
@@ -62,7 +62,7 @@ impl Docker {
 
     async fn as_manager(&self) -> Answer<ClusterView> {
         let cluster = self.orch.call(&routes::CLUSTER, [], &()).await?;
-        match (cluster.open && !cluster.removed, cluster.role == "manager") {
+        match (cluster.is_member(), cluster.role == "manager") {
             (true, true) => Ok(cluster),
             (true, false) => Err(unavailable("This node is not a swarm manager. Run this command on a manager.")),
             (false, _) => Err(unavailable(

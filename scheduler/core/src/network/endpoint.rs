@@ -58,7 +58,7 @@ pub(crate) fn must_drain(state: &State, task: &Task) -> bool {
         && if task.endpoints().is_empty() {
             state.revision(task.revision).is_on_host() && state.is_routed(task)
         } else {
-            state.is_cluster() || state.is_routed(task)
+            state.has_overlay() || state.is_routed(task)
         }
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn drain_limit(state: &State, task: &Task) -> u64 {
     let of_file = state.revision(task.revision).spec.stop_grace_period.map(|time| time.as_millis());
     let grace = task.stop_timeout.map(|seconds| seconds.saturating_mul(1000)).or(of_file);
     let grace = grace.map_or(DEFAULT_STOP_GRACE_MS, |ms| u64::try_from(ms).unwrap_or(MAX_REQUEST_WAIT_MS));
-    if state.is_cluster() { grace.max(DRAIN_CONFIRMATION_LIMIT_MS) } else { grace }
+    if state.has_overlay() { grace.max(DRAIN_CONFIRMATION_LIMIT_MS) } else { grace }
 }
 
 /// Whether a task may be stopped: all nodes confirmed its draining a moment ago, or the time limit has passed.
@@ -113,7 +113,7 @@ impl Confirmations {
     /// Whether all nodes that could send connections to a task have removed it from load balancing.
     pub(crate) fn has_drained(&mut self, state: &State, task: &Task) -> bool {
         let Some(draining) = task.draining else { return false };
-        if state.is_cluster() && self.oldest_of_senders(state, task) < draining.index {
+        if state.has_overlay() && self.oldest_of_senders(state, task) < draining.index {
             return false;
         }
         if task.serving == Serving::No || !state.is_routed(task) {
@@ -203,7 +203,7 @@ impl State {
     #[must_use]
     pub fn leading(&self, stack: &str) -> BTreeMap<NodeId, u64> {
         let mut wanted: BTreeMap<NodeId, u64> = BTreeMap::new();
-        if !self.is_cluster() {
+        if !self.has_overlay() {
             return wanted;
         }
         let mut want = |node: &NodeId, version: u64| {
@@ -224,7 +224,7 @@ impl State {
     /// Whether every ready node has applied this value of `mesh_changed`.
     #[must_use]
     pub fn has_applied_ports(&self, index: u64) -> bool {
-        !self.is_cluster() || self.nodes.values().all(|node| node.state != NodeState::Ready || node.applied >= index)
+        !self.has_overlay() || self.nodes.values().all(|node| node.state != NodeState::Ready || node.applied >= index)
     }
 
     /// The ready nodes of [`State::leading`] that have not applied their version yet.
@@ -258,7 +258,7 @@ impl State {
 
 /// Adds the services and published ports of a stack, without their backends.
 pub(crate) fn add_services(state: &State, stack: &str, rows: &mut Rows) {
-    let Some(record) = state.stacks.get(stack).filter(|_| state.is_cluster()) else { return };
+    let Some(record) = state.stacks.get(stack).filter(|_| state.has_overlay()) else { return };
     for (name, service) in &record.services {
         let revision = state.revision(service.revision);
         let mode = revision.spec.deploy.endpoint_mode.unwrap_or(EndpointMode::Vip);
@@ -327,7 +327,7 @@ pub(crate) fn remote_addresses(state: &State, task: &Task, endpoint: &EndpointAs
     // A task that takes over from another has the same addresses, and does not exist before the other is removed.
     let exists =
         task.assigned.is_some() && !task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
-    let Some(network) = state.networks.get(&endpoint.network).filter(|_| exists && state.is_cluster()) else {
+    let Some(network) = state.networks.get(&endpoint.network).filter(|_| exists && state.has_overlay()) else {
         return [None; 2];
     };
     // The task serves until its replacement may start, however many have been planned since.
@@ -392,7 +392,7 @@ fn used_addresses(state: &State) -> impl Iterator<Item = IpAddr> {
 
 /// Adds the nodes of a cluster.
 pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
-    if !state.is_cluster() {
+    if !state.has_overlay() {
         return;
     }
     let used = BTreeSet::from_iter(used_addresses(state));
@@ -418,7 +418,7 @@ pub(crate) fn mesh(state: &State, own: &NodeId) -> Option<MeshAssignment> {
 
 /// The version of a node's endpoints.
 pub(crate) fn version(state: &State, networks: &[&Network]) -> u64 {
-    if !state.is_cluster() {
+    if !state.has_overlay() {
         return 0;
     }
     let changed = networks.iter().map(|network| network.endpoints_changed);

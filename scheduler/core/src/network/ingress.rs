@@ -328,7 +328,7 @@ impl State {
     fn routed_address(&self, task: &Task) -> Option<IpAddr> {
         if self.revision(task.revision).is_on_host() {
             let address = self.nodes.get(task.node.as_ref()?)?.facts.address;
-            return if self.is_cluster() { address } else { Some(Ipv4Addr::LOCALHOST.into()) };
+            return if self.has_overlay() { address } else { Some(Ipv4Addr::LOCALHOST.into()) };
         }
         task.endpoints().iter().find(|it| self.networks.get(&it.network).is_some_and(is_open))?.ipv4.map(IpAddr::V4)
     }

@@ -58,7 +58,7 @@ pub fn plan(state: &State, most: usize) -> Vec<TaskMove> {
 }
 
 fn best_move(state: &State) -> Option<TaskMove> {
-    if !state.is_cluster() {
+    if !state.places_tasks() {
         return None;
     }
     let mut best: Option<(Gain, TaskMove)> = None;

@@ -42,7 +42,7 @@ pub(crate) fn pools(
     let used = UsedSubnets::of(draft, network);
     let pool4 = match declared(network, definition, true)? {
         Some(pool) => Some(used.check(network, pool, is_lan)?),
-        None if definition.enable_ipv4 => Some(used.free4(network, endpoints, draft.state.is_cluster())?),
+        None if definition.enable_ipv4 => Some(used.free4(network, endpoints, draft.state.has_overlay())?),
         None => None,
     };
     let pool6 = match declared(network, definition, false)? {

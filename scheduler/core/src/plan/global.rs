@@ -94,6 +94,6 @@ pub(super) fn mark_emptied(draft: &mut Draft<'_>, removed: &[TaskId], named: &[T
 
 /// The only node of the task that replaces `former`. One of a service that becomes global stays where it is.
 pub(super) fn bound(state: &State, spec: &ServiceSpec, former: &Task) -> Option<NodeId> {
-    let is_global = spec.deploy.mode.is_global() && state.is_cluster() && state.has_releases();
+    let is_global = spec.deploy.mode.is_global() && state.places_tasks() && state.has_releases();
     former.bound.clone().or(former.node.clone().filter(|_| is_global))
 }

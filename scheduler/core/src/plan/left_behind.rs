@@ -32,7 +32,7 @@ pub(crate) fn has_anonymous_volumes(state: &State, stack: &str, name: &str, spec
 /// For a new specification, which may place the service's tasks on other nodes.
 pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
     let state = draft.state;
-    if !state.is_cluster() {
+    if !state.places_tasks() {
         return;
     }
     let old = draft.stack.services.get(name).map(|service| draft.revision(service.revision).spec.clone());
@@ -64,7 +64,8 @@ pub(super) fn by_start_first(draft: &mut Draft<'_>, name: &str, spec: &ServiceSp
 /// For a task that is replaced: its node may not take the new one.
 pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision) {
     let state = draft.state;
-    let Some(task) = state.tasks.get(id).filter(|task| state.is_cluster() && !task.status.anonymous_volumes.is_empty())
+    let Some(task) =
+        state.tasks.get(id).filter(|task| state.places_tasks() && !task.status.anonymous_volumes.is_empty())
     else {
         return;
     };
@@ -78,7 +79,7 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
 
 /// For the new tasks of slots without containers: the node that has kept their anonymous volumes may not take them.
 pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
-    if !draft.state.is_cluster() || draft.replaces_data {
+    if !draft.state.places_tasks() || draft.replaces_data {
         return;
     }
     let (state, stack) = (draft.state, draft.stack.name.clone());

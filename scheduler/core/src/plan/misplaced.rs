@@ -13,7 +13,7 @@ use crate::task::place::{self, NodeCheck, Obstacle, stops_on_unsuitable_node};
 
 /// Adds an operation for each kept task that will be replaced on another node, and a warning if no node can take it.
 pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService<'_>, kept: &[TaskId]) {
-    if !draft.state.is_cluster() || desired.keep {
+    if !draft.state.places_tasks() || desired.keep {
         return;
     }
     let (mut moves, mut stuck) = (Vec::new(), None);

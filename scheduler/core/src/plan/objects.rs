@@ -65,7 +65,7 @@ pub(crate) fn ensure_networks(
 
 fn warn_of_local_network(draft: &mut Draft<'_>, name: &NetworkName) {
     let is_local = draft.network(name).is_some_and(|it| !it.spans_nodes() && it.lan.is_none());
-    if is_local && draft.state.nodes.len() > 1 && draft.state.follows(rules::LOCAL_NETWORKS) {
+    if is_local && draft.state.has_several_nodes() && draft.state.follows(rules::LOCAL_NETWORKS) {
         draft.warn(format!("network {name} connects only containers on the same node; `orch network create -d overlay` makes one for all nodes"));
     }
 }

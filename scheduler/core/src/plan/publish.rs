@@ -18,7 +18,7 @@ const FREE_PORT_RANGE: (u16, u16) = (30_000, 32_767);
 
 /// Assigns virtual addresses and ports to a service. A single host needs neither.
 pub(crate) fn ensure(draft: &mut Draft<'_>, service: &str, revision: &Revision) -> Result<(), Refusal> {
-    if !draft.state.is_cluster() {
+    if !draft.state.has_overlay() {
         return Ok(());
     }
     let wanted = revision.spec.deploy.endpoint_mode != Some(EndpointMode::Dnsrr);

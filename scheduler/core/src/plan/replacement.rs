@@ -30,7 +30,7 @@ pub(crate) struct Relocation {
 /// never runs twice.
 pub(crate) fn can_overlap(state: &State, spec: &ServiceSpec) -> bool {
     let fixed = spec.networks.values().any(|attachment| attachment.ipv4_address.or(attachment.ipv6_address).is_some());
-    let published = task::own_ports(state.is_cluster(), spec).iter().any(|port| port.host_ports != (0, 0));
+    let published = task::own_ports(state.has_overlay(), spec).iter().any(|port| port.host_ports != (0, 0));
     spec.container_name.is_none() && !fixed && !published && state.new_lease_ms(spec).is_none()
 }
 

@@ -46,7 +46,7 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
         let reason = recreate_reason(draft, &id, desired, &revision, cascade, &mut changes);
         present.push((id, reason));
     }
-    let is_global = draft.state.is_cluster() && revision.spec.deploy.mode.is_global();
+    let is_global = draft.state.places_tasks() && revision.spec.deploy.mode.is_global();
     if is_global {
         global::remove_surplus(draft, &revision.spec, &mut present);
     } else {
@@ -172,7 +172,7 @@ fn remove_own_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Resu
 /// Whether changes are rolled out: always in a cluster, and elsewhere if the file has an `update_config`, or steps or dependencies of a
 /// site that must succeed before the old tasks stop. Otherwise all tasks are replaced at once, as in Compose.
 fn updates_gently(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
-    (draft.state.is_cluster()
+    (draft.state.has_swarm_defaults()
         || tries_image(draft, desired)
         || spec.deploy.update_config.is_some()
         || draft.state.has_releases()
@@ -271,7 +271,7 @@ fn begin_rollout(
     }
     let former = record_former(draft, desired);
     let mut rules = match &draft.revision(desired.revision).spec.deploy.update_config {
-        None if !draft.state.is_cluster() && !tries_image(draft, desired) => RolloutRules::at_once(),
+        None if !draft.state.has_swarm_defaults() && !tries_image(draft, desired) => RolloutRules::at_once(),
         config => RolloutRules::new(config.as_ref()),
     };
     if tries_image(draft, desired) {
@@ -401,7 +401,7 @@ fn recreate_reason(
             .filter(|from| cascade.recreated.contains(&from.source))
             .map(|from| format!("it mounts the volumes of service {}, which is recreated", from.source)),
     );
-    let cluster = draft.state.is_cluster();
+    let cluster = draft.state.has_overlay();
     if reasons.is_empty()
         && cluster
         && task::publishes(draft, new)

@@ -53,7 +53,7 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
 /// Only a service has ports on every node. A one-off publishes its ports on its own node, unless its service has them there.
 fn with_own_ports(draft: &mut Draft<'_>, request: &RunOneOff) -> Arc<ServiceSpec> {
     let mut spec = request.one_off.clone();
-    if spec.ports.is_empty() || !draft.state.is_cluster() || !draft.state.follows(rules::ONE_OFF_PORTS) {
+    if spec.ports.is_empty() || !draft.state.has_overlay() || !draft.state.follows(rules::ONE_OFF_PORTS) {
         return spec;
     }
     let taken = draft.stack.services.get(&request.service).map(|it| it.mesh_ports.clone()).unwrap_or_default();

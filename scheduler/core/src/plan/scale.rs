@@ -27,7 +27,7 @@ pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Pla
             return Err(Missing::Service { stack: stack_name, service: service.clone(), has }.into());
         }
     }
-    if state.is_cluster() {
+    if state.places_tasks() {
         let everywhere = |name: &&String| {
             let spec = stack.services.get(*name).map(|service| &state.revision(service.revision).spec);
             spec.is_some_and(|spec| spec.deploy.mode.is_global())

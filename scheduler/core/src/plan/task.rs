@@ -147,7 +147,7 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
         revision: blueprint.revision,
         image_id: blueprint.image_id.to_owned(),
         // In a cluster, placement selects the node when the plan is executed.
-        node: if draft.state.is_cluster() { None } else { parent.or(former_node).or_else(|| choose_node(draft)) },
+        node: if draft.state.places_tasks() { None } else { parent.or(former_node).or_else(|| choose_node(draft)) },
         bound: blueprint.bound,
         generation: blueprint.generation,
         takes_over: former.filter(|_| blueprint.succession == Succession::TakesOver),
@@ -275,7 +275,7 @@ fn namespace(
 
 /// Whether only the node can know this container. It looks for it when it creates the task's.
 fn may_be_standalone(draft: &Draft<'_>, name: &str) -> bool {
-    !draft.state.is_cluster()
+    !draft.state.places_tasks()
         && draft.state.follows(crate::rules::AS_COMPOSE)
         && container(draft, "", "", name).is_err()
 }
@@ -353,7 +353,7 @@ fn network(
             link_local: Vec::new(),
         });
     }
-    let ports = if publishes(draft, revision) { own_ports(draft.state.is_cluster(), spec) } else { Vec::new() };
+    let ports = if publishes(draft, revision) { own_ports(draft.state.has_overlay(), spec) } else { Vec::new() };
     Ok(TaskNetwork::Endpoints { endpoints, ports })
 }
 
@@ -384,7 +384,7 @@ type Claims<'t> = Vec<(&'t PortAssignment, &'t Task)>;
 /// Refuses host ports that two tasks need. New tasks wait for retiring ones that still use their ports.
 pub(crate) fn check_ports(draft: &mut Draft<'_>) -> Result<(), Refusal> {
     // In a cluster, placement checks the ports: a task waits until some node has them free.
-    if draft.state.is_cluster() {
+    if draft.state.places_tasks() {
         return Ok(());
     }
     let needs_ports =

@@ -460,7 +460,7 @@ pub(super) fn replan(
 
 /// In a cluster, placement settings must use known node properties.
 fn check_placement(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<(), Refusal> {
-    if draft.state.is_cluster() { crate::task::place::check_constraints(service, spec) } else { Ok(()) }
+    if draft.state.places_tasks() { crate::task::place::check_constraints(service, spec) } else { Ok(()) }
 }
 
 /// Plans a service that was not selected but may have to follow one that is: joined containers, `restart: true`.

@@ -123,7 +123,7 @@ impl State {
                     self.begin_releases(moment);
                 }
                 changes.objects = true;
-                if !knew && self.follows(rules::RESTART_FAILED) && self.is_cluster() {
+                if !knew && self.follows(rules::RESTART_FAILED) && self.has_swarm_defaults() {
                     self.keep_ended_tasks();
                     changes.stacks.extend(self.stacks.keys().cloned());
                 }

@@ -94,7 +94,7 @@ impl State {
             let folder = &place.volume;
             let new = BTreeSet::from_iter(places.iter().filter(|it| it.volume == *folder).map(|it| it.node.clone()));
             let homes = self.homes_of(stack, folder).cloned().unwrap_or_default();
-            if let Some(home) = homes.first().filter(|_| homes.is_disjoint(&new) && self.is_cluster()) {
+            if let Some(home) = homes.first().filter(|_| homes.is_disjoint(&new) && self.places_tasks()) {
                 let left = self.part_of(stack, place.key.clone(), folder, home);
                 let skipped = &mut Arc::make_mut(&mut kept.content).skipped;
                 skipped.insert(format!("{folder}@{}", left.hostname), SkipReason::Unreachable);

@@ -199,7 +199,7 @@ impl State {
         let new =
             records.tasks.values().filter(|task| !self.tasks.contains_key(&task.id) && writes(task.revision, &folder));
         let tied = new.filter(|task| {
-            self.is_cluster() && host.is_none() && !revision(task.revision).spec.deploy.mode.is_global()
+            self.places_tasks() && host.is_none() && !revision(task.revision).spec.deploy.mode.is_global()
         });
         let tied: Vec<_> = tied.map(|task| (task.id.clone(), revision(task.revision).volumes.clone())).collect();
         for (id, volumes) in tied {

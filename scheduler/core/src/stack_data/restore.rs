@@ -485,7 +485,7 @@ impl State {
         {
             return None;
         }
-        if self.is_cluster() {
+        if self.places_tasks() {
             task.bound = Some(part.node.clone());
         }
         Some((task.anonymous_volume(path), before.and_then(|task| task.node.clone()).unwrap_or(part.node.clone())))

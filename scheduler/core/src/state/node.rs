@@ -334,11 +334,6 @@ impl Node {
 }
 
 impl State {
-    /// Whether this is a cluster. A single host behaves like Docker Compose.
-    pub fn is_cluster(&self) -> bool {
-        self.cluster_settings.is_some()
-    }
-
     /// The state of a node; unknown nodes are down.
     pub(crate) fn node_state(&self, node: &NodeId) -> NodeState {
         self.nodes.get(node).map_or(NodeState::Down, |node| node.state)

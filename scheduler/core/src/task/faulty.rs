@@ -66,8 +66,9 @@ fn fails_several(state: &State, id: &NodeId, node: &Node) -> bool {
 impl State {
     /// Records a failure reported by a task's node. Returns whether the task has failed often enough to move to another node.
     pub(crate) fn note_failure(&mut self, moment: Moment, id: &TaskId, old: &TaskStatus) -> bool {
-        let (now, is_cluster) = (self.time, self.is_cluster());
-        let Some(task) = self.tasks.get_mut(id).filter(|task| is_cluster && has_failed(old, &task.status)) else {
+        let now = self.time;
+        let can_move = self.places_tasks();
+        let Some(task) = self.tasks.get_mut(id).filter(|task| can_move && has_failed(old, &task.status)) else {
             return false;
         };
         task.failures.retain(|at| at.saturating_add(FAILURE_WINDOW_MS) > now);

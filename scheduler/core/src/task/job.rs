@@ -94,6 +94,6 @@ pub(crate) fn turn(task: &Task, limit: u32, active: &Active) -> Option<(Wait, Op
 
 /// How many further tasks of the job may get a node.
 pub(crate) fn room(state: &State, task: &Task) -> usize {
-    let Some(limit) = limit(state, task).filter(|_| state.is_cluster()) else { return usize::MAX };
+    let Some(limit) = limit(state, task).filter(|_| state.places_tasks()) else { return usize::MAX };
     limit.saturating_sub(Active::of(state, &task.stack, &task.service).placed.count) as usize
 }

@@ -179,7 +179,7 @@ impl<'s> NodeCheck<'s> {
             return Some(Obstacle::Availability(node.availability));
         }
         // Placement settings have no effect on a single host, as with Compose.
-        if !self.state.is_cluster() {
+        if !self.state.places_tasks() {
             return None;
         }
         if let Some(volume) = self.moving_volume {
@@ -284,7 +284,7 @@ impl<'s> NodeCheck<'s> {
 
     /// How many tasks a suitable node can take, at most `wanted`.
     fn room(&self, id: &NodeId, node: &Node, wanted: usize) -> usize {
-        if !self.state.is_cluster() {
+        if !self.state.places_tasks() {
             return wanted;
         }
         let (used, capacity) = (self.used(id, node, None), node.capacity());
@@ -430,7 +430,7 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
 
 /// Why a task has no node. A single host needs no explanation: it has no node, or the node accepts no tasks.
 fn unplaced_reason(state: &State, id: &TaskId) -> String {
-    let Some(task) = state.tasks.get(id).filter(|_| state.is_cluster()) else { return String::new() };
+    let Some(task) = state.tasks.get(id).filter(|_| state.places_tasks()) else { return String::new() };
     let volumes = || local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
     if let Some(problem) =
         volumes().find_map(|it| state.volume_trouble(it, None)).or_else(|| state.folder_trouble(task))

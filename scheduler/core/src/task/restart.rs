@@ -38,7 +38,7 @@ pub(crate) fn default_policy(state: &State, task: &Task, is_awaited: bool) -> Op
 }
 
 pub(crate) fn applies(state: &State, spec: &ServiceSpec, is_awaited: bool) -> bool {
-    state.is_cluster()
+    state.has_swarm_defaults()
         && state.follows(rules::RESTART_FAILED)
         && !is_awaited
         && !spec.deploy.mode.is_job()

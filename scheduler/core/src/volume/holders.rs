@@ -185,7 +185,7 @@ impl State {
     /// These are built ones and sent files; and all images of services where the managers can lose any one node.
     pub fn spare_images(&self) -> BTreeMap<String, Option<String>> {
         let (mut images, keeps_all) = (BTreeMap::new(), self.members.managers.len() >= 3);
-        for service in self.stacks.values().filter(|_| self.nodes.len() > 1).flat_map(|it| it.services.values()) {
+        for service in self.stacks.values().filter(|_| self.has_several_nodes()).flat_map(|it| it.services.values()) {
             let spec = &self.revision(service.revision).spec;
             for name in spec.further_images() {
                 let is_sent = orch_spec::sent_files::is_image(name);

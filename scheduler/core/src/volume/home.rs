@@ -145,7 +145,8 @@ impl State {
         for name in names {
             let Some(former) = self.volumes.get(name) else { continue };
             let volume = Volume { changed: self.index, ..self.followed(former, moment.nonce) };
-            if let Some(node) = volume.pinned.as_ref().filter(|_| volume.pinned != former.pinned && self.is_cluster()) {
+            if let Some(node) = volume.pinned.as_ref().filter(|_| volume.pinned != former.pinned && self.places_tasks())
+            {
                 let attributes = [("node", node.0.clone())];
                 self.event(moment, "volume", "pin", name, name, "", &attributes);
             }
@@ -167,7 +168,7 @@ impl State {
             return volume;
         }
         // Earlier versions have pinned no volume on a single host.
-        if !self.is_cluster() && volume.pinned.is_none() && (!volume.stack.is_empty() || !volume.users.is_empty()) {
+        if !self.places_tasks() && volume.pinned.is_none() && (!volume.stack.is_empty() || !volume.users.is_empty()) {
             volume.pinned = volume.nodes.first().cloned();
         }
         let former = &volume.clone();
@@ -326,7 +327,7 @@ impl State {
         let others = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node.clone());
         // `--all-resources` creates a volume on a single host that no task brings there.
         let has_unused = |node: &&NodeId| self.local_copy(node, name).is_some_and(|copy| copy.stamp().is_none());
-        let is_alone = !self.is_cluster() && self.tracks_requests() && !volume.stack.is_empty();
+        let is_alone = !self.places_tasks() && self.tracks_requests() && !volume.stack.is_empty();
         let unused = self.nodes.keys().filter(|_| is_alone).filter(has_unused).cloned();
         let (others, index): (Vec<NodeId>, _) = (others.chain(unused).collect(), self.index);
         if let Some(volume) = self.volumes.get_mut(name) {

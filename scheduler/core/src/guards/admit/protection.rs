@@ -14,7 +14,7 @@ const INNER_RANGES: [&str; 2] = ["240.0.0.0/20", "fd6f:7263:6877::/116"];
 /// Checks the networks of a plan, and those of its stack.
 pub(super) fn check_networks(effects: Effects<'_>) -> Result<(), ProtectionFault> {
     let Effects { state, records } = effects;
-    if state.is_cluster() && state.follows(rules::ENCRYPTION) && !state.encryption.is_on() {
+    if state.has_overlay() && state.follows(rules::ENCRYPTION) && !state.encryption.is_on() {
         // Also unchanged networks: an older version has created them with a warning.
         let services = records.stack.iter().flat_map(|stack| stack.services.values());
         let used = services.flat_map(|service| effects.revision(service.revision).networks.values());

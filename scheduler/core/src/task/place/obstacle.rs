@@ -238,7 +238,7 @@ pub(super) fn runs_for(state: &State, spec: &ServiceSpec, wanted: &str, node: &N
 /// A controller that the limits of a service need and a node lacks. A single host runs the service without those limits.
 pub(super) fn missing_controller(state: &State, spec: &ServiceSpec, node: &Node) -> Option<&'static str> {
     let applies = node.facts.labels.contains_key(NodeFacts::MISSING_CONTROLLERS)
-        && state.is_cluster()
+        && state.places_tasks()
         && state.follows(rules::NODE_ABILITIES);
     applies.then(|| spec.controllers().find(|name| node.facts.lists(NodeFacts::MISSING_CONTROLLERS, name))).flatten()
 }
@@ -259,7 +259,7 @@ impl State {
     /// Those of the images' platforms that are not recorded yet. A single host runs any image that it has.
     pub fn new_platforms(&self, images: impl Iterator<Item = (String, String)>) -> BTreeMap<String, String> {
         let is_new = |(image, platform): &(String, String)| {
-            self.is_cluster() && !platform.is_empty() && self.platforms.get(image) != Some(platform)
+            self.places_tasks() && !platform.is_empty() && self.platforms.get(image) != Some(platform)
         };
         images.filter(is_new).collect()
     }
