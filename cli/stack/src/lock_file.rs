@@ -65,7 +65,8 @@ impl LockFile {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let (written, mut all) = (serde_saphyr::from_str::<Self>(text), Self::default());
+        let written = serde_saphyr::from_str::<Self>(text);
+        let mut all = Self::default();
         let first_line = |text: String| {
             text.lines()
                 .next()

@@ -312,7 +312,8 @@ pub fn load_images(settings: &Settings, services: &[String]) -> Result<Loaded> {
 /// # Errors
 /// As [`load`].
 pub(crate) fn load_unlocked(settings: &Settings) -> Result<Loaded> {
-    let (skip, profiles) = (Skip { consistency: true, env_files: true, ..Skip::default() }, vec!["*".to_owned()]);
+    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
+    let profiles = vec!["*".to_owned()];
     load_request(settings, LoadRequest { read_contents: false, skip, profiles, ..request(settings)? }, News::Only)
 }
 
@@ -479,7 +480,8 @@ pub(crate) fn known_services(settings: &Settings) -> Option<(String, Vec<String>
 /// The names of all volumes of the stack file, also external ones, if it can be read and is that of one of these stacks.
 pub fn volumes_of(settings: &Settings, stacks: &[String]) -> Vec<String> {
     let Ok(request) = request(settings) else { return Vec::new() };
-    let (skip, profiles) = (Skip { consistency: true, env_files: true, ..Skip::default() }, vec!["*".to_owned()]);
+    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
+    let profiles = vec!["*".to_owned()];
     let loaded =
         load_spec(&LoadRequest { read_contents: false, all_resources: true, skip, profiles, ..request }, &Disk);
     let spec = loaded.spec.filter(|spec| stacks.contains(&spec.name));

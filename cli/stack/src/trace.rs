@@ -85,7 +85,8 @@ async fn export(trace: &Trace, failed: bool) -> Result<()> {
             "status": {"code": if span.failed { 2 } else { 1 }},
         })
     };
-    let (root, whole) = (random_id()?, Span { start: trace.start, end: Timestamp::now(), failed });
+    let root = random_id()?;
+    let whole = Span { start: trace.start, end: Timestamp::now(), failed };
     let mut spans = vec![encode(trace.command, &root, &parent, &whole)];
     for (name, span) in &trace.spans {
         spans.push(encode(name, &random_id()?, &root, span));

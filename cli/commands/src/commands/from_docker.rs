@@ -80,7 +80,8 @@ async fn get(socket: &Path, path: &str) -> Result<Body> {
             .hint("name Docker's with --socket")
             .into());
     }
-    let (status, body) = (response.status(), Body::new(response.into_body()));
+    let status = response.status();
+    let body = Body::new(response.into_body());
     if !status.is_success() {
         let text = to_bytes(body, MAX_LISTING_BYTES).await?;
         anyhow::bail!("Docker answers {path} with {status}: {}", String::from_utf8_lossy(&text).trim());

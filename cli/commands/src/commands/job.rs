@@ -81,7 +81,8 @@ impl Job {
     async fn all(client: &Client) -> Result<Vec<Self>> {
         let services = client.call(&routes::SERVICES, [], &ServiceQuery::default()).await?;
         let of_job = |service: &ServiceView| Some((service.clone(), service.job.clone()?));
-        let (mut jobs, mut runs) = (Vec::new(), Vec::new());
+        let mut jobs = Vec::new();
+        let mut runs = Vec::new();
         for (service, job) in services.iter().filter_map(of_job) {
             let run = job.run.map(|run| Run {
                 run,
@@ -90,7 +91,9 @@ impl Job {
                 stack: service.stack.clone(),
             });
             if run.as_ref().is_none_or(|run| run.run.job == service.name) {
-                let (id, name, stack) = (service.id, service.name, service.stack);
+                let id = service.id;
+                let name = service.name;
+                let stack = service.stack;
                 jobs.push(Self { id, name, stack, schedule: job.schedule, runs: Vec::new() });
             }
             runs.extend(run);

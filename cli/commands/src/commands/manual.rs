@@ -53,7 +53,8 @@ pub(super) fn completion(shell: Shell, words: &[String]) -> Result<Exit> {
 /// Only from the stack file: a key press must neither start an agent nor wait for a server.
 fn services(words: &[String]) -> Option<Vec<String>> {
     let Place { mut global, needs_stack } = grammar::cursor::at_service(words)?;
-    (global.host, global.context) = (None, None);
+    global.host = None;
+    global.context = None;
     let settings = Settings::new(&global, Dialect::Orch, Reach::Local).ok()?;
     let stack = if needs_stack { stack_file::name(&settings).ok()? + "_" } else { String::new() };
     let outline = stack_file::outline::of(&Settings { project_name: None, ..settings })?;

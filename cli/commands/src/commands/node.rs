@@ -144,8 +144,10 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
     let cells = |row: &Row| {
         let role = if row.leader { "leader".to_owned() } else { row.role.clone() };
         let id = row.id.get(..12).unwrap_or(&row.id).to_owned();
-        let (state, availability) = (row.state.clone(), row.availability.clone());
-        let (address, tasks) = (row.address.clone(), row.tasks.to_string());
+        let state = row.state.clone();
+        let availability = row.availability.clone();
+        let address = row.address.clone();
+        let tasks = row.tasks.to_string();
         vec![id, row.hostname.clone(), state, availability, role, address, tasks, row.version.clone()]
     };
     let titles = ["ID", "HOSTNAME", "STATE", "AVAILABILITY", "ROLE", "ADDRESS", "TASKS", "VERSION"];
@@ -232,6 +234,7 @@ fn request(args: NodeUpdateArgs) -> Result<NodeUpdate, Failure> {
         RoleArg::Worker => "worker",
     });
     let remove_labels: BTreeSet<String> = args.label_rm.into_iter().collect();
-    let (availability, role) = (availability.map(str::to_owned), role.map(str::to_owned));
+    let availability = availability.map(str::to_owned);
+    let role = role.map(str::to_owned);
     Ok(NodeUpdate { version: None, availability, role, labels, remove_labels })
 }

@@ -158,7 +158,8 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
                 format!("{}/{} ({}/{} completed)", row.running, job.max_concurrent, job.completed, row.desired)
             }
         };
-        let (ports, update) = (row.ports.join(", "), row.update_status.clone());
+        let ports = row.ports.join(", ");
+        let update = row.update_status.clone();
         vec![row.id.clone(), row.mode.clone(), replicas, row.image.clone(), ports, update]
     };
     let titles = ["NAME", "MODE", "REPLICAS", "IMAGE", "PORTS", "UPDATE"];

@@ -85,7 +85,8 @@ pub(super) async fn run(settings: &Settings, args: Ui) -> Result<Exit> {
         relay: relay::Relay::new(endpoint),
         usage: usage::History::default(),
     });
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let url = format!("http://{}/#token={}", listener.local_addr()?, server.token);
     printer::line(&url);
     let warn = |error: &std::io::Error| printer::message(&format!("note: cannot open a browser by {OPENER}: {error}"));

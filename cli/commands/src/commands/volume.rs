@@ -142,7 +142,8 @@ async fn inspect(
 ) -> Result<Exit> {
     let copies = Copies::find(client, node).await?;
     copies.warn();
-    let (mut found, records) = (Vec::new(), client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default());
+    let mut found = Vec::new();
+    let records = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
     let exit = each::each(settings, volumes, async |name| {
         let known = found.len();
         found.extend(copies.of(name).map(|copy| Row::new(copy.volume.clone(), &records)));

@@ -147,7 +147,8 @@ pub(crate) async fn print_unused(client: &Client, containers: &[&str]) -> Result
     for volume in mounted.into_iter().filter(|_| copies.clustered) {
         let is_other = |copy: &&Copy| copy.node != volume.node && copy.node != volume.moved_from;
         for copy in copies.of(&volume.name).filter(is_other) {
-            let (name, node) = (&volume.name, &copy.volume.node);
+            let name = &volume.name;
+            let node = &copy.volume.node;
             printer::message(&format!(
                 "note: {node} has another volume {name}, created at {}: `orch volume pin {name} {node}` gives it to the service",
                 copy.volume.created_at

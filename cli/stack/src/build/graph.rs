@@ -71,7 +71,8 @@ mod tests {
     fn order(text: &str) -> String {
         let builds = text.lines().map(|line| {
             let mut words = line.split_whitespace().map(str::to_owned);
-            let (service, name) = (words.next().unwrap(), words.next().unwrap());
+            let service = words.next().unwrap();
+            let name = words.next().unwrap();
             let mut node = Node { names: vec![name], ..Node::default() };
             for word in words {
                 match word.strip_prefix("service:") {

@@ -73,7 +73,8 @@ impl Builds {
                 needs.get(&service).into_iter().flatten().filter(|need| chosen.insert((*need).clone())).cloned(),
             );
         }
-        let (mut requests, mut folders) = (BTreeMap::new(), Vec::new());
+        let mut requests = BTreeMap::new();
+        let mut folders = Vec::new();
         for name in &chosen {
             let (Some(service), Some(spec)) = (buildable.get(name), specs.get(name)) else { continue };
             let (sources, opened) = sources::sources(loaded, name, spec)?;

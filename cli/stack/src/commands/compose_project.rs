@@ -162,7 +162,8 @@ async fn check(
     containers: &[ContainerView],
     networks: &[String],
 ) -> Result<()> {
-    let (spec, options) = (&request.spec, &request.options);
+    let spec = &request.spec;
+    let options = &request.options;
     let refused = |why: String, hint: &str| {
         Err(Failure::new(Exit::Failed, format!("Docker Compose has made the project {}, and {why}", spec.name))
             .hint(hint)

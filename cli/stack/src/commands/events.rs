@@ -21,7 +21,8 @@ use crate::stack_file;
 /// Prints the events of a stack, or of all stacks.
 pub async fn run(settings: &Settings, args: Events) -> Result<Exit> {
     let bound = |flag, text: &Option<String>| text.as_ref().map(|text| logs::parse_time(flag, text)).transpose();
-    let (since, until) = (bound("since", &args.since)?, bound("until", &args.until)?);
+    let since = bound("since", &args.since)?;
+    let until = bound("until", &args.until)?;
     let client = connect(settings)?;
     let as_json = args.json || args.format == "json";
     let stack = stack_file::name_if_any(settings)?;

@@ -35,7 +35,8 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
     let client = connect(settings)?;
     match command {
         IngressCommand::Ls(list) => {
-            let (format, all) = (Format::parse(&list.format)?, client.call(&routes::INGRESS_ROUTES, [], &()).await?);
+            let format = Format::parse(&list.format)?;
+            let all = client.call(&routes::INGRESS_ROUTES, [], &()).await?;
             printer::listing(
                 &format,
                 settings.quiet,
@@ -178,7 +179,8 @@ async fn logs(
     follow: bool,
     mut tail: Option<usize>,
 ) -> Result<()> {
-    let (mut cursors, mut silent) = (BTreeMap::new(), BTreeSet::new());
+    let mut cursors = BTreeMap::new();
+    let mut silent = BTreeSet::new();
     let mut nodes = client.call(&routes::NODES, [], &()).await?;
     loop {
         let query =

@@ -32,7 +32,8 @@ fn query(select: &LogSelection) -> Result<LogQuery, Failure> {
         }
     };
     let time = |flag, text: &Option<String>| text.as_deref().map(|text| parse_time(flag, text)).transpose();
-    let (since, until) = (time("since", &select.since)?, time("until", &select.until)?);
+    let since = time("since", &select.since)?;
+    let until = time("until", &select.until)?;
     Ok(LogQuery { follow: select.follow, tail, since, until, until_end: FollowEnd::Exit, hooks: false })
 }
 

@@ -37,7 +37,8 @@ pub async fn run(settings: &Settings, args: &PortForward) -> Result<Exit> {
     let (view, service) = named_service::find(settings, &client, &args.service).await?;
     let target = Target { client, stack: view.name.clone(), service: service.name, index: args.index };
     target.check(&view).await?;
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut serving = Vec::new();
     for (local, port) in ports {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, local)).await.map_err(|error| {
@@ -71,7 +72,8 @@ fn parse(text: &str) -> Result<(u16, u16), Failure> {
 
 async fn serve(listener: TcpListener, target: Target, port: u16) -> std::io::Result<()> {
     loop {
-        let ((socket, _), target) = (listener.accept().await?, target.clone());
+        let (socket, _) = listener.accept().await?;
+        let target = target.clone();
         tokio::spawn(async move {
             if let Err(error) = target.forward(socket, port).await {
                 printer::message(&format!("warning: a connection to port {port} has failed: {error:#}"));

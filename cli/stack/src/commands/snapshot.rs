@@ -115,7 +115,8 @@ impl<'s> Selected<'s> {
         may_build: bool,
         run: impl AsyncFn(Vec<String>) -> Result<Result<WorkResult, ClientError>>,
     ) -> Result<WorkResult> {
-        let (settings, client) = (self.settings, &self.client);
+        let settings = self.settings;
+        let client = &self.client;
         let lacking = |result: &Result<WorkResult, ClientError>| match result {
             Err(ClientError::Refused(it)) if it.code == ErrorCode::ImageMissing && !settings.dry_run => {
                 Some(it.subjects.clone()).filter(|references| !references.is_empty())
@@ -205,7 +206,8 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
             }
         }
         SnapshotCommand::Ls { all, repository, list } => {
-            let (format, repository) = (Format::parse(&list.format)?, repository::named(settings, &repository)?);
+            let format = Format::parse(&list.format)?;
+            let repository = repository::named(settings, &repository)?;
             let stack = if all { None } else { Some(Selected::new(settings, None)?.original) };
             let client = connect(settings)?;
             let snapshots = match repository {
@@ -220,7 +222,8 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
             print_list(settings, &format, &snapshots, all)?;
         }
         SnapshotCommand::Inspect { format, names } => {
-            let (selected, mut found) = (Selected::new(settings, names.first().map(String::as_str))?, Vec::new());
+            let selected = Selected::new(settings, names.first().map(String::as_str))?;
+            let mut found = Vec::new();
             for name in &names {
                 found.push(selected.find(name).await?);
             }
@@ -228,14 +231,13 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
         }
         SnapshotCommand::Rm { repository, names } => {
             let selected = Selected::new(settings, names.first().map(String::as_str))?;
-            let (names, repository) = (
-                names.iter().map(|name| selected.reference(name)).collect(),
-                repository::named(settings, &repository)?,
-            );
+            let names = names.iter().map(|name| selected.reference(name)).collect();
+            let repository = repository::named(settings, &repository)?;
             selected.report(&selected.run(SnapshotAction::Remove { names, repository }).await?, "Removed", false);
         }
         SnapshotCommand::Restore { data_only, wait, repository, name } => {
-            let (selected, began) = (Selected::new(settings, Some(&name))?, tokio::time::Instant::now());
+            let selected = Selected::new(settings, Some(&name))?;
+            let began = tokio::time::Instant::now();
             let limit = wait.wait_timeout.map_or(Duration::MAX, Duration::from_secs);
             let fetched = tokio::time::timeout(limit, selected.fetch(name, &repository)).await.map_err(|_| {
                 orch_console::exit::Failure::new(
@@ -317,7 +319,8 @@ pub async fn restore(settings: &Settings, name: Option<Wanted>, data_only: bool,
 async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_only: bool, wait: &Undo) -> Result<Exit> {
     let settings = selected.settings;
     let deadline = wait.wait_timeout.map(|seconds| tokio::time::Instant::now() + Duration::from_secs(seconds));
-    let (client, stack) = (&selected.client, &selected.stack);
+    let client = &selected.client;
+    let stack = &selected.stack;
     // Otherwise the present sources may be the very version that the user wants to leave.
     let is_backup = name.as_ref().is_some_and(|name| name.is_backup);
     let name = name.map(|it| selected.reference(&it.name));

@@ -24,7 +24,8 @@ pub(crate) async fn run(
     stack: &str,
     action: SnapshotAction,
 ) -> Result<WorkResult, ClientError> {
-    let (request, began) = (SnapshotRequest { action, dry_run: settings.dry_run }, Instant::now());
+    let request = SnapshotRequest { action, dry_run: settings.dry_run };
+    let began = Instant::now();
     let mut work = client.call(&routes::SNAPSHOT_WORK, [stack], &request).await.map_err(explain_old_agent)?;
     let mut progress = ProgressWriter::of(settings);
     let mut shown: Option<(String, Instant)> = None;

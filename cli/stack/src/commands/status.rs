@@ -18,7 +18,8 @@ pub async fn run(settings: &Settings, format: &str) -> Result<Exit> {
     let format = Format::parse(format)?;
     let is_selected = settings.project_name.is_some() || !settings.files.is_empty() || settings.copy.is_some();
     let stack = is_selected.then(|| stack_file::name(settings)).transpose()?;
-    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut warnings = Vec::new();
     if let Some(client) = connect_existing(settings)? {
         problems = client.call(&routes::PROBLEMS, [], &()).await.map_err(needs_newer_agent)?;
         // Not every client may list them.

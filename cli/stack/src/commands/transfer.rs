@@ -131,7 +131,8 @@ fn near_names(image: &str, here: &[String]) -> Vec<String> {
     let Ok(wanted) = Reference::parse(image) else { return Vec::new() };
     let distance = |name: &String| {
         let reference = Reference::parse(name).ok()?;
-        let (found, wanted) = (reference.name(), wanted.name());
+        let found = reference.name();
+        let wanted = wanted.name();
         let distance = strsim::damerau_levenshtein(found, wanted);
         // One wrong character in four is a typo; with more it is another word. A common registry and folder do not count.
         let length = |name: &str| name.rsplit('/').next().map_or(0, str::len);

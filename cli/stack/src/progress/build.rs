@@ -103,7 +103,8 @@ impl BuildState {
     fn numbered_lines(&self, name: &str, first: usize, event: &BuildEvent) -> Vec<String> {
         match event {
             BuildEvent::Step { index, state, millis } => {
-                let (number, count) = (first + index, self.steps.len());
+                let number = first + index;
+                let count = self.steps.len();
                 let step = self.steps.get(*index).filter(|_| self.states.get(*index) == Some(&None));
                 let title =
                     step.map(|step| format!("#{number} [{name} {}/{count}] {}", index + 1, printer::inert(&step.text)));
@@ -188,7 +189,8 @@ pub(crate) struct BuildProgress {
 impl BuildProgress {
     /// A writer for these settings.
     pub(crate) fn new(settings: &Settings) -> Self {
-        let (mode, color) = (settings.progress, settings.color_stderr);
+        let mode = settings.progress;
+        let color = settings.color_stderr;
         let shows_output = settings.shows_output;
         let numbered = (settings.dialect.is_compose() && mode == Progress::Plain).then_some(0);
         Self { mode, color, shows_output, numbered, progress: ProgressWriter::of(settings), builds: BTreeMap::new() }
@@ -196,7 +198,8 @@ impl BuildProgress {
 
     /// Announces a build. `name` is that of its service or image.
     pub(crate) fn add(&mut self, name: &str, dockerfile: Dockerfile) {
-        let (state, last_lines) = (BuildState::default(), BTreeMap::new());
+        let state = BuildState::default();
+        let last_lines = BTreeMap::new();
         self.builds
             .insert(name.to_owned(), Build { state, dockerfile, begun: None, first_number: 0, last_lines, log: None });
     }

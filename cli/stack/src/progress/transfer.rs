@@ -133,7 +133,8 @@ fn amount(event: &TransferEvent, rate: Option<u64>) -> String {
     if !event.note.is_empty() {
         return format!("{percent} %");
     }
-    let (done, total) = (size(current), size(event.total));
+    let done = size(current);
+    let total = size(event.total);
     let unit = total.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
     let number = done.strip_suffix(unit).filter(|number| number.ends_with(|c: char| c.is_ascii_digit()));
     let text = format!("{percent} %  {} of {total}", number.unwrap_or(&done));
@@ -205,7 +206,8 @@ mod tests {
     /// Folds events given as `MILLISECONDS STAGE CURRENT TOTAL [NOTE]` and returns the terminal and the log lines.
     fn fold(direction: Direction, events: &str) -> (String, String) {
         let mut transfers = Transfers::new(direction);
-        let (mut drawn, mut plain) = (String::new(), String::new());
+        let mut drawn = String::new();
+        let mut plain = String::new();
         for line in events.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let mut words = line.splitn(5, ' ');
             let mut word = || words.next().unwrap_or_default();

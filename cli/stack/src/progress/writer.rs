@@ -144,7 +144,8 @@ impl ProgressWriter {
     pub(crate) fn show_removed(&mut self, plan: &PlanView) {
         for op in plan.operations.iter().filter(|op| op.action == "remove" && !op.task.is_empty()) {
             if !self.last.contains_key(&op.resource) {
-                let (resource, word) = (op.resource.clone(), "Removed".to_owned());
+                let resource = op.resource.clone();
+                let word = "Removed".to_owned();
                 self.show(&Step { resource, word, settled: true, ..Step::default() });
             }
         }
@@ -196,7 +197,8 @@ impl ProgressWriter {
     }
 
     fn draw(&mut self, step: &Step) {
-        let (text, sign) = (step.text(self.dialect), self.sign(step));
+        let text = step.text(self.dialect);
+        let sign = self.sign(step);
         let bar = self.bars.entry(step.resource.clone()).or_insert_with(|| {
             let bar = self.screen.add(ProgressBar::new_spinner());
             bar.set_style(style(self.template));

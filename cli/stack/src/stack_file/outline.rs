@@ -50,7 +50,8 @@ pub fn select(settings: &Settings, services: Services, removes_volumes: bool) ->
         }
         if let FileView::Valid(outline) = &mut file {
             outline.services.iter_mut().for_each(|(name, it)| it.is_inactive = inactive.services.contains(name));
-            (outline.inactive_volumes, outline.error) = (inactive.volumes, None);
+            outline.inactive_volumes = inactive.volumes;
+            outline.error = None;
         }
     }
     Ok((stack, Selection { file, ..services.into() }))
@@ -98,7 +99,8 @@ fn read_all(settings: &Settings) -> Option<Read> {
     let mounted: BTreeSet<&str> = mounts.filter_map(|mount| mount.get("source")?.as_text()).collect();
     let unused = entries("volumes").filter(|(key, _)| !settings.all_resources && !mounted.contains(&***key));
     let services = entries("services").map(|(name, service)| {
-        let (is_built, image) = (service.node.get("build").is_some(), text(&service.node, "image"));
+        let is_built = service.node.get("build").is_some();
+        let image = text(&service.node, "image");
         (name.to_string(), OutlinedService { is_inactive: false, is_built, image })
     });
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();

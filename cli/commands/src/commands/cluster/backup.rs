@@ -62,7 +62,8 @@ pub(super) async fn backup(settings: &Settings, args: &ClusterBackup, daemon: Da
         output_file::write(output, &file).with_context(|| format!("write {}", output.display()))?;
     }
     if !settings.quiet {
-        let (stacks, index) = (about.stacks.len(), about.index);
+        let stacks = about.stacks.len();
+        let index = about.index;
         printer::message(&format!(
             "backed up cluster {} at index {index}: {stacks} stacks, {} bytes",
             about.cluster,
@@ -313,7 +314,8 @@ fn report(restored: &Restored) {
         printer::message(&format!("volumes found on this host: {}", restored.found.join(", ")));
     }
     for volume in &restored.waiting {
-        let (name, node) = (&volume.name, &volume.node);
+        let name = &volume.name;
+        let node = &volume.node;
         printer::message(&format!(
             "services with volume {name} wait for {node}, which has its data, or for a node with a newer copy"
         ));

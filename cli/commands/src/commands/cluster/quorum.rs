@@ -123,7 +123,9 @@ mod tests {
 
     #[test]
     fn quorum_names_silent_voters_and_how_many_more_may_fail() {
-        let (votes, silent, waits) = ((true, false), (true, true), (false, false));
+        let votes = (true, false);
+        let silent = (true, true);
+        let waits = (false, false);
         assert_eq!(described(&[votes; 3]), "quorum 3 of 3 voters answer: one more may be lost; ");
         assert_eq!(described(&[votes; 5]), "quorum 5 of 5 voters answer: 2 more may be lost; ");
         assert_eq!(described(&[votes]), "quorum 1 of 1 voters answers: no further one may be lost; ");

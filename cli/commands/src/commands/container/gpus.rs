@@ -40,7 +40,8 @@ pub(super) fn request(text: &str) -> Result<Value, Failure> {
 
 /// Splits at commas; fields that contain commas are in double quotes.
 fn fields(text: &str) -> Vec<String> {
-    let (mut fields, mut is_quoted) = (vec![String::new()], false);
+    let mut fields = vec![String::new()];
+    let mut is_quoted = false;
     for letter in text.chars() {
         match letter {
             '"' => is_quoted = !is_quoted,

@@ -59,7 +59,8 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
     orch_console::proxies::add_to(&mut spec.environment);
     let client = connect(settings)?;
     if !args.link.is_empty() && spec.network_mode == NetworkMode::Bridge && settings.dialect.is_docker() {
-        let (api, name) = (orch_docker::DockerApi::new(client.clone()), args.name.as_deref().unwrap_or_default());
+        let api = orch_docker::DockerApi::new(client.clone());
+        let name = args.name.as_deref().unwrap_or_default();
         api.add_links(name, &args.link, &mut spec).await.map_err(|why| Failure::new(Exit::Code(125), why))?;
     }
     let images = Images::of([("", &spec)], args.pull.as_deref(), args.quiet_pull);
@@ -344,7 +345,8 @@ fn mount(text: &str) -> Result<Mount, Failure> {
             .hint("use for example type=bind,source=/srv,target=/data,readonly or type=volume,source=data,target=/data")
     };
     let mut mount = json!({"type": "volume"});
-    let (mut volume_options, mut volume_labels) = (Vec::new(), Vec::new());
+    let mut volume_options = Vec::new();
+    let mut volume_labels = Vec::new();
     for field in &notation::fields(text) {
         let (key, value) = field.split_once('=').map_or((field.as_str(), None), |(key, value)| (key, Some(value)));
         let needed = || value.map(Value::from).ok_or_else(|| invalid(format!("`{key}` needs a value")));

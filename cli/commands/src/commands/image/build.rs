@@ -273,7 +273,10 @@ fn text_of(source: &mut impl Read) -> Result<String> {
 
 /// `id=ID,src=FILE`, `id=ID,env=VARIABLE`, or `id=ID`: the variable of this name, else the file.
 fn secret(text: &str) -> Result<(String, Vec<u8>)> {
-    let (mut id, mut file, mut variable, mut kind) = (None, None, None, None);
+    let mut id = None;
+    let mut file = None;
+    let mut variable = None;
+    let mut kind = None;
     for part in text.split(',') {
         match part.split_once('=') {
             Some(("id", value)) => id = Some(value.to_owned()),

@@ -43,7 +43,8 @@ fn one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
         return Ok(());
     }
     let invalid = |why: &str| Failure::usage(format!("--output {text}: {why}"));
-    let (mut kind, mut target) = (String::new(), None);
+    let mut kind = String::new();
+    let mut target = None;
     for part in orch_console::notation::fields(text) {
         match part.split_once('=').unwrap_or((&part, "true")) {
             ("type", value) => value.clone_into(&mut kind),

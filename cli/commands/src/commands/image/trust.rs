@@ -28,7 +28,8 @@ fn read(path: PathBuf) -> Result<String> {
 pub(super) async fn run(settings: &Settings, client: &Client, command: TrustCommand) -> Result<Exit> {
     match command {
         TrustCommand::Add { pattern, key, identity, issuer, trusted_root } => {
-            let (key, trusted_root) = (key.map(read).transpose()?, trusted_root.map(read).transpose()?);
+            let key = key.map(read).transpose()?;
+            let trusted_root = trusted_root.map(read).transpose()?;
             client
                 .call(&routes::ADD_TRUST_RULE, [], &TrustEntry { pattern, key, identity, issuer, trusted_root })
                 .await?;
@@ -37,7 +38,8 @@ pub(super) async fn run(settings: &Settings, client: &Client, command: TrustComm
             _ = client.call(&routes::REMOVE_TRUST_RULES, [], &TrustQuery { pattern, signer }).await?
         }
         TrustCommand::Ls(list) => {
-            let (format, rules) = (Format::parse(&list.format)?, client.call(&routes::TRUST_RULES, [], &()).await?);
+            let format = Format::parse(&list.format)?;
+            let rules = client.call(&routes::TRUST_RULES, [], &()).await?;
             let cells = |rule: &TrustEntry| {
                 let TrustEntry { pattern, key, identity, issuer, .. } = rule.clone();
                 vec![pattern, key.or(identity).unwrap_or_default(), issuer.unwrap_or_default()]

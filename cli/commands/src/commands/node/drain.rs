@@ -88,7 +88,8 @@ pub(super) async fn run(
 /// Waits until a node has no tasks, and says what holds that up.
 async fn wait_until_drained(client: &Client, name: &str, timeout: Option<Duration>) -> Result<()> {
     let begun = tokio::time::Instant::now();
-    let (mut said, mut next_look) = (BTreeSet::new(), QUIET_TIME);
+    let mut said = BTreeSet::new();
+    let mut next_look = QUIET_TIME;
     loop {
         let node = get(client, name).await?;
         if node.tasks == 0 {

@@ -226,7 +226,8 @@ impl Cluster {
     fn describe(&mut self, server: &Server, version: Option<&str>, is_manager: bool) {
         let install =
             version.map(|version| format!("install orch {version} as {}, ", server.fact("path"))).unwrap_or_default();
-        let (host, role) = (server.ssh.host(), if is_manager { "manager" } else { "worker" });
+        let host = server.ssh.host();
+        let role = if is_manager { "manager" } else { "worker" };
         printer::line(&match self.managers {
             _ if server.has("cluster") && is_manager => {
                 format!("{host}: is a node already; a worker becomes a manager")
@@ -249,7 +250,8 @@ impl Cluster {
         if let Some(name) = &self.context {
             Contexts::change(|all| {
                 let context = all.contexts.entry(name.clone()).or_default();
-                (context.host, context.cluster) = (server.ssh.to_string(), view.id.clone());
+                context.host = server.ssh.to_string();
+                context.cluster = view.id.clone();
             })?;
         }
         let is_usable = |address: &IpAddr| !address.is_loopback();
@@ -265,7 +267,9 @@ impl Cluster {
                 "note: this kernel has no WireGuard, so traffic between containers is not encrypted; see `orch cluster encryption`",
             );
         }
-        (self.manager, self.id, self.managers) = (Some(client.clone()), view.id.clone(), 1);
+        self.manager = Some(client.clone());
+        self.id = view.id.clone();
+        self.managers = 1;
         Ok(view)
     }
 
@@ -349,7 +353,8 @@ async fn join(manager: &Client, client: &Client) -> Result<ClusterView> {
     let token = TokenRequest { role: Role::Worker, rotate: false, life: Some(TOKEN_LIFE_SECONDS), once: true };
     let token = manager.call(&routes::CREATE_TOKEN, [], &token).await.context("cannot create a join token")?;
     let mut managers = token.managers.into_iter();
-    let (first, others) = (managers.next().unwrap_or_default(), managers.collect());
+    let first = managers.next().unwrap_or_default();
+    let others = managers.collect();
     let request = JoinRequest { token: token.token, manager: first.clone(), others, ..JoinRequest::default() };
     let joined = client.call(&routes::JOIN_CLUSTER, [], &request).await.map_err(|error| match error {
         ClientError::Refused(refusal) if refusal.code == ErrorCode::Unavailable => {

@@ -176,7 +176,8 @@ pub(super) fn check_versions(present: &str, new: &str, is_cluster: bool) -> Resu
         let mut parts = version.split(|it: char| !it.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
         [(); 3].map(|()| parts.next().unwrap_or(0))
     };
-    let (from, to) = (numbers(present), numbers(new));
+    let from = numbers(present);
+    let to = numbers(new);
     if to < from {
         return Err(Failure::new(Exit::Failed, format!("it runs orch {present}, which is newer than {new}"))
             .hint("run this command with the newer orch; an older one cannot read the upgraded state"));

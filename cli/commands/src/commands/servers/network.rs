@@ -52,7 +52,9 @@ pub(super) async fn check_reach(manager: &Client, node: &ClusterView) -> Result<
 /// Has each of these nodes probe its tunnels to the others, until they work or have had their time. Returns a sentence for each that fails.
 pub(super) async fn broken_tunnels(manager: &Client, nodes: &[&NodeView]) -> Vec<String> {
     let pairs = nodes.iter().flat_map(|from| nodes.iter().filter(|to| to.id != from.id).map(move |to| (*from, *to)));
-    let (mut open, mut broken, begun) = (Vec::from_iter(pairs), Vec::new(), Instant::now());
+    let mut open = Vec::from_iter(pairs);
+    let mut broken = Vec::new();
+    let begun = Instant::now();
     while !open.is_empty() {
         let waited = begun.elapsed();
         for (from, to) in std::mem::take(&mut open) {

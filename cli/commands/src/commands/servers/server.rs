@@ -134,11 +134,13 @@ impl Server {
         if run(&self.ssh, &["sh", "-c", &unpack], &archive(files)?).await?.0 != 0 {
             return Err(Failure::new(Exit::Failed, format!("cannot copy orch to ~/{UPLOAD_FOLDER}")).into());
         }
-        let (is_root, asks) = (self.fact("rights") == "root", self.fact("rights") == "password");
+        let is_root = self.fact("rights") == "root";
+        let asks = self.fact("rights") == "password";
         let sudo = if is_root { "" } else { "sudo" };
         let call = format!("{sudo} sh {UPLOAD_FOLDER}/install.sh \"$@\"; code=$?; rm -rf {UPLOAD_FOLDER}; exit $code");
         let mode = if purpose == Purpose::Add { "add" } else { "upgrade" };
-        let (sum, user) = (executable.map_or("", |it| &it.sum), if is_root { "root" } else { self.fact("user") });
+        let sum = executable.map_or("", |it| &it.sum);
+        let user = if is_root { "root" } else { self.fact("user") };
         let (mut command, _session) =
             self.ssh.session(&["sh", "-c", &call, "orch", mode, cluster, self.fact("path"), sum, user], asks);
         if !asks {

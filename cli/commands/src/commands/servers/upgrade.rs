@@ -51,7 +51,9 @@ pub(in super::super) async fn run(settings: &Settings, args: &ClusterUpgrade) ->
     nodes.sort_by_key(|node| (node.role != "manager", node.leader, node.hostname.clone()));
     let context = context(settings, args, &view, &nodes)?;
     let mut executables = Executables::open(&args.source).await?;
-    let (mut outdated, mut failed, count) = (Vec::new(), Vec::new(), nodes.len());
+    let mut outdated = Vec::new();
+    let mut failed = Vec::new();
+    let count = nodes.len();
     for node in nodes {
         match check(&node, &view, &context, &mut executables).await {
             Ok(Some((server, executable))) => outdated.push(Outdated { node, server, executable }),

@@ -58,7 +58,8 @@ impl History {
             let read = read_all(relay).await;
             let sample = |(task, now): &(TaskView, Stats)| {
                 let cpu = before.get(&task.id).and_then(|before| cpu_percent(before, now));
-                let (service, node) = (format!("{}_{}", task.stack, task.service), task.node.clone());
+                let service = format!("{}_{}", task.stack, task.service);
+                let node = task.node.clone();
                 (task.id.clone(), Sample { service, node, cpu, memory: now.memory, limit: now.memory_limit })
             };
             let time = jiff::Timestamp::now().as_millisecond().unsigned_abs();

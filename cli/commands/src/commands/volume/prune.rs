@@ -76,8 +76,8 @@ pub(crate) async fn everywhere(client: &Client, request: &PruneRequest) -> Resul
             Err(why) => format!("{}: not cleaned: {why}", node.hostname),
         });
     }
-    let (sum, failed) =
-        (answers.iter().flatten().map(|it| it.reclaimed).sum(), answers.iter().filter(|it| it.is_err()).count());
+    let sum = answers.iter().flatten().map(|it| it.reclaimed).sum();
+    let failed = answers.iter().filter(|it| it.is_err()).count();
     printer::message(&format!("reclaimed {} on {} nodes", size(sum), nodes.len() - failed));
     if failed == 0 {
         return Ok(Exit::Done);

@@ -74,7 +74,8 @@ pub(super) async fn mv(
     let volume = place(client, name, &VolumePlacement::Move { node: target.id.clone() }).await?;
     let volume = ControlVolume { joined, ..volume };
     let source = node(client, &volume.node).await?;
-    let (names, from) = (together(&volume).join(", "), &source.hostname);
+    let names = together(&volume).join(", ");
+    let from = &source.hostname;
     printer::message(&format!("moving {names} from {from} to {}; containers that use it are stopped", target.hostname));
     let moved = tokio::select! {
         moved = wait_for_copy(client, &volume, &target) => moved,
@@ -164,7 +165,8 @@ async fn check_standalone_containers(client: &Client, volume: &ControlVolume) ->
 
 /// Waits until the containers run on the new node and the managers have removed the former copy.
 async fn finish(settings: &Settings, client: &Client, volume: &ControlVolume, timeout: Option<Duration>) -> Result<()> {
-    let (name, from) = (&volume.name, &volume.moved_from);
+    let name = &volume.name;
+    let from = &volume.moved_from;
     let from =
         if from.is_empty() { String::new() } else { node(client, from).await.map_or(from.clone(), |it| it.hostname) };
     if let Err(error) = wait_for_services(settings, client, volume, timeout).await {
@@ -226,7 +228,8 @@ pub(super) async fn pin(
     empty: bool,
     timeout: Option<Duration>,
 ) -> Result<Exit> {
-    let (target, volume) = (node(client, to).await?, get(client, name).await?);
+    let target = node(client, to).await?;
+    let volume = get(client, name).await?;
     if volume.node == target.id && volume.problem.is_empty() && volume.moving_to.is_empty() && !empty {
         printer::message(&format!("volume {name} is on {} already", target.hostname));
         return Ok(Exit::Done);
@@ -237,7 +240,8 @@ pub(super) async fn pin(
             Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => None,
             copy => Some(copy?),
         };
-        let (record, host) = (get(client, name).await?, &target.hostname);
+        let record = get(client, name).await?;
+        let host = &target.hostname;
         let is_lost = !record.problem.is_empty() && !empty;
         let has_replica = is_lost && record.replica.as_ref().is_some_and(|replica| replica.node == *host);
         if has_replica || !record.driver_opts.is_empty() || copy.as_ref().is_some_and(|copy| copy.stamp.is_some()) {

@@ -37,7 +37,8 @@ impl Row {
 pub(super) fn warn_of_failover(record: &Record) {
     printer::warnings(record.replica_problem.as_slice());
     if let Some(FailoverView { from, to, at, lost_seconds }) = &record.last_failover {
-        let (name, from) = (&record.name, if from.is_empty() { "a removed node" } else { from });
+        let name = &record.name;
+        let from = if from.is_empty() { "a removed node" } else { from };
         printer::message(&format!(
             "warning: {name} moved from {from} to {to} at {at}; up to {lost_seconds} s of writes are lost"
         ));

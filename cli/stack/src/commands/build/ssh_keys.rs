@@ -63,7 +63,8 @@ fn add_request(file: &[u8]) -> Option<Vec<u8>> {
 
 fn is_accepted(socket: &str, request: &[u8]) -> std::io::Result<bool> {
     const SUCCESS: [u8; 5] = [0, 0, 0, 1, 6];
-    let (mut agent, mut answer) = (UnixStream::connect(socket)?, [0; 5]);
+    let mut agent = UnixStream::connect(socket)?;
+    let mut answer = [0; 5];
     agent.write_all(request)?;
     agent.read_exact(&mut answer)?;
     Ok(answer == SUCCESS)

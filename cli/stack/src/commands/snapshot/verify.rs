@@ -15,7 +15,8 @@ use crate::commands::snapshot_work::warn_of_skipped;
 use crate::commands::stack::ci::renew;
 
 pub(super) async fn run(settings: &Settings, args: Verify) -> Result<Exit> {
-    let (selected, repo) = (Selected::new(settings, Some(&args.name))?, RefCell::new(String::new()));
+    let selected = Selected::new(settings, Some(&args.name))?;
+    let repo = RefCell::new(String::new());
     let verify = |repository: RepositoryAccess| {
         repo.replace(repository.repo.clone());
         let timeout_ms = args.wait_timeout.map(|seconds| seconds.saturating_mul(1000));

@@ -135,7 +135,8 @@ async fn create_unused_volumes(client: &Client, spec: &StackSpec) -> Result<()> 
         })
         .collect();
     for (_, volume) in spec.volumes.iter().filter(|(key, volume)| !volume.external && !used.contains(key)) {
-        let (name, options) = (volume.name.clone(), volume.driver_opts.clone());
+        let name = volume.name.clone();
+        let options = volume.driver_opts.clone();
         let wanted = orch_api::node::VolumeView { name, options, ..Default::default() };
         client.call(&routes::CREATE_NODE_VOLUME, [], &wanted).await?;
     }
@@ -152,7 +153,9 @@ pub(crate) async fn record_external_volumes(client: &Client, spec: &StackSpec) {
             && let Ok(volume) = client.call(&routes::NODE_VOLUME, [name], &()).await
             && client.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.open)
         {
-            let (name, labels, driver_opts) = (volume.name, volume.labels, volume.options);
+            let name = volume.name;
+            let labels = volume.labels;
+            let driver_opts = volume.options;
             let request = VolumeCreate { name, labels, driver_opts, ..VolumeCreate::default() };
             let _ = client.call(&routes::CREATE_VOLUME, [], &request).await;
         }

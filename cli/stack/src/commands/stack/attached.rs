@@ -83,7 +83,8 @@ struct Output<'a> {
 
 impl Output<'_> {
     fn shows(&self, task: &TaskView) -> bool {
-        let (args, service) = (self.args, &task.service);
+        let args = self.args;
+        let service = &task.service;
         let is_chosen = match () {
             () if !args.attach.is_empty() => args.attach.contains(service),
             () if self.loaded.spec.services.get(service).is_some_and(|spec| spec.attach == Some(false)) => false,
@@ -95,7 +96,8 @@ impl Output<'_> {
     }
 
     fn show(&mut self, change: StackChange) {
-        let (is_first, is_compose) = (!self.observed.is_known(), self.settings.dialect.is_compose());
+        let is_first = !self.observed.is_known();
+        let is_compose = self.settings.dialect.is_compose();
         self.observed.fold(change).iter().for_each(|step| self.progress.show(step));
         let shown: Vec<&TaskView> = self.observed.tasks.values().filter(|task| self.shows(task)).collect();
         if is_first && is_compose {
@@ -152,14 +154,17 @@ pub(super) async fn run(
     services: &BTreeSet<String>,
     (before, what): (Before, Follow),
 ) -> Result<Exit> {
-    let (stack, plan) = (&loaded.spec.name, &what.expected.applied.plan);
-    let (prefix, timestamps) = (!args.style.no_log_prefix, args.style.timestamps);
+    let stack = &loaded.spec.name;
+    let plan = &what.expected.applied.plan;
+    let prefix = !args.style.no_log_prefix;
+    let timestamps = args.style.timestamps;
     let style = Style { prefix, color: settings.color_stdout && !args.style.no_color, timestamps };
     let mut collector = Collector::new(client.clone(), style, true);
     collector.keeps_streams = settings.dialect.keeps_streams();
     let mut progress = ProgressWriter::of(settings).beside_logs().of_plan(plan);
     progress.show_begun(plan);
-    let (observed, exits) = (ObservedStack::default(), Vec::new());
+    let observed = ObservedStack::default();
+    let exits = Vec::new();
     let mut output = Output { settings, args, loaded, services, before, observed, progress, collector, exits };
 
     // As in Compose, Ctrl-C leaves the dependencies of named services running.
@@ -174,7 +179,8 @@ pub(super) async fn run(
         let what = Follow::new(stack, Some(services.clone()), goal, applied);
         Ok::<_, ClientError>(Request::new(settings, client, what.expected))
     };
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut request = Request::new(settings, client, what.expected);
     // The exit codes of the container that has ended this command, and of the last signal.
     let (mut decided, mut signalled): (Option<i32>, Option<i32>) = (None, None);

@@ -68,8 +68,8 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? },
         Goal::Ready,
     )?;
-    let (images, services) =
-        (images(&loaded, &args.common, &args.services)?, loaded.chosen(&args.services, !args.common.no_deps)?);
+    let images = images(&loaded, &args.common, &args.services)?;
+    let services = loaded.chosen(&args.services, !args.common.no_deps)?;
     host_check::check(settings, &client, &loaded, services.as_ref()).await?;
     wait_for_predecessor(&client, stack).await?;
     let data = UpData { from: args.from.clone(), ..UpData::default() };
@@ -130,7 +130,8 @@ fn exists(stack: &str) -> Failure {
 
 /// Waits until the stack of a killed `ci` is gone, and refuses any other of this name.
 async fn wait_for_predecessor(client: &Client, stack: &str) -> Result<()> {
-    let (until, mut has_said) = (Instant::now() + PREDECESSOR_TIMEOUT, false);
+    let until = Instant::now() + PREDECESSOR_TIMEOUT;
+    let mut has_said = false;
     while let Some(present) = client.call(&routes::STACKS, [], &()).await?.into_iter().find(|it| it.name == stack) {
         let left = |at: &String| at.parse::<jiff::Timestamp>().ok().map(|at| at.duration_since(jiff::Timestamp::now()));
         let ends_soon = present

@@ -75,7 +75,9 @@ struct Source {
 impl Collector {
     /// A collector without logs.
     pub fn new(client: Client, style: Style, follow: bool) -> Self {
-        let (known, sources, partial) = (BTreeSet::new(), Vec::new(), BTreeMap::new());
+        let known = BTreeSet::new();
+        let sources = Vec::new();
+        let partial = BTreeMap::new();
         Self {
             client,
             style,
@@ -319,11 +321,13 @@ impl Log {
 /// The query that continues a log at the timestamp `last`, which is empty before the first line.
 fn resumed(mut query: LogQuery, last: &str, follow: bool) -> LogQuery {
     if !follow {
-        (query.follow, query.until_end) = (false, FollowEnd::Exit);
+        query.follow = false;
+        query.until_end = FollowEnd::Exit;
     }
     if !last.is_empty() {
         // Earlier lines are known; `since` includes its own timestamp.
-        (query.tail, query.since) = (None, Some(last.to_owned()));
+        query.tail = None;
+        query.since = Some(last.to_owned());
     }
     query
 }
@@ -353,7 +357,8 @@ mod tests {
 
     #[tokio::test]
     async fn ended_logs_are_merged_in_order_of_their_timestamps() {
-        let ((a, from_a), (b, from_b)) = (mpsc::channel(4), mpsc::channel(4));
+        let (a, from_a) = mpsc::channel(4);
+        let (b, from_b) = mpsc::channel(4);
         let mut collector = collector(false, vec![from_a, from_b]);
         a.send(line(2, "two")).await.unwrap();
         a.send(line(4, "four")).await.unwrap();
@@ -371,7 +376,8 @@ mod tests {
 
     #[tokio::test]
     async fn silent_container_does_not_delay_followed_logs() {
-        let ((a, from_a), (b, from_b)) = (mpsc::channel(4), mpsc::channel(4));
+        let (a, from_a) = mpsc::channel(4);
+        let (b, from_b) = mpsc::channel(4);
         let mut collector = collector(true, vec![from_a, from_b]);
         a.send(line(2, "two")).await.unwrap();
         assert_eq!(next_line(&mut collector).await, "s-0 two");

@@ -132,7 +132,8 @@ fn variables(list: &[Variable], format: Option<&str>, settings: &Settings) -> Re
         if !settings.dialect.is_compose() {
             return Ok(serde_json::to_string(&all)? + "\n");
         }
-        let (mut text, form) = (Vec::new(), serde_json::ser::PrettyFormatter::with_indent(b"    "));
+        let mut text = Vec::new();
+        let form = serde_json::ser::PrettyFormatter::with_indent(b"    ");
         serde::Serialize::serialize(&all, &mut serde_json::Serializer::with_formatter(&mut text, form))?;
         return Ok(String::from_utf8(text)? + "\n");
     }
@@ -140,7 +141,8 @@ fn variables(list: &[Variable], format: Option<&str>, settings: &Settings) -> Re
         // A text in JSON is one in YAML too.
         let quoted = |text: &str| serde_json::Value::from(text);
         let entry = |Variable { name, default, replacement, required, .. }: &Variable| {
-            let (default, replacement) = (quoted(default), quoted(replacement));
+            let default = quoted(default);
+            let replacement = quoted(replacement);
             format!(
                 "{name}:\n    name: {name}\n    defaultvalue: {default}\n    presencevalue: {replacement}\n    required: {required}\n"
             )

@@ -88,7 +88,8 @@ pub(crate) async fn apply(
 
 /// The stack of the main checkout, for a copy in a git worktree whose folder gives it an original that does not exist.
 async fn of_main_checkout(client: &Client, request: &ApplyRequest) -> Option<String> {
-    let (copy, file) = (request.spec.copy.as_ref()?, crate::git::in_main_checkout(Path::new(request.files.first()?))?);
+    let copy = request.spec.copy.as_ref()?;
+    let file = crate::git::in_main_checkout(Path::new(request.files.first()?))?;
     let stacks = client.call(&routes::STACKS, [], &()).await.ok()?;
     let is_main = |it: &&StackSummary| it.copy.is_none() && it.files.first().is_some_and(|own| Path::new(own) == file);
     stacks.iter().find(is_main).filter(|_| stacks.iter().all(|it| it.name != copy.original)).map(|it| it.name.clone())

@@ -19,7 +19,8 @@ use crate::stack_file;
 
 /// `env`.
 pub async fn run(settings: &Settings) -> Result<Exit> {
-    let (stack, client) = (stack_file::name(settings)?, connect(settings)?);
+    let stack = stack_file::name(settings)?;
+    let client = connect(settings)?;
     variables(settings, &client, &stack)
         .await?
         .iter()
@@ -30,7 +31,8 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
 /// The variables of a stack.
 pub(super) async fn variables(settings: &Settings, client: &Client, stack: &str) -> Result<BTreeMap<String, String>> {
     let view = client.call(&routes::STACK, [stack], &()).await?;
-    let (mut variables, mut owners) = (BTreeMap::new(), BTreeMap::new());
+    let mut variables = BTreeMap::new();
+    let mut owners = BTreeMap::new();
     let summary =
         client.call(&routes::STACKS, [], &()).await?.into_iter().find(|it| it.name == stack).unwrap_or_default();
     variables.extend(summary.copy.map(|copy| (VARIABLE.to_owned(), copy)));

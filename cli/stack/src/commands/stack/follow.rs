@@ -36,7 +36,8 @@ pub struct Follow {
 impl Follow {
     /// Waits for these services (`None` = all) without a limit. `applied` is the answer to the request that had this goal.
     pub fn new(stack: &str, services: Option<BTreeSet<String>>, goal: Goal, applied: ApplyResponse) -> Self {
-        let (stack, services) = (stack.to_owned(), services.map_or(Services::All, Services::Named));
+        let stack = stack.to_owned();
+        let services = services.map_or(Services::All, Services::Named);
         Self { expected: Expectation { stack, services, goal, applied }, timeout: None, shows_plan: false }
     }
 
@@ -77,7 +78,8 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
     let shows_logs = matches!(goal, Goal::Started | Goal::Ready);
     let since = Some(applied.index).filter(|index| *index > 0 && shows_logs);
     let deadline = what.timeout.map(|timeout| Instant::now() + timeout);
-    let (mut observed, mut last_lines) = (ObservedStack::since(since), LastLines::new(client));
+    let mut observed = ObservedStack::since(since);
+    let mut last_lines = LastLines::new(client);
     let mut progress = ProgressWriter::of(settings);
     if what.shows_plan {
         progress.show_begun(&applied.plan);
@@ -154,7 +156,8 @@ pub async fn quietly(
     is_own: impl Fn(&TaskView) -> bool,
 ) -> Result<(RequestResult, ObservedStack)> {
     let mut request = Request::new(settings, client, expected);
-    let (mut observed, mut said) = (ObservedStack::default(), BTreeSet::new());
+    let mut observed = ObservedStack::default();
+    let mut said = BTreeSet::new();
     loop {
         let change = match request.next().await? {
             RequestLine::Progress(change) => change,
@@ -241,7 +244,8 @@ fn timed_out(what: &Follow, observed: &ObservedStack) -> Failure {
         .map(|task| (task, task_step(task)))
         .filter(|(task, step)| !step.settled || is_job(task) && !task.has_finished());
     let missing = updates.chain(tasks.map(|(task, step)| format!("{}: {}", task.container_name, step.word)));
-    let (seconds, stack) = (what.timeout.unwrap_or_default().as_secs(), &what.expected.stack);
+    let seconds = what.timeout.unwrap_or_default().as_secs();
+    let stack = &what.expected.stack;
     Failure::new(Exit::Deadline, format!("timed out after {seconds} s waiting for stack {stack}"))
         .details(missing.collect())
 }

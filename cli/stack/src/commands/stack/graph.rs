@@ -113,7 +113,8 @@ fn xml(text: &str) -> String {
 fn svg(spec: &StackSpec) -> String {
     let columns = layers(spec);
     let tallest = columns.iter().map(Vec::len).max().unwrap_or(0);
-    let (width, height) = (columns.len() * (BOX_WIDTH + GAP_X) + GAP_X / 2, tallest * (BOX_HEIGHT + GAP_Y) + GAP_Y);
+    let width = columns.len() * (BOX_WIDTH + GAP_X) + GAP_X / 2;
+    let height = tallest * (BOX_HEIGHT + GAP_Y) + GAP_Y;
     let mut place: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for (column, names) in columns.iter().enumerate() {
         for (row, name) in names.iter().enumerate() {
@@ -127,7 +128,9 @@ fn svg(spec: &StackSpec) -> String {
     );
     for (from, to, label) in edges(spec) {
         let (Some((x1, y1)), Some((x2, y2))) = (place.get(from), place.get(to)) else { continue };
-        let (x1, y1, y2) = (x1 + BOX_WIDTH, y1 + BOX_HEIGHT / 2, y2 + BOX_HEIGHT / 2);
+        let x1 = x1 + BOX_WIDTH;
+        let y1 = y1 + BOX_HEIGHT / 2;
+        let y2 = y2 + BOX_HEIGHT / 2;
         let _ = writeln!(
             text,
             "<path d=\"M{x1} {y1}C{} {y1} {} {y2} {x2} {y2}\" fill=\"none\" stroke=\"#555\" marker-end=\"url(#a)\"/>",

@@ -60,7 +60,9 @@ impl Drop for Reader {
 
 impl LastLines {
     pub(crate) fn new(client: &Client) -> Self {
-        let (readers, followed, failed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let readers = Vec::new();
+        let followed = BTreeSet::new();
+        let failed = BTreeSet::new();
         Self { client: client.clone(), readers, followed, new: BTreeMap::new(), failed }
     }
 

@@ -446,7 +446,8 @@ pub async fn port(settings: &Settings, args: Port) -> Result<Exit> {
     let mut tasks = view.tasks.iter().filter(|task| task.service == args.service).filter(runs);
     let ports = tasks.find(|task| task.slot == args.index).map(|task| published_ports(&view, task)).unwrap_or_default();
     let Some(port) = ports.iter().find(|port| port.target == number && port.protocol == protocol) else {
-        let (index, service) = (args.index, &args.service);
+        let index = args.index;
+        let service = &args.service;
         let message = format!("container {index} of service {service} does not publish port {number}/{protocol}");
         return Err(Failure::new(Exit::Failed, message).into());
     };

@@ -56,7 +56,8 @@ pub(crate) async fn mounts(
     loaded: &Loaded,
     (service, texts): (&str, &[String]),
 ) -> Result<Vec<MountSpec>> {
-    let (mut mounts, mut binds) = (stack_file::mounts(texts)?, Vec::new());
+    let mut mounts = stack_file::mounts(texts)?;
+    let mut binds = Vec::new();
     for text in texts {
         let is_of_project =
             |path: &str| text.starts_with('.') || Path::new(path).starts_with(loaded.project_directory());
@@ -103,7 +104,8 @@ fn local_binds(
     let is_constrained = stack.services.get(service).is_some_and(|it| !it.deploy.placement.constraints.is_empty());
     let local = |mount: &MountSpec| {
         let MountSource::Bind { path, .. } = &mount.source else { return None };
-        let (service, target) = (service.to_owned(), mount.target.clone());
+        let service = service.to_owned();
+        let target = mount.target.clone();
         (is_of_project(path) && (has_content(path) || mount.read_only && !Path::new(path).exists()))
             .then(|| LocalBind { service, path: path.clone(), target, is_constrained, was_sent: false })
     };
@@ -169,7 +171,8 @@ impl Sender<'_> {
         typed: &[MountSpec],
         chosen: &[String],
     ) -> Result<Vec<(LocalBind, String)>> {
-        let (mut images, mut sent) = (BTreeMap::<String, String>::new(), Vec::new());
+        let mut images = BTreeMap::<String, String>::new();
+        let mut sent = Vec::new();
         for bind in self.lacking(binds).await? {
             let about = format!("service {}: {}", bind.service, self.loaded.relative_path(&bind.path));
             let decision = decide(&self.loaded.spec, typed, &bind, Path::new(&bind.path).exists());
@@ -267,7 +270,9 @@ mod tests {
         }}));
         let decision = |typed: &[&str], path: &str, exists, was_sent| {
             let typed = stack_file::mounts(&Vec::from_iter(typed.iter().map(|it| (*it).to_owned()))).unwrap();
-            let (service, path, target) = ("web".to_owned(), path.to_owned(), String::new());
+            let service = "web".to_owned();
+            let path = path.to_owned();
+            let target = String::new();
             match decide(&stack, &typed, &LocalBind { service, path, target, is_constrained: false, was_sent }, exists)
             {
                 Decision::Keep(why) => why,

@@ -34,7 +34,8 @@ pub(super) async fn write(client: &Client, stack: &str, folder: &Path) -> Result
     };
     save("ps.json", super::list::json_lines(client, &view).await?)?;
     let query = ClusterEventQuery { since_index: Some(0), follow: false, stack: Some(stack.to_owned()) };
-    let (mut events, mut text) = (client.call(&routes::EVENTS, [], &query).await?, String::new());
+    let mut events = client.call(&routes::EVENTS, [], &query).await?;
+    let mut text = String::new();
     while let Some(event) = events.next().await? {
         text += &(serde_json::to_string(&event)? + "\n");
     }
@@ -56,7 +57,8 @@ pub(super) async fn write(client: &Client, stack: &str, folder: &Path) -> Result
 
 async fn write_log(client: &Client, task: &TaskView, path: &Path) -> Result<()> {
     let call = routes::CONTAINER_LOGS.with([&task.status.container], &LogQuery { hooks: true, ..LogQuery::default() });
-    let (mut log, mut file) = (client.send(call.on_node(&task.node)).await?, BufWriter::new(File::create(path)?));
+    let mut log = client.send(call.on_node(&task.node)).await?;
+    let mut file = BufWriter::new(File::create(path)?);
     while let Some(line) = log.next().await? {
         writeln!(file, "{} {}", line.time, line.log.trim_end_matches('\n'))?;
     }

@@ -101,7 +101,8 @@ impl<'a> Watcher<'a> {
                 }
             }
         }
-        let (mounts, observed) = (BTreeMap::new(), ObservedStack::default());
+        let mounts = BTreeMap::new();
+        let observed = ObservedStack::default();
         Ok(Self {
             settings,
             client,

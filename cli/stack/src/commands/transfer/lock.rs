@@ -16,9 +16,11 @@ use crate::stack_file;
 
 pub async fn run(settings: &Settings, args: Lock) -> Result<Exit> {
     let loaded = stack_file::load_unlocked(settings)?;
-    let (path, chosen) = (loaded.lock_path(), loaded.chosen(&args.services, false)?);
-    let (former, mut next, mut asked) =
-        (LockFile::read(&path)?.unwrap_or_default(), LockFile::default(), BTreeSet::new());
+    let path = loaded.lock_path();
+    let chosen = loaded.chosen(&args.services, false)?;
+    let former = LockFile::read(&path)?.unwrap_or_default();
+    let mut next = LockFile::default();
+    let mut asked = BTreeSet::new();
     each_image(&mut (*loaded.spec).clone(), &loaded.built_images(settings), |service, key, _| {
         let moves = args.update && chosen.as_ref().is_none_or(|all| all.contains(service));
         match former.images.get(&key).filter(|_| !moves) {

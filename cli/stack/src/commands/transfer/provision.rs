@@ -231,7 +231,8 @@ mod tests {
     #[test]
     fn missing_images_are_pulled_unless_their_policy_forbids_it() {
         let plan = |image: &str| {
-            let (action, resource) = ("pull".to_owned(), format!("image {image}"));
+            let action = "pull".to_owned();
+            let resource = format!("image {image}");
             PlanView {
                 operations: vec![OperationView { action, resource, ..OperationView::default() }],
                 changes: 1,

@@ -78,7 +78,8 @@ impl Packer {
         let failed = |error: io::Error| unreadable(path, &error);
         let metadata = path.symlink_metadata().map_err(failed)?;
         let length = if metadata.is_file() { metadata.len() } else { 0 };
-        (self.bytes, self.entries) = (self.bytes.saturating_add(length), self.entries + 1);
+        self.bytes = self.bytes.saturating_add(length);
+        self.entries = self.entries + 1;
         if self.bytes > MAX_BYTES || self.entries > MAX_ENTRIES {
             return Err(Failure::new(
                 Exit::Failed,
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn no_link_brings_a_file_from_outside_the_project() {
-        let (own, other) = (project(0o644), project(0o644));
+        let own = project(0o644);
+        let other = project(0o644);
         fs::write(other.path().join("key"), "private-text").unwrap();
         symlink(other.path(), own.path().join("out")).unwrap();
         symlink(other.path().join("key"), own.path().join("conf/key")).unwrap();
