@@ -82,7 +82,7 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
         Ok(cli) => cli,
         Err(e) => {
             let arguments: Vec<String> = arguments.iter().map(|a| a.to_string_lossy().into_owned()).collect();
-            let guess = || grammar::guess(&e, &arguments).filter(|_| dialect == Dialect::Orch);
+            let guess = || if dialect == Dialect::Orch { grammar::guess(&e, &arguments) } else { None };
             if let Some(failure) = unsupported::explain(&e, &arguments).or_else(guess) {
                 return report(failure.into()).into();
             }
@@ -149,20 +149,7 @@ fn follow_dockers_target(cli: &mut Cli) -> Result<(), Failure> {
 }
 
 fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
-    if cli.global.verbose
-        && !matches!(
-            &cli.command,
-            Command::Watch(_) | Command::Up(Up { watch: true, .. }) | Command::System(SystemCommand::Df { .. })
-        )
-    {
-        printer::message("warning: --verbose has no effect: only `watch` and `system df` have more to say");
-    }
-    if cli.global.compatibility {
-        printer::message("note: --compatibility has no effect: container names are always joined by `-`");
-    }
-    if cli.global.parallel.is_some() {
-        printer::message("note: --parallel has no effect: each node runs at most 16 operations at once");
-    }
+    warn_of_idle_options(&cli);
     // Commands that need neither an agent nor the async runtime.
     let command = match cli.command {
         Command::Agent(_) if settings.remote.is_some() => {
@@ -187,6 +174,11 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
         Command::Graph(args) => return graph::run(settings, &args),
         other => other,
     };
+    run_async(command, settings, daemon)
+}
+
+/// Runs a command that needs the async runtime.
+fn run_async(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let services = missing_stack::services(&command, settings);
     match &command {
@@ -196,7 +188,8 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     }
     let mut result = runtime.block_on(dispatch(command, settings, daemon));
     runtime.block_on(orch_stack::trace::send(!matches!(result, Ok(Exit::Done | Exit::Code(0)))));
-    if let (Err(error), Some(services)) = (&result, services)
+    if let Err(error) = &result
+        && let Some(services) = services
         && let Some(stack) = missing_stack::not_started(error, settings, &services)
     {
         let checked = runtime.block_on(async { compose_project::refuse(&connect(settings)?, &stack).await });
@@ -205,14 +198,30 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
             Exit::Done
         });
     }
+    note_stale_state(settings);
+    runtime.block_on(renew_outdated_certificate(settings));
+    // A pending read of the terminal must not delay the exit.
+    runtime.shutdown_background();
+    result
+}
+
+fn note_stale_state(settings: &Settings) {
     if let Some(index) = settings.stale_index.get() {
         let text = "note: the leader of the cluster is unreachable; this is the last state known to the manager";
         printer::message(&format!("{text} (index {index}) and may be outdated"));
     }
-    let used = settings.hosts.as_ref().map_or(settings.remote.as_ref(), |hosts| runtime.block_on(hosts.endpoint()));
-    if let (Some(folder), Some(endpoint), true) =
-        (&settings.certificates, used, settings.has_new_ca.load(Ordering::Relaxed))
-        && let Err(error) = runtime.block_on(authority::renew_certificate(folder, endpoint))
+}
+
+/// Renews this client's certificate if the cluster has shown a new CA.
+async fn renew_outdated_certificate(settings: &Settings) {
+    let used = match &settings.hosts {
+        Some(hosts) => hosts.endpoint().await,
+        None => settings.remote.as_ref(),
+    };
+    if settings.has_new_ca.load(Ordering::Relaxed)
+        && let Some(folder) = &settings.certificates
+        && let Some(endpoint) = used
+        && let Err(error) = authority::renew_certificate(folder, endpoint).await
     {
         printer::message(&format!(
             "warning: the cluster replaces its CA, and the certificate in {} cannot be renewed: {error:#}; \
@@ -220,9 +229,24 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
             folder.display()
         ));
     }
-    // A pending read of the terminal must not delay the exit.
-    runtime.shutdown_background();
-    result
+}
+
+/// Names the global options that have no effect on this command.
+fn warn_of_idle_options(cli: &Cli) {
+    if cli.global.verbose
+        && !matches!(
+            &cli.command,
+            Command::Watch(_) | Command::Up(Up { watch: true, .. }) | Command::System(SystemCommand::Df { .. })
+        )
+    {
+        printer::message("warning: --verbose has no effect: only `watch` and `system df` have more to say");
+    }
+    if cli.global.compatibility {
+        printer::message("note: --compatibility has no effect: container names are always joined by `-`");
+    }
+    if cli.global.parallel.is_some() {
+        printer::message("note: --parallel has no effect: each node runs at most 16 operations at once");
+    }
 }
 
 /// Whether a command changes a stack that it knows only by name.
@@ -248,8 +272,9 @@ fn changes_existing_stack(command: &Command) -> bool {
     )
 }
 
-async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
-    if changes_existing_stack(&command) {
+/// Checks `--copy` against the command. Returns other settings if the stack's name selects a copy.
+async fn select_copy(command: &Command, settings: &Settings) -> Result<Option<Settings>> {
+    if changes_existing_stack(command) {
         stack::copy::check_copy(settings).await?;
     }
     let is_of_host = matches!(
@@ -273,7 +298,11 @@ async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Resu
         command,
         Command::Build(_) | Command::Watch(_) | Command::Pull(_) | Command::Push(_) | Command::Down(_)
     );
-    let of_copy = if starts || reads_file { stack::copy::selected_by_name(settings, starts).await? } else { None };
+    if starts || reads_file { stack::copy::selected_by_name(settings, starts).await } else { Ok(None) }
+}
+
+async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+    let of_copy = select_copy(&command, settings).await?;
     let settings = of_copy.as_ref().unwrap_or(settings);
     match command {
         Command::Snapshot { command } => snapshot::run(settings, command).await,

@@ -39,8 +39,8 @@ pub use ingress::{IngressCommand, IngressUpdate};
 pub use job::{JobCommand, JobRun};
 pub use listing::{CONTAINER_STATES, Config, Events, Graph, Images, Logs, Ls, Port, Ps, Stats};
 pub use objects::{
-    ContainerCommand, ContainerLogs, ContainerLs, ContainerRm, ContainerStop, ContextCommand, ImageCommand,
-    NetworkCommand, ObjectCommand, SystemCommand, VolumeCommand,
+    ContainerCommand, ContainerExec, ContainerLogs, ContainerLs, ContainerRm, ContainerStop, ContextCommand,
+    ImageCommand, NetworkCommand, ObjectCommand, SystemCommand, VolumeCommand,
 };
 use options::PULL_POLICIES;
 pub use options::{AttachOptions, ExecOptions, InspectFormat, ListFormat, LogSelection, ServiceWait};

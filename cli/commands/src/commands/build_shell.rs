@@ -27,7 +27,7 @@ pub(super) fn place(option: Option<&str>) -> Option<ShellAt> {
 
 /// Whether there was a shell.
 pub(super) enum Shell {
-    /// With this exit code.
+    /// The shell has ended with this exit code.
     Ended(Exit),
     /// The build has ended as usual: the IDs of the images by name.
     NotWanted(BTreeMap<String, String>),
@@ -36,7 +36,7 @@ pub(super) enum Shell {
 /// Opens a shell in the result of a build, if `--shell-at` asks for it.
 ///
 /// # Errors
-/// That of the build if it has failed and no shell is wanted; when the image has no shell.
+/// The build's error if the build has failed and no shell is wanted. Also fails when the image has no shell.
 pub(super) async fn of(
     settings: &Settings,
     client: &Client,

@@ -43,17 +43,7 @@ pub(super) async fn run(settings: &Settings, command: ClusterCommand, daemon: or
         ClusterCommand::Backup(args) => backup::backup(settings, &args, daemon).await?,
         ClusterCommand::Restore(args) => backup::restore(settings, &args, daemon).await?,
         ClusterCommand::Info { format } => info(settings, &format).await?,
-        ClusterCommand::Ls(list) => {
-            let view = connect(settings)?.call(&routes::CLUSTER, [], &()).await?;
-            let peers = if view.members.is_empty() { view.managers } else { view.members };
-            let cells = |peer: &PeerView| {
-                let leads = if peer.node == view.leader { "leader" } else { "" };
-                vec![peer.node.clone(), peer.role.clone(), peer.address.clone(), leads.to_owned()]
-            };
-            let format = Format::parse(&list.format)?;
-            let titles = ["NODE", "ROLE", "ADDRESS", "LEADER"];
-            printer::listing(&format, settings.quiet, &peers, &titles, cells, |peer| peer.node.clone())?;
-        }
+        ClusterCommand::Ls(list) => ls(settings, &list.format).await?,
         ClusterCommand::Encryption { change, list } => encryption::run(settings, change.as_deref(), &list).await?,
         ClusterCommand::Ca(args) => authority::run(settings, args).await?,
         ClusterCommand::Rebalance { max } => return rebalance::run(settings, max).await,
@@ -61,6 +51,19 @@ pub(super) async fn run(settings: &Settings, command: ClusterCommand, daemon: or
         ClusterCommand::Client(command) => return clients(settings, command).await,
     }
     Ok(Exit::Done)
+}
+
+async fn ls(settings: &Settings, format: &str) -> Result<()> {
+    let view = connect(settings)?.call(&routes::CLUSTER, [], &()).await?;
+    let peers = if view.members.is_empty() { view.managers } else { view.members };
+    let cells = |peer: &PeerView| {
+        let leads = if peer.node == view.leader { "leader" } else { "" };
+        vec![peer.node.clone(), peer.role.clone(), peer.address.clone(), leads.to_owned()]
+    };
+    let format = Format::parse(format)?;
+    let titles = ["NODE", "ROLE", "ADDRESS", "LEADER"];
+    printer::listing(&format, settings.quiet, &peers, &titles, cells, |peer| peer.node.clone())?;
+    Ok(())
 }
 
 /// Parses a number of seconds, or a duration of whole seconds such as `15m` or `7d`; 0 = unlimited.
@@ -198,7 +201,9 @@ async fn info(settings: &Settings, format: &str) -> Result<()> {
     }
     if !view.open {
         printer::line(&format!("cluster {}: single host", view.id));
-        view.backups.iter().for_each(|backups| printer::line(&backup::describe(backups)));
+        if let Some(backups) = &view.backups {
+            printer::line(&backup::describe(backups));
+        }
         printer::message("run `orch cluster init` to add other hosts");
         return Ok(());
     }
@@ -221,7 +226,9 @@ async fn info(settings: &Settings, format: &str) -> Result<()> {
         if view.voters.is_empty() { String::new() } else { format!("; {} voters", view.voters.len()) },
         view.authority
     ));
-    versions::lines(&view).iter().for_each(|line| printer::line(line));
+    for line in &versions::lines(&view) {
+        printer::line(line);
+    }
     if let Some(former) = &view.former_authority {
         printer::line(&format!(
             "former authority sha256:{}, still used by {} nodes and {} clients",
@@ -233,7 +240,9 @@ async fn info(settings: &Settings, format: &str) -> Result<()> {
     if !advice.is_empty() && !view.removed {
         printer::message(&advice);
     }
-    view.backups.iter().for_each(|backups| printer::line(&backup::describe(backups)));
+    if let Some(backups) = &view.backups {
+        printer::line(&backup::describe(backups));
+    }
     if view.removed {
         printer::message(
             "its containers keep running unmanaged; run `orch cluster leave` to remove them and to be able to join again",

@@ -10,7 +10,7 @@ use orch_api::node::{ContainerView, PruneRequest, StopRequest, WaitQuery};
 use orch_api::operation::Operation;
 use orch_api::query::{ContainerListQuery, ContainerRemovalQuery};
 use orch_api::routes;
-use orch_console::args::{ContainerCommand, ContainerLs, ContainerRm, ContainerStop};
+use orch_console::args::{ContainerCommand, ContainerExec, ContainerLs, ContainerRm, ContainerStop};
 use orch_console::cells::{ago, short, shown_state};
 use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
@@ -47,24 +47,12 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
             .await
         }
         ContainerCommand::Logs(args) => logs::container(settings, args).await,
-        ContainerCommand::Exec(args) => {
-            let client = connect(settings)?;
-            let mut request =
-                one_off::exec_request(&args.options, &args.command, args.tty, args.interactive && !args.options.detach);
-            request.env.splice(..0, one_off::variables(&settings.typed_env_files)?);
-            one_off::exec_in(&client, &args.container, &request).await
-        }
+        ContainerCommand::Exec(args) => exec(settings, args).await,
         ContainerCommand::Attach { options, container } => {
             one_off::attach_to(&connect(settings)?, &container, &options, false).await
         }
         ContainerCommand::Start { attach, interactive, containers } if attach || interactive => {
-            let [container] = &containers[..] else {
-                return Err(orch_console::exit::Failure::usage(
-                    "you cannot start and attach multiple containers at once",
-                )
-                .into());
-            };
-            start_attached(settings, container, interactive).await
+            start_attached(settings, &containers, interactive).await
         }
         ContainerCommand::Start { containers, .. } => {
             change(settings, &containers, Operation::Start, &StopRequest::default()).await
@@ -89,7 +77,7 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
             let client = connect(settings)?;
             let containers = if containers.is_empty() {
                 let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all }).await?;
-                views.into_iter().map(|v| v.id).collect()
+                views.into_iter().map(|view| view.id).collect()
             } else {
                 containers
             };
@@ -99,46 +87,58 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
             statistics::show_top(&connect(settings)?, &container).await?;
             Ok(Exit::Done)
         }
-        ContainerCommand::Wait { containers } => {
-            let client = connect(settings)?;
-            each::each(settings, &containers, async |container| {
-                let code = client.call(&routes::WAIT_FOR_CONTAINER, [container], &WaitQuery::default()).await?;
-                printer::line(&code.to_string());
-                Ok(())
-            })
-            .await
-        }
-        ContainerCommand::Prune { force } => {
-            if !force && !confirmed(settings.dialect, "Remove all stopped containers that belong to no stack?") {
-                return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
-            }
-            let request = PruneRequest { containers: true, ..PruneRequest::default() };
-            super::prune::here(&connect(settings)?, &request).await?;
-            Ok(Exit::Done)
-        }
+        ContainerCommand::Wait { containers } => wait(settings, &containers).await,
+        ContainerCommand::Prune { force } => prune(settings, force).await,
     }
+}
+
+async fn wait(settings: &Settings, containers: &[String]) -> Result<Exit> {
+    let client = connect(settings)?;
+    each::each(settings, containers, async |container| {
+        let code = client.call(&routes::WAIT_FOR_CONTAINER, [container], &WaitQuery::default()).await?;
+        printer::line(&code.to_string());
+        Ok(())
+    })
+    .await
+}
+
+async fn prune(settings: &Settings, force: bool) -> Result<Exit> {
+    if !force && !confirmed(settings.dialect, "Remove all stopped containers that belong to no stack?") {
+        return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
+    }
+    let request = PruneRequest { containers: true, ..PruneRequest::default() };
+    super::prune::here(&connect(settings)?, &request).await?;
+    Ok(Exit::Done)
+}
+
+async fn exec(settings: &Settings, args: ContainerExec) -> Result<Exit> {
+    let client = connect(settings)?;
+    let mut request =
+        one_off::exec_request(&args.options, &args.command, args.tty, args.interactive && !args.options.detach);
+    request.env.splice(..0, one_off::variables(&settings.typed_env_files)?);
+    one_off::exec_in(&client, &args.container, &request).await
 }
 
 async fn ls(settings: &Settings, args: ContainerLs) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let client = connect(settings)?;
     let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: args.all }).await?;
-    let cells = |v: &ContainerView| {
-        let mut status = shown_state(v.state, v.sleeping);
-        if matches!(v.state, TaskState::Exited | TaskState::Restarting) {
-            status.push_str(&format!(" ({})", v.exit_code.unwrap_or(0)));
+    let cells = |view: &ContainerView| {
+        let mut status = shown_state(view.state, view.sleeping);
+        if matches!(view.state, TaskState::Exited | TaskState::Restarting) {
+            status.push_str(&format!(" ({})", view.exit_code.unwrap_or(0)));
         }
-        let created = v.created_at.parse::<jiff::Timestamp>().ok();
-        let created = created.and_then(|t| u64::try_from(t.as_millisecond()).ok());
-        let ports = port_text(v.ports.iter().map(|port| Port {
+        let created = view.created_at.parse::<jiff::Timestamp>().ok();
+        let created = created.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+        let ports = port_text(view.ports.iter().map(|port| Port {
             published: Some((&port.host_ip, port.published)),
             target: port.target,
             protocol: &port.protocol,
         }));
-        vec![short(&v.id, args.list.no_trunc), v.name.clone(), v.image.clone(), ago(created), status, ports]
+        vec![short(&view.id, args.list.no_trunc), view.name.clone(), view.image.clone(), ago(created), status, ports]
     };
     let titles = ["ID", "NAME", "IMAGE", "CREATED", "STATUS", "PORTS"];
-    printer::listing(&format, settings.quiet, &views, &titles, cells, |v| short(&v.id, args.list.no_trunc))?;
+    printer::listing(&format, settings.quiet, &views, &titles, cells, |view| short(&view.id, args.list.no_trunc))?;
     Ok(Exit::Done)
 }
 
@@ -146,9 +146,9 @@ async fn change(settings: &Settings, containers: &[String], what: Operation, req
     let client = connect(settings)?;
     let act = async |container: &str| {
         let view = container_view(&client, container).await?;
-        match what.action(request).filter(|_| !view.stack.is_empty()) {
-            Some(action) => act_on_task(&client, &view, action, request.into()).await?,
-            None => client.send(what.call(&view.id, request)).await?,
+        match what.action(request) {
+            Some(action) if !view.stack.is_empty() => act_on_task(&client, &view, action, request.into()).await?,
+            _ => client.send(what.call(&view.id, request)).await?,
         }
         Ok(())
     };
@@ -169,7 +169,10 @@ async fn act_on_task(client: &Client, view: &ContainerView, action: Action, opti
 }
 
 /// `start -a`: attaches first, so that no output is lost.
-async fn start_attached(settings: &Settings, container: &str, interactive: bool) -> Result<Exit> {
+async fn start_attached(settings: &Settings, containers: &[String], interactive: bool) -> Result<Exit> {
+    let [container] = containers else {
+        return Err(Failure::usage("you cannot start and attach multiple containers at once").into());
+    };
     let client = connect(settings)?;
     let view = container_view(&client, container).await?;
     let request = orch_api::node::AttachRequest {
@@ -178,9 +181,10 @@ async fn start_attached(settings: &Settings, container: &str, interactive: bool)
         start: false,
     };
     let connection = client.call(&routes::ATTACH, [&view.id], &request).await?;
-    match view.stack.is_empty() {
-        true => client.call(&routes::START_CONTAINER, [&view.id], &()).await?,
-        false => act_on_task(&client, &view, Action::Start, ActOptions::default()).await?,
+    if view.stack.is_empty() {
+        client.call(&routes::START_CONTAINER, [&view.id], &()).await?;
+    } else {
+        act_on_task(&client, &view, Action::Start, ActOptions::default()).await?;
     }
     let options = orch_stack::commands::session::SessionOptions {
         stdin: interactive,

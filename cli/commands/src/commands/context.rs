@@ -23,25 +23,7 @@ struct Row {
 pub(super) fn run(global: &Global, dialect: Dialect, command: ContextCommand) -> Result<Exit> {
     let mut known = Contexts::read()?;
     match command {
-        ContextCommand::Ls(list) => {
-            let format = Format::parse(&list.format)?;
-            let current = current(global, &known);
-            let here = Context { description: "this host".to_owned(), ..Context::default() };
-            let all = [(DEFAULT_CONTEXT.to_owned(), here)].into_iter().chain(known.contexts);
-            let row = |(name, context): (String, Context)| Row {
-                current: name == current,
-                name,
-                host: context.host,
-                description: context.description,
-            };
-            let rows: Vec<Row> = all.map(row).collect();
-            let cells = |row: &Row| {
-                let mark = if row.current { "*" } else { "" };
-                vec![row.name.clone(), mark.to_owned(), row.host.clone(), row.description.clone()]
-            };
-            let titles = ["NAME", "CURRENT", "HOST", "DESCRIPTION"];
-            printer::listing(&format, global.quiet, &rows, &titles, cells, |row| row.name.clone())?;
-        }
+        ContextCommand::Ls(list) => ls(global, known, &list.format)?,
         ContextCommand::Show => printer::line(&current(global, &known)),
         ContextCommand::Create { cert_path, description, name } => {
             Contexts::check_name(&name)?;
@@ -82,6 +64,27 @@ pub(super) fn run(global: &Global, dialect: Dialect, command: ContextCommand) ->
         }
     }
     Ok(Exit::Done)
+}
+
+fn ls(global: &Global, known: Contexts, format: &str) -> Result<()> {
+    let format = Format::parse(format)?;
+    let current = current(global, &known);
+    let here = Context { description: "this host".to_owned(), ..Context::default() };
+    let all = [(DEFAULT_CONTEXT.to_owned(), here)].into_iter().chain(known.contexts);
+    let row = |(name, context): (String, Context)| Row {
+        current: name == current,
+        name,
+        host: context.host,
+        description: context.description,
+    };
+    let rows: Vec<Row> = all.map(row).collect();
+    let cells = |row: &Row| {
+        let mark = if row.current { "*" } else { "" };
+        vec![row.name.clone(), mark.to_owned(), row.host.clone(), row.description.clone()]
+    };
+    let titles = ["NAME", "CURRENT", "HOST", "DESCRIPTION"];
+    printer::listing(&format, global.quiet, &rows, &titles, cells, |row| row.name.clone())?;
+    Ok(())
 }
 
 fn remove(known: &mut Contexts, name: &str, force: bool) -> Result<()> {

@@ -102,6 +102,21 @@ fn shareable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
     stream::poll_fn(move |context| pieces.get_mut().poll_next_unpin(context))
 }
 
+/// Prints what became of each object, and keeps the exit code of the last failure.
+struct Report {
+    dialect: Dialect,
+    exit: Exit,
+}
+
+impl Report {
+    fn add(&mut self, what: String, outcome: Result<String>) {
+        match outcome {
+            Ok(word) => printer::line(&format!("{what}  {word}")),
+            Err(error) => self.exit = printer::failure(&error.context(what), false, self.dialect),
+        }
+    }
+}
+
 /// Copies what orch does not have yet. One failure does not stop the others. `of_file`: the volumes of a project's stack file.
 pub(super) async fn import(
     dialect: Dialect,
@@ -119,42 +134,25 @@ pub(super) async fn import(
     check_names(projects, named, &volumes, &containers)?;
     // External volumes have no label of the project; its containers tell.
     let own_containers = containers.iter().filter(|container| is_chosen(container.labels.as_ref()));
-    let mounts: Vec<(&Container, &Mount)> =
-        own_containers.flat_map(|it| it.mounts.iter().flatten().map(move |mount| (it, mount))).collect();
+    let mut mounts: Vec<(&Container, &Mount)> = Vec::new();
+    for container in own_containers {
+        mounts.extend(container.mounts.iter().flatten().map(|mount| (container, mount)));
+    }
     let mounted = |name: &String| mounts.iter().find(|(_, mount)| mount.name.as_ref() == Some(name));
     volumes.retain(|volume| {
-        // One that a restore has made before Compose has no labels, and after `down` no container.
+        // A volume that a restore has made before Compose has no labels, and after `down` no container.
         let is_named_so = project(volume.labels.as_ref()).is_none()
-            && projects.iter().any(|it| volume.name.starts_with(&format!("{it}_")));
+            && projects.iter().any(|name| volume.name.starts_with(&format!("{name}_")));
         let is_used = of_file.contains(&volume.name) || mounted(&volume.name).is_some();
         named.contains(&volume.name) || is_chosen(volume.labels.as_ref()) || is_named_so || is_used
     });
-    let mut exit = Exit::Done;
-    let mut report = |what: String, outcome: Result<String>| match outcome {
-        Ok(word) => printer::line(&format!("{what}  {word}")),
-        Err(error) => exit = printer::failure(&error.context(what), false, dialect),
-    };
+    let mut report = Report { dialect, exit: Exit::Done };
     if with_images {
-        let own = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
-        let known = |name: &str| orch_oci::Reference::parse(name).ok().map(|name| name.canonical());
-        let own: Vec<_> = own.iter().flat_map(|image| &image.references).filter_map(|name| known(name)).collect();
-        for Image { id, repo_tags } in listing::<Vec<Image>>(socket, "/images/json").await? {
-            let tags = repo_tags.into_iter().flatten().filter(|tag| !tag.contains('<'));
-            // A name that orch has may stand for a newer image.
-            let (kept, tags): (Vec<String>, Vec<String>) =
-                tags.partition(|tag| known(tag).is_some_and(|tag| own.contains(&tag)));
-            kept.iter().for_each(|tag| report(format!("image {tag}"), Ok("Exists".to_owned())));
-            if !tags.is_empty() {
-                report(
-                    format!("image {}", tags.join(", ")),
-                    image(client, socket, &tags).await.with_context(|| format!("copy {id:.19}")),
-                );
-            }
-        }
+        import_images(client, socket, &mut report).await?;
     }
     for volume in &volumes {
         let is_anonymous = volume.labels.as_ref().is_some_and(|labels| labels.contains_key(ANONYMOUS));
-        if let Some((container, mount)) = mounted(&volume.name).filter(|_| is_anonymous) {
+        if is_anonymous && let Some((container, mount)) = mounted(&volume.name) {
             printer::message(&format!(
                 "warning: {} of {} is an anonymous volume: a new container starts with an empty one, unless the stack file mounts {} there",
                 mount.destination,
@@ -162,9 +160,29 @@ pub(super) async fn import(
                 volume.name
             ));
         }
-        report(format!("volume {}", volume.name), copy(client, volume, &containers).await);
+        report.add(format!("volume {}", volume.name), copy(client, volume, &containers).await);
     }
-    Ok(exit)
+    Ok(report.exit)
+}
+
+async fn import_images(client: &Client, socket: &Path, report: &mut Report) -> Result<()> {
+    let own = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
+    let known = |name: &str| orch_oci::Reference::parse(name).ok().map(|name| name.canonical());
+    let own: Vec<_> = own.iter().flat_map(|image| &image.references).filter_map(|name| known(name)).collect();
+    for Image { id, repo_tags } in listing::<Vec<Image>>(socket, "/images/json").await? {
+        let tags = repo_tags.into_iter().flatten().filter(|tag| !tag.contains('<'));
+        // A name that orch has may stand for a newer image.
+        let (kept, tags): (Vec<String>, Vec<String>) =
+            tags.partition(|tag| known(tag).is_some_and(|tag| own.contains(&tag)));
+        for tag in kept {
+            report.add(format!("image {tag}"), Ok("Exists".to_owned()));
+        }
+        if !tags.is_empty() {
+            let copied = image(client, socket, &tags).await.with_context(|| format!("copy {id:.19}"));
+            report.add(format!("image {}", tags.join(", ")), copied);
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a name that Docker does not have, before anything is copied.
@@ -174,7 +192,8 @@ fn check_names(
     volumes: &[Volume],
     containers: &[Container],
 ) -> Result<(), Failure> {
-    let labels = volumes.iter().map(|it| &it.labels).chain(containers.iter().map(|it| &it.labels));
+    let labels =
+        volumes.iter().map(|volume| &volume.labels).chain(containers.iter().map(|container| &container.labels));
     let known: std::collections::BTreeSet<&str> =
         labels.filter_map(|labels| project(labels.as_ref())).map(String::as_str).collect();
     if let Some(name) = projects.iter().find(|name| !known.contains(name.as_str())) {
@@ -201,7 +220,7 @@ async fn copy(client: &Client, volume: &Volume, containers: &[Container]) -> Res
     if volume.driver != "local" {
         return Ok(format!("Skipped: orch has no volume driver {}", volume.driver));
     }
-    // Its data is outside of Docker. With its definition, `up` refuses a stack file that would not find the data.
+    // The data of such a volume is outside of Docker. With its definition, `up` refuses a stack file that would not find the data.
     if let Some(options) = volume.options.clone().filter(|options| !options.is_empty()) {
         let labels = volume.labels.clone().unwrap_or_default();
         let wanted = VolumeView { name: volume.name.clone(), labels, options, ..VolumeView::default() };
@@ -213,9 +232,8 @@ async fn copy(client: &Client, volume: &Volume, containers: &[Container]) -> Res
     let mounts = |container: &&Container| {
         container.mounts.iter().flatten().any(|mount| mount.name.as_ref() == Some(&volume.name))
     };
-    if let Some(user) =
-        containers.iter().filter(mounts).find(|it| matches!(it.state.as_str(), "running" | "paused" | "restarting"))
-    {
+    let runs = |container: &&Container| matches!(container.state.as_str(), "running" | "paused" | "restarting");
+    if let Some(user) = containers.iter().filter(mounts).find(runs) {
         let text = format!(
             "Docker's container {} uses volume {}, so a copy might be inconsistent",
             user.names.concat().trim_start_matches('/'),
@@ -232,7 +250,7 @@ async fn copy(client: &Client, volume: &Volume, containers: &[Container]) -> Res
         options: options.into(),
         ..VolumeView::default()
     };
-    // An interrupted import has left it; anything else of that name is not this command's to read or remove.
+    // An interrupted import may have left this volume; anything else of that name is not this command's to read or remove.
     let created = client.call(&routes::CREATE_NODE_VOLUME, [], &source).await?;
     anyhow::ensure!(created.options == source.options, "orch has another volume called {}", source.name);
     let copied = transfer(client, &source.name, volume).await;
@@ -246,7 +264,7 @@ async fn transfer(client: &Client, source: &str, volume: &Volume) -> Result<Stri
     if client.call(&routes::VOLUME_SUMMARY, [name], &()).await.is_ok_and(|own| own == wanted) {
         return Ok("Exists".to_owned());
     }
-    // Also an empty one: its files may have been deleted on purpose.
+    // Even an empty volume stays: its files may have been deleted on purpose.
     if client.call(&routes::NODE_VOLUME, [name], &()).await.is_ok() {
         let hint = format!("to replace it by Docker's, run `orch volume rm {name}` and import it again");
         return Err(Failure::new(Exit::Failed, format!("orch has a volume {name} with other files")).hint(hint).into());
@@ -258,12 +276,8 @@ async fn transfer(client: &Client, source: &str, volume: &Volume) -> Result<Stri
     let pieces =
         stream::unfold(archive, |mut archive| async move { Some((archive.next().await.transpose()?, archive)) });
     // The volume appears only when it is complete.
-    client
-        .upload(
-            routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { labels, ..Default::default() }),
-            shareable(pieces),
-        )
-        .await?;
+    let import = routes::IMPORT_VOLUME.with([name], &VolumeImportQuery { labels, ..Default::default() });
+    client.upload(import, shareable(pieces)).await?;
     let copied = client.call(&routes::VOLUME_SUMMARY, [name], &()).await?;
     if copied != wanted {
         client.call(&routes::REMOVE_NODE_VOLUME, [name], &VolumeRemovalQuery::default()).await?;

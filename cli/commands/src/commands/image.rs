@@ -24,6 +24,7 @@ use orch_console::units::size;
 use orch_stack::commands::chunks::chunks;
 use orch_stack::commands::each;
 use orch_stack::commands::transfer::{outdated, pull, push};
+use serde_json::Value;
 
 use super::download::write_archive;
 
@@ -41,22 +42,7 @@ async fn send<T: serde::de::DeserializeOwned>(client: &Client, call: Call<T>, fi
 pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Exit> {
     let client = connect(settings)?;
     match command {
-        ImageCommand::Ls(list) => {
-            let format = Format::parse(&list.format)?;
-            let images = images_to_list(&client, settings.quiet, &format).await?;
-            let on_nodes = images.iter().any(|image| !image.nodes.is_empty());
-            let cells = |i: &ImageView| {
-                let names = if i.references.is_empty() { "<none>".to_owned() } else { i.references.join(", ") };
-                let used =
-                    if i.needed && i.containers == 0 { "a service".to_owned() } else { i.containers.to_string() };
-                let mut cells = vec![names, short(&i.id, list.no_trunc), i.created.clone(), size(i.size), used];
-                cells.extend(on_nodes.then(|| i.nodes.join(", ")));
-                cells
-            };
-            let titles = ["IMAGE", "ID", "CREATED", "SIZE", "USED BY", "NODES"];
-            let titles = if on_nodes { &titles[..] } else { &titles[..5] };
-            printer::listing(&format, settings.quiet, &images, titles, cells, |i| i.id.clone())?;
-        }
+        ImageCommand::Ls(list) => ls(settings, &client, &list.format, list.no_trunc).await?,
         ImageCommand::Build(args) => return build::run(settings, &client, *args).await,
         ImageCommand::Pull(args) => return pull::images(settings, &client, args).await,
         ImageCommand::Push(args) => return push::images(settings, &client, args).await,
@@ -64,21 +50,8 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         ImageCommand::Verify { image } => return trust::verify(&client, image).await,
         ImageCommand::Search(args) => return outdated::search(settings, &client, args).await,
         ImageCommand::Import { change, message, platform, file, reference } => {
-            let is_url = file.starts_with("http://") || file.starts_with("https://");
-            let query = ImageImportQuery {
-                reference: Some(reference),
-                message,
-                platform,
-                change,
-                url: is_url.then(|| file.clone()),
-            };
-            let import = routes::IMPORT_IMAGE.with([], &query);
-            let image = if is_url {
-                client.send(import).await?
-            } else {
-                send(&client, import, (file != "-").then(|| PathBuf::from(file)).as_ref()).await?
-            };
-            printer::line(&image.id);
+            let query = ImageImportQuery { reference: Some(reference), message, platform, change, url: None };
+            printer::line(&import(&client, query, file).await?.id);
         }
         ImageCommand::Load { input } => {
             let images = send(&client, routes::LOAD_IMAGES.with([], &()), input.as_ref()).await?;
@@ -92,7 +65,9 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
             return each::each(settings, &images, async |image| {
                 let query = ImageRemovalQuery { name: image.to_owned(), force };
                 let removed = client.call(&routes::REMOVE_IMAGE, [], &query).await?;
-                removed.iter().for_each(|line| printer::line(line));
+                for line in &removed {
+                    printer::line(line);
+                }
                 Ok(())
             })
             .await;
@@ -112,23 +87,7 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         ImageCommand::Tag { source, target } => {
             client.call(&routes::TAG_IMAGE, [], &TagQuery { name: source, target }).await?;
         }
-        ImageCommand::History { list, image } => {
-            let layers: Vec<serde_json::Value> =
-                client.call(&routes::IMAGE_HISTORY, [], &ImageQuery::new(&image)).await?;
-            let text = |v: &serde_json::Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
-            let cells = |v: &serde_json::Value| {
-                vec![
-                    text(v, "created"),
-                    text(v, "created_by"),
-                    size(v["size"].as_u64().unwrap_or(0)),
-                    text(v, "comment"),
-                ]
-            };
-            let titles = ["CREATED", "CREATED BY", "SIZE", "COMMENT"];
-            printer::listing(&Format::parse(&list.format)?, settings.quiet, &layers, &titles, cells, |v| {
-                text(v, "created_by")
-            })?;
-        }
+        ImageCommand::History { list, image } => history(settings, &client, &list.format, &image).await?,
         ImageCommand::Prune { all, filter, force } => {
             let images = if all { "all unused images" } else { "unused images without a name" };
             if !force && !confirmed(settings.dialect, &format!("Remove {images}?")) {
@@ -140,6 +99,50 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         }
     }
     Ok(Exit::Done)
+}
+
+async fn history(settings: &Settings, client: &Client, format: &str, image: &str) -> Result<()> {
+    let layers: Vec<Value> = client.call(&routes::IMAGE_HISTORY, [], &ImageQuery::new(image)).await?;
+    let text = |layer: &Value, key: &str| layer[key].as_str().unwrap_or_default().to_owned();
+    let cells = |layer: &Value| {
+        let bytes = layer["size"].as_u64().unwrap_or(0);
+        vec![text(layer, "created"), text(layer, "created_by"), size(bytes), text(layer, "comment")]
+    };
+    let titles = ["CREATED", "CREATED BY", "SIZE", "COMMENT"];
+    printer::listing(&Format::parse(format)?, settings.quiet, &layers, &titles, cells, |layer| {
+        text(layer, "created_by")
+    })
+}
+
+/// Imports an archive from a URL, a file, or standard input for `-`.
+async fn import(client: &Client, mut query: ImageImportQuery, source: String) -> Result<ImageView> {
+    if source.starts_with("http://") || source.starts_with("https://") {
+        query.url = Some(source);
+        return Ok(client.send(routes::IMPORT_IMAGE.with([], &query)).await?);
+    }
+    let file = if source == "-" { None } else { Some(PathBuf::from(source)) };
+    send(client, routes::IMPORT_IMAGE.with([], &query), file.as_ref()).await
+}
+
+async fn ls(settings: &Settings, client: &Client, format: &str, no_trunc: bool) -> Result<()> {
+    let format = Format::parse(format)?;
+    let images = images_to_list(client, settings.quiet, &format).await?;
+    let on_nodes = images.iter().any(|image| !image.nodes.is_empty());
+    let titles = ["IMAGE", "ID", "CREATED", "SIZE", "USED BY", "NODES"];
+    let titles = if on_nodes { &titles[..] } else { &titles[..5] };
+    let cells = |image: &ImageView| cells(image, no_trunc, on_nodes);
+    printer::listing(&format, settings.quiet, &images, titles, cells, |image| image.id.clone())
+}
+
+fn cells(image: &ImageView, no_trunc: bool, on_nodes: bool) -> Vec<String> {
+    let names = if image.references.is_empty() { "<none>".to_owned() } else { image.references.join(", ") };
+    let used =
+        if image.needed && image.containers == 0 { "a service".to_owned() } else { image.containers.to_string() };
+    let mut cells = vec![names, short(&image.id, no_trunc), image.created.clone(), size(image.size), used];
+    if on_nodes {
+        cells.push(image.nodes.join(", "));
+    }
+    cells
 }
 
 /// Images for `ls`. Tables show those of all nodes; `-q`, JSON and templates show those of the connected node, because scripts pass them on

@@ -64,7 +64,6 @@ struct Job {
     runs: Vec<Run>,
 }
 
-/// A run of a job.
 #[derive(Debug, Clone, Serialize)]
 struct Run {
     #[serde(flatten)]
@@ -80,10 +79,10 @@ struct Run {
 impl Job {
     async fn all(client: &Client) -> Result<Vec<Self>> {
         let services = client.call(&routes::SERVICES, [], &ServiceQuery::default()).await?;
-        let of_job = |service: &ServiceView| Some((service.clone(), service.job.clone()?));
         let mut jobs = Vec::new();
         let mut runs = Vec::new();
-        for (service, job) in services.iter().filter_map(of_job) {
+        for service in services {
+            let Some(job) = service.job else { continue };
             let run = job.run.map(|run| Run {
                 run,
                 id: service.id.clone(),
@@ -91,9 +90,7 @@ impl Job {
                 stack: service.stack.clone(),
             });
             if run.as_ref().is_none_or(|run| run.run.job == service.name) {
-                let id = service.id;
-                let name = service.name;
-                let stack = service.stack;
+                let ServiceView { id, name, stack, .. } = service;
                 jobs.push(Self { id, name, stack, schedule: job.schedule, runs: Vec::new() });
             }
             runs.extend(run);
@@ -176,7 +173,9 @@ async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exi
     let deadline = args.wait_timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let job = Job::find(client, &args.job).await?;
     let done = client.call(&routes::RUN_JOB, [&job.id], &()).await?;
-    done.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
+    for warning in &done.warnings {
+        printer::message(&format!("warning: {warning}"));
+    }
     let run = job.read_run(client, &done.id).await?;
     let number = run.run.number;
     if args.detach {
@@ -259,8 +258,10 @@ async fn remove(settings: &Settings, client: &Client, name: &str, numbers: &[u64
         }
         services.push(run.service.clone());
     }
-    // With their anonymous volumes.
+    // The anonymous volumes of the runs are removed too.
     change::remove_services(settings, client, &job.stack, services.into_iter().collect(), true).await?;
-    numbers.iter().for_each(|number| printer::line(&number.to_string()));
+    for number in numbers {
+        printer::line(&number.to_string());
+    }
     Ok(())
 }

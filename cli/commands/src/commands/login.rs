@@ -27,7 +27,7 @@ pub(super) async fn login(settings: &Settings, args: Login) -> Result<Exit> {
     if args.password.is_some() {
         printer::message("warning: -p shows the password in the process list; use --password-stdin");
     }
-    // Scripts log in "if necessary" in this way.
+    // Without options, a stored login that still works is enough: scripts log in "if necessary" in this way.
     if args.username.is_none()
         && args.password.is_none()
         && !args.password_stdin

@@ -35,7 +35,11 @@ complete -c orch -f -n '__fish_orch_services >/dev/null' -a '(__fish_orch_servic
 /// Prints the completion script of a shell. With the `words` of a command line, prints the services that complete it: the script asks that.
 pub(super) fn completion(shell: Shell, words: &[String]) -> Result<Exit> {
     if let Some(start) = words.last() {
-        services(words).iter().flatten().filter(|name| name.starts_with(start)).for_each(|name| printer::line(name));
+        for name in services(words).unwrap_or_default() {
+            if name.starts_with(start) {
+                printer::line(&name);
+            }
+        }
         return Ok(Exit::Done);
     }
     let mut script = Vec::new();
@@ -50,7 +54,7 @@ pub(super) fn completion(shell: Shell, words: &[String]) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Only from the stack file: a key press must neither start an agent nor wait for a server.
+/// Reads the names only from the stack file: a key press must neither start an agent nor wait for a server.
 fn services(words: &[String]) -> Option<Vec<String>> {
     let Place { mut global, needs_stack } = grammar::cursor::at_service(words)?;
     global.host = None;
@@ -84,24 +88,27 @@ pub(super) fn man(dir: Option<&Path>, words: &[String]) -> Result<Exit> {
 
 /// The file name and the roff source of a command's page.
 fn page(command: &clap::Command) -> Result<(String, String)> {
-    let man = clap_mangen::Man::new(
-        command.clone().mut_subcommands(|it| if it.get_name() == "help" { it.hide(true) } else { it }),
-    )
-    .source(concat!("orch ", env!("CARGO_PKG_VERSION")));
+    let hide_help = |inner: clap::Command| if inner.get_name() == "help" { inner.hide(true) } else { inner };
+    let man = clap_mangen::Man::new(command.clone().mut_subcommands(hide_help))
+        .source(concat!("orch ", env!("CARGO_PKG_VERSION")));
     let mut source = Vec::new();
     man.render(&mut source)?;
-    let source = String::from_utf8(source)?;
-    let titled = ["Example:", "Examples:"]
-        .iter()
-        .fold(source, |text, title| text.replace(&format!(".SH EXTRA\n{title}"), ".SH EXAMPLES"));
-    Ok((man.get_filename(), titled))
+    let mut source = String::from_utf8(source)?;
+    for title in ["Example:", "Examples:"] {
+        source = source.replace(&format!(".SH EXTRA\n{title}"), ".SH EXAMPLES");
+    }
+    Ok((man.get_filename(), source))
 }
 
 fn write_pages(command: &clap::Command, dir: &Path) -> Result<()> {
     let (name, source) = page(command)?;
     std::fs::write(dir.join(name), source)?;
-    let mut shown = command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help");
-    shown.try_for_each(|inner| write_pages(inner, dir))
+    for inner in command.get_subcommands() {
+        if !inner.is_hide_set() && inner.get_name() != "help" {
+            write_pages(inner, dir)?;
+        }
+    }
+    Ok(())
 }
 
 /// Passes a page to `man`. Small systems lack that, or have one that reads no standard input.

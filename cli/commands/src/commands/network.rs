@@ -28,20 +28,12 @@ const CONTAINER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_m
 pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<Exit> {
     let client = connect::connect(settings)?;
     match command {
-        NetworkCommand::Ls(list) => {
-            let networks = client.call(&routes::NETWORKS, [], &()).await?;
-            let cells = |n: &NetworkView| {
-                let subnets =
-                    [n.subnet4.clone(), n.subnet6.clone()].into_iter().flatten().collect::<Vec<_>>().join(", ");
-                vec![n.name.clone(), n.driver.clone(), n.stack.clone(), subnets]
-            };
-            let titles = ["NAME", "DRIVER", "STACK", "SUBNETS"];
-            let format = Format::parse(&list.format)?;
-            printer::listing(&format, settings.quiet, &networks, &titles, cells, |n| n.name.clone())?;
-        }
+        NetworkCommand::Ls(list) => ls(settings, &client, &list.format).await?,
         NetworkCommand::Create { subnet, gateway, ip_range, aux_address, driver, opt, internal, ipv6, label, name } => {
             let warnings = orch_spec::network_option::warnings(&driver, &orch_console::notation::labels(&opt));
-            warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
+            for warning in &warnings {
+                printer::message(&format!("warning: {warning}"));
+            }
             let (subnet6, subnet4): (Vec<String>, Vec<String>) =
                 subnet.into_iter().partition(|text| text.contains(':'));
             let gateways4 = gateway.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
@@ -60,13 +52,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 enable_ipv6: ipv6,
                 labels: labels(&label),
             };
-            let made = client.call(&routes::CREATE_NETWORK, [], &request).await?;
-            if settings.dialect.is_docker() {
-                let shown = orch_docker_cli::docker::get(&client, &format!("/networks/{}", made.name)).await?;
-                printer::line(shown["Id"].as_str().unwrap_or_default());
-            } else {
-                printer::line(&made.name);
-            }
+            create(settings, &client, &request).await?;
         }
         NetworkCommand::Inspect { format, networks } => {
             return each::inspect(settings, &format, &networks, async |name| {
@@ -84,11 +70,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             .await;
         }
         NetworkCommand::Connect { link_local_ip, ip, ip6, alias, link: links, gw_priority, network, container } => {
-            let link = |text: &String| {
-                let (target, alias) = text.split_once(':').unwrap_or((text, text));
-                (alias.to_owned(), target.to_owned())
-            };
-            let links: BTreeMap<_, _> = links.iter().map(link).collect();
+            let links = links.iter().map(|text| alias_and_target(text)).collect();
             let request = NetworkConnect {
                 network,
                 aliases: alias,
@@ -104,18 +86,50 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
         NetworkCommand::Disconnect { force, network, container } => {
             disconnect(&client, &container, &network, force).await?;
         }
-        NetworkCommand::Prune { force } => {
-            if !force && !confirmed(settings.dialect, "Remove all unused networks that belong to no stack?") {
-                return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
-            }
-            let networks = client.call(&routes::NETWORKS, [], &()).await?;
-            for network in networks.iter().filter(|n| n.stack.is_empty() && n.endpoints.is_empty() && !n.declared) {
-                client.call(&routes::REMOVE_NETWORK, [&network.name], &()).await?;
-                printer::line(&network.name);
-            }
-        }
+        NetworkCommand::Prune { force } => prune(settings, &client, force).await?,
     }
     Ok(Exit::Done)
+}
+
+async fn prune(settings: &Settings, client: &Client, force: bool) -> Result<()> {
+    if !force && !confirmed(settings.dialect, "Remove all unused networks that belong to no stack?") {
+        return Err(Failure::new(Exit::Failed, "nothing removed").hint("answer y, or use -f").into());
+    }
+    let networks = client.call(&routes::NETWORKS, [], &()).await?;
+    let is_unused =
+        |network: &&NetworkView| network.stack.is_empty() && network.endpoints.is_empty() && !network.declared;
+    for network in networks.iter().filter(is_unused) {
+        client.call(&routes::REMOVE_NETWORK, [&network.name], &()).await?;
+        printer::line(&network.name);
+    }
+    Ok(())
+}
+
+/// Parses `TARGET[:ALIAS]` of `--link`.
+fn alias_and_target(text: &str) -> (String, String) {
+    let (target, alias) = text.split_once(':').unwrap_or((text, text));
+    (alias.to_owned(), target.to_owned())
+}
+
+async fn create(settings: &Settings, client: &Client, request: &NetworkCreate) -> Result<()> {
+    let made = client.call(&routes::CREATE_NETWORK, [], request).await?;
+    if settings.dialect.is_docker() {
+        let shown = docker::get(client, &format!("/networks/{}", made.name)).await?;
+        printer::line(shown["Id"].as_str().unwrap_or_default());
+    } else {
+        printer::line(&made.name);
+    }
+    Ok(())
+}
+
+async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
+    let networks = client.call(&routes::NETWORKS, [], &()).await?;
+    let cells = |network: &NetworkView| {
+        let subnets: Vec<&str> = network.subnet4.iter().chain(&network.subnet6).map(String::as_str).collect();
+        vec![network.name.clone(), network.driver.clone(), network.stack.clone(), subnets.join(", ")]
+    };
+    let titles = ["NAME", "DRIVER", "STACK", "SUBNETS"];
+    printer::listing(&Format::parse(format)?, settings.quiet, &networks, &titles, cells, |network| network.name.clone())
 }
 
 /// The only value of an address family.

@@ -37,10 +37,8 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
             let mut tasks = Vec::new();
             let found = each::each(settings, &nodes, async |name| {
                 let node = get(&client, name).await?;
-                let all = client
-                    .call(&routes::TASKS, [], &TaskQuery { node: Some(node.id.clone()), ..TaskQuery::default() })
-                    .await?;
-                tasks.extend(all);
+                let query = TaskQuery { node: Some(node.id), ..TaskQuery::default() };
+                tasks.extend(client.call(&routes::TASKS, [], &query).await?);
                 Ok(())
             })
             .await;
@@ -85,7 +83,9 @@ pub(super) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
 
 /// The volumes on a node that containers use. If they cannot be read, the removal reports the error.
 async fn volumes_in_use(client: &Client, name: &str) -> Vec<String> {
-    let (Ok(node), Ok(volumes)) = (get(client, name).await, client.call(&routes::VOLUMES, [], &()).await) else {
+    let node = get(client, name).await;
+    let volumes = client.call(&routes::VOLUMES, [], &()).await;
+    let (Ok(node), Ok(volumes)) = (node, volumes) else {
         return Vec::new();
     };
     let used = volumes.into_iter().filter(|volume| volume.node == node.id && !volume.users.is_empty());
@@ -103,7 +103,7 @@ struct Row {
     state: String,
     availability: String,
     version: String,
-    /// The newest rule that it knows.
+    /// The newest rule that the node knows.
     rules: u32,
     platform: String,
     tasks: u32,
@@ -114,7 +114,7 @@ struct Row {
     faulty: Vec<String>,
     /// `current`, `outdated` (of the former CA) or `rejected`.
     certificate: String,
-    /// Ports that it does not publish, and why.
+    /// Ports that the node does not publish, and why.
     unpublished: Vec<String>,
 }
 
@@ -152,6 +152,11 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
     };
     let titles = ["ID", "HOSTNAME", "STATE", "AVAILABILITY", "ROLE", "ADDRESS", "TASKS", "VERSION"];
     printer::listing(&Format::parse(format)?, settings.quiet, &rows, &titles, cells, |row| row.id.clone())?;
+    warn_of_problems(&rows);
+    Ok(())
+}
+
+fn warn_of_problems(rows: &[Row]) {
     let outdated = versions::outdated(rows.iter().map(|row| (row.hostname.as_str(), row.rules)));
     if !outdated.is_empty() {
         printer::message(&format!(
@@ -159,7 +164,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
             outdated.join(", ")
         ));
     }
-    for row in &rows {
+    for row in rows {
         for (to, why) in &row.underlay {
             printer::message(&format!("warning: overlay traffic from {} to {to}: {why}", row.hostname));
         }
@@ -173,7 +178,6 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
             ));
         }
     }
-    Ok(())
 }
 
 async fn get(client: &Client, name: &str) -> Result<NodeView> {

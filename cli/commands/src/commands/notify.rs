@@ -29,8 +29,8 @@ pub(super) async fn run(settings: &Settings, command: NotifyCommand) -> Result<E
         NotifyCommand::Ls(list) => {
             let all = client.call(&routes::NOTIFICATIONS, [], &()).await.map_err(needs_newer_agent)?;
             let titles = ["NAME", "SENDS", "WAITING", "STATUS"];
-            printer::listing(&Format::parse(&list.format)?, settings.quiet, &all, &titles, cells, |it| {
-                it.name.clone()
+            printer::listing(&Format::parse(&list.format)?, settings.quiet, &all, &titles, cells, |view| {
+                view.name.clone()
             })?;
         }
         NotifyCommand::Test { name } => {
@@ -57,7 +57,7 @@ async fn add(settings: &Settings, client: &Client, args: NotifyAdd) -> Result<()
     for header in args.header {
         match header.strip_prefix('@') {
             Some(file) => {
-                headers.extend(read(Path::new(file))?.lines().filter(|it| !it.trim().is_empty()).map(str::to_owned))
+                headers.extend(read(Path::new(file))?.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned))
             }
             None => headers.push(header),
         }

@@ -53,12 +53,12 @@ async fn wait_for_services(settings: &Settings, client: &Client, wait: ServiceWa
 /// Runs a `secret` or `config` command; `kind` is `secret` or `config`.
 pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand) -> Result<Exit> {
     let client = connect(settings)?;
-    let (all, create, show, update, remove) = match kind {
-        "secret" => {
-            (routes::SECRETS, routes::CREATE_SECRET, routes::SECRET, routes::UPDATE_SECRET, routes::REMOVE_SECRET)
-        }
-        _ => (routes::CONFIGS, routes::CREATE_CONFIG, routes::CONFIG, routes::UPDATE_CONFIG, routes::REMOVE_CONFIG),
-    };
+    let is_secret = kind == "secret";
+    let all = if is_secret { routes::SECRETS } else { routes::CONFIGS };
+    let create = if is_secret { routes::CREATE_SECRET } else { routes::CREATE_CONFIG };
+    let show = if is_secret { routes::SECRET } else { routes::CONFIG };
+    let update = if is_secret { routes::UPDATE_SECRET } else { routes::UPDATE_CONFIG };
+    let remove = if is_secret { routes::REMOVE_SECRET } else { routes::REMOVE_CONFIG };
     match command {
         ObjectCommand::Ls(list) => {
             let found = client.call(&all, [], &()).await?;

@@ -16,9 +16,11 @@ pub(super) async fn here(client: &Client, request: &PruneRequest) -> Result<()> 
 
 /// Prints the removed objects and their size.
 pub(super) fn report(pruned: &Pruned) {
-    pruned.removed.iter().for_each(|name| printer::line(name));
+    for name in &pruned.removed {
+        printer::line(name);
+    }
     for (name, holders) in pruned.kept.iter().flatten() {
-        // The others are what a user expects to stay.
+        // Other holders get no note: a user expects them to keep an object.
         if let [holder @ (Holder::Node(_) | Holder::SilentNode(_) | Holder::Pull | Holder::Export), ..] =
             holders.as_slice()
         {

@@ -131,7 +131,8 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
     let is_run = |service: &ServiceView| {
         service.job.as_ref().and_then(|job| job.run.as_ref()).is_some_and(|run| run.job != service.name)
     };
-    let stopped: Vec<String> = services.iter().filter(|it| it.lacks_restart_policy).map(|it| it.id.clone()).collect();
+    let stopped: Vec<String> =
+        services.iter().filter(|service| service.lacks_restart_policy).map(|service| service.id.clone()).collect();
     let rows: Vec<Row> = services
         .into_iter()
         .filter(|service| !is_run(service))
@@ -210,30 +211,7 @@ struct TaskRow {
 pub(super) async fn print_tasks(settings: &Settings, client: &Client, format: &str, tasks: &[TaskView]) -> Result<()> {
     let nodes = client.call(&routes::NODES, [], &()).await?;
     let hosts: BTreeMap<&str, &str> = nodes.iter().map(|node| (node.id.as_str(), node.hostname.as_str())).collect();
-    let row = |task: &TaskView| {
-        let status = &task.status;
-        let desired = serde_json::to_value(task.desired).ok().and_then(|word| word.as_str().map(str::to_owned));
-        let exit = status.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"));
-        let error = if status.error.is_empty() { exit.unwrap_or_default() } else { status.error.clone() };
-        TaskRow {
-            id: task.id.clone(),
-            name: task.container_name.clone(),
-            stack: task.stack.clone(),
-            service: task.service.clone(),
-            slot: task.slot,
-            image: task.image.clone(),
-            node: hosts.get(task.node.as_str()).map_or(task.node.as_str(), |host| host).to_owned(),
-            desired: desired.unwrap_or_default(),
-            state: shown_state(status.state, status.sleeping),
-            since: status.finished_at.or(status.started_at).or(status.created_at).or(Some(task.created_at)),
-            error,
-            waiting_on: match status.note.is_empty() {
-                true => task.waiting_on.iter().map(|wait| wait.text.as_str()).collect::<Vec<_>>().join(", "),
-                false => status.note.clone(),
-            },
-        }
-    };
-    let rows: Vec<TaskRow> = tasks.iter().map(row).collect();
+    let rows: Vec<TaskRow> = tasks.iter().map(|task| task_row(task, &hosts)).collect();
     let cells = |row: &TaskRow| {
         let id = row.id.get(..12).unwrap_or(&row.id).to_owned();
         let state = format!("{} {}", row.state, ago(row.since));
@@ -242,6 +220,32 @@ pub(super) async fn print_tasks(settings: &Settings, client: &Client, format: &s
     };
     let titles = ["ID", "NAME", "IMAGE", "NODE", "DESIRED", "STATE", "WHY"];
     printer::listing(&Format::parse(format)?, settings.quiet, &rows, &titles, cells, |row| row.id.clone())
+}
+
+/// `hosts` has the host name of each node by its ID.
+fn task_row(task: &TaskView, hosts: &BTreeMap<&str, &str>) -> TaskRow {
+    let status = &task.status;
+    let desired = serde_json::to_value(task.desired).ok().and_then(|word| word.as_str().map(str::to_owned));
+    let exit = status.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"));
+    let error = if status.error.is_empty() { exit.unwrap_or_default() } else { status.error.clone() };
+    TaskRow {
+        id: task.id.clone(),
+        name: task.container_name.clone(),
+        stack: task.stack.clone(),
+        service: task.service.clone(),
+        slot: task.slot,
+        image: task.image.clone(),
+        node: hosts.get(task.node.as_str()).map_or(task.node.as_str(), |host| host).to_owned(),
+        desired: desired.unwrap_or_default(),
+        state: shown_state(status.state, status.sleeping),
+        since: status.finished_at.or(status.started_at).or(status.created_at).or(Some(task.created_at)),
+        error,
+        waiting_on: if status.note.is_empty() {
+            task.waiting_on.iter().map(|wait| wait.text.as_str()).collect::<Vec<_>>().join(", ")
+        } else {
+            status.note.clone()
+        },
+    }
 }
 
 async fn scale(settings: &Settings, client: &Client, wait: ServiceWait, services: &[String]) -> Result<Exit> {
@@ -262,7 +266,7 @@ async fn scale(settings: &Settings, client: &Client, wait: ServiceWait, services
     })
     .await;
     for (stack, mut request) in stacks {
-        request.goal = (!wait.detach).then_some(Goal::Ready);
+        request.goal = if wait.detach { None } else { Some(Goal::Ready) };
         let names: BTreeSet<String> = request.services.keys().cloned().collect();
         let done = client.call(&routes::SCALE_STACK, [&stack], &request).await?;
         wait_for_update(settings, client, wait, &stack, names, done).await?;
@@ -357,7 +361,9 @@ async fn explain(client: &Client, format: &str, name: &str) -> Result<()> {
         let failed = if job.failed == 0 { String::new() } else { format!(", {} failed", job.failed) };
         printer::line(&format!("job: {} of {} tasks completed{failed}", job.completed, detail.service.desired));
     }
-    found.iter().for_each(|why| printer::line(&why.summary));
+    for why in &found {
+        printer::line(&why.summary);
+    }
     print_nodes(&found[0]);
     let containers: Vec<&str> = detail.tasks.iter().map(|task| task.container_name.as_str()).collect();
     volume_copies::print_unused(client, &containers).await

@@ -42,7 +42,7 @@ pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
     let settings = &Settings { builder: args.builder.clone(), ..settings.clone() };
     let client = connect(settings)?;
     let place = build_shell::place(args.shell_at.as_deref());
-    if let (Some(ShellAt::Step(_) | ShellAt::Stage(_)), true) = (&place, services.len() > 1) {
+    if services.len() > 1 && matches!(place, Some(ShellAt::Step(_) | ShellAt::Stage(_))) {
         let names: Vec<&str> = services.iter().map(String::as_str).collect();
         return Err(Failure::usage("--shell-at=STEP needs one service")
             .hint(format!("choose one of {}", names.join(", ")))

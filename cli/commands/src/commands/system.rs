@@ -48,11 +48,17 @@ fn devices(info: &Info) -> String {
 /// Storage, user namespace and limits without effect, for `system info`.
 fn abilities(info: &Info) -> String {
     let who = if info.rootless { "an ordinary user" } else { "root of a user namespace" };
-    let storage = (!info.storage.is_empty()).then(|| format!("\nstorage: {}", info.storage));
-    let user =
-        info.user_ids.map(|count| format!("\nruns as {who}, with {count} id{}", if count == 1 { "" } else { "s" }));
-    let limits = info.unenforced.iter().map(|(limit, why)| format!("\n{limit} has no effect: {why}"));
-    storage.into_iter().chain(user).chain(limits).collect()
+    let mut text = String::new();
+    if !info.storage.is_empty() {
+        text += &format!("\nstorage: {}", info.storage);
+    }
+    if let Some(count) = info.user_ids {
+        text += &format!("\nruns as {who}, with {count} id{}", if count == 1 { "" } else { "s" });
+    }
+    for (limit, why) in &info.unenforced {
+        text += &format!("\n{limit} has no effect: {why}");
+    }
+    text
 }
 
 /// Runs a `system` command.
@@ -74,7 +80,7 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
             };
             remove_unused(settings, &request, all_nodes, force).await
         }
-        // That of this host runs before the async runtime starts.
+        // This is for other hosts: the check of this host runs before the async runtime starts.
         SystemCommand::Doctor { format } => {
             let checks = connect(settings)?.call(&routes::DOCTOR, [], &()).await;
             let checks = checks
@@ -285,14 +291,16 @@ pub(super) fn doctor(findings: Vec<orch_launch::Finding>, format: &str) -> Resul
 }
 
 fn print_findings(findings: &[Finding], format: &str) -> Result<Exit> {
-    let bad = findings.iter().filter(|f| !f.ok).count();
+    let bad = findings.iter().filter(|finding| !finding.ok).count();
     if format == "json" {
-        findings.iter().try_for_each(printer::json)?;
+        for finding in findings {
+            printer::json(finding)?;
+        }
     } else {
-        for f in findings {
-            printer::line(&format!("{} {}: {}", if f.ok { "ok  " } else { "FAIL" }, f.check, f.found));
-            if !f.ok {
-                printer::line(&format!("     {}", f.remedy));
+        for Finding { check, ok, found, remedy } in findings {
+            printer::line(&format!("{} {check}: {found}", if *ok { "ok  " } else { "FAIL" }));
+            if !ok {
+                printer::line(&format!("     {remedy}"));
             }
         }
     }

@@ -90,7 +90,7 @@ pub(super) async fn run(settings: &Settings, args: Ui) -> Result<Exit> {
     let url = format!("http://{}/#token={}", listener.local_addr()?, server.token);
     printer::line(&url);
     let warn = |error: &std::io::Error| printer::message(&format!("note: cannot open a browser by {OPENER}: {error}"));
-    let _redirect = (!args.no_open).then(|| open_browser(&url).inspect_err(warn));
+    let _redirect = if args.no_open { None } else { open_browser(&url).inspect_err(warn).ok() };
     let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
     tokio::select! {
         served = axum::serve(listener, Router::new().fallback(respond).with_state(server.clone())) => served?,

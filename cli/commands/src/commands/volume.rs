@@ -88,14 +88,14 @@ async fn ls(settings: &Settings, client: &Client, format: &str, node: Option<&st
     let rows: Vec<Row> = volumes.into_iter().map(|volume| Row::new(volume, &records)).collect();
     let has_replicas = rows.iter().any(|row| row.replica.is_some());
     let cells = |row: &Row| {
-        let v = &row.volume;
-        let mut cells = vec![v.driver.clone(), v.name.clone()];
-        cells.extend(copies.clustered.then(|| v.node.clone()));
-        cells.extend(has_replicas.then(|| row.replica_cell()));
-        cells.push(match v.stamp.as_ref().filter(|_| v.live().is_none() && v.used_by.is_empty()) {
-            Some(stamp) => format!("({})", stamp.phase.replace('_', " ")),
-            None => v.used_by.join(", "),
-        });
+        let mut cells = vec![row.volume.driver.clone(), row.volume.name.clone()];
+        if copies.clustered {
+            cells.push(row.volume.node.clone());
+        }
+        if has_replicas {
+            cells.push(row.replica_cell());
+        }
+        cells.push(users_cell(&row.volume));
         cells
     };
     let columns =
@@ -103,8 +103,22 @@ async fn ls(settings: &Settings, client: &Client, format: &str, node: Option<&st
     let titles: Vec<&str> = columns.into_iter().filter(|(_, is_shown)| *is_shown).map(|(title, _)| title).collect();
     let format = Format::parse(format)?;
     printer::listing(&format, settings.quiet, &rows, &titles, cells, |row| row.volume.name.clone())?;
-    records.iter().filter(|_| !settings.quiet).for_each(replicas::warn_of_failover);
+    if !settings.quiet {
+        for record in &records {
+            replicas::warn_of_failover(record);
+        }
+    }
     Ok(Exit::Done)
+}
+
+/// The containers that use a copy. An unused copy that is not the live one shows its phase instead.
+fn users_cell(volume: &VolumeView) -> String {
+    match &volume.stamp {
+        Some(stamp) if volume.live().is_none() && volume.used_by.is_empty() => {
+            format!("({})", stamp.phase.replace('_', " "))
+        }
+        _ => volume.used_by.join(", "),
+    }
 }
 
 async fn create(client: &Client, request: VolumeCreate) -> Result<Exit> {

@@ -144,7 +144,10 @@ pub(crate) async fn print_unused(client: &Client, containers: &[&str]) -> Result
         return Ok(());
     }
     let copies = Copies::find(client, None).await?;
-    for volume in mounted.into_iter().filter(|_| copies.clustered) {
+    if !copies.clustered {
+        return Ok(());
+    }
+    for volume in mounted {
         let is_other = |copy: &&Copy| copy.node != volume.node && copy.node != volume.moved_from;
         for copy in copies.of(&volume.name).filter(is_other) {
             let name = &volume.name;

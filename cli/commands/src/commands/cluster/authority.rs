@@ -19,7 +19,7 @@ use orch_console::settings::Settings;
 use orch_identity::{Authorities, Identity, phase};
 use serde::Serialize;
 
-/// Time for all reachable nodes to get new certificates. It takes a second or two; a node may be restarting.
+/// Time for all reachable nodes to get new certificates. The renewal takes a second or two; a node may be restarting.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(30);
 const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -36,31 +36,32 @@ pub(crate) async fn run(settings: &Settings, args: ClusterCa) -> Result<()> {
     let client = connect(settings)?;
     match args.command {
         Some(CaCommand::Rotate { force }) => rotate(&client, force).await,
-        None => {
-            let view = client.call(&routes::CLUSTER, [], &()).await?;
-            let ClusterView { authority, former_authority, excluded, .. } = &view;
-            if args.format == "json" {
-                return printer::json(&Authority { authority, former_authority, excluded });
-            }
-            if !view.open {
-                return Err(Failure::new(Exit::Failed, "this host is in no cluster")
-                    .hint("`orch cluster init` creates a cluster with a CA")
-                    .into());
-            }
-            printer::line(&format!("authority sha256:{authority}"));
-            if let Some(former) = former_authority {
-                printer::line(&format!(
-                    "former authority sha256:{}, trusted until it is replaced on",
-                    former.authority
-                ));
-                dependents(former).iter().for_each(|dependent| printer::line(&format!("  {dependent}")));
-            }
-            for hostname in excluded {
-                printer::line(&format!("node {hostname} must join again: {REJOIN}"));
-            }
-            Ok(())
+        None => show(&client, &args.format).await,
+    }
+}
+
+async fn show(client: &Client, format: &str) -> Result<()> {
+    let view = client.call(&routes::CLUSTER, [], &()).await?;
+    let ClusterView { authority, former_authority, excluded, .. } = &view;
+    if format == "json" {
+        return printer::json(&Authority { authority, former_authority, excluded });
+    }
+    if !view.open {
+        return Err(Failure::new(Exit::Failed, "this host is in no cluster")
+            .hint("`orch cluster init` creates a cluster with a CA")
+            .into());
+    }
+    printer::line(&format!("authority sha256:{authority}"));
+    if let Some(former) = former_authority {
+        printer::line(&format!("former authority sha256:{}, trusted until it is replaced on", former.authority));
+        for dependent in &dependents(former) {
+            printer::line(&format!("  {dependent}"));
         }
     }
+    for hostname in excluded {
+        printer::line(&format!("node {hostname} must join again: {REJOIN}"));
+    }
+    Ok(())
 }
 
 const REJOIN: &str = "`orch cluster leave --force` and `orch cluster join` there, `orch node rm` here";
@@ -84,12 +85,8 @@ async fn rotate(client: &Client, force: bool) -> Result<()> {
         // The manager that answers may fail meanwhile, or be behind the leader.
         let view = client.call(&routes::CLUSTER, [], &()).await;
         let view = view.ok().filter(|view| view.authority != before.authority || before.former_authority.is_some());
-        // With an empty list, the leader is about to drop the former CA.
-        let is_ready = |former: &FormerAuthority| {
-            let is_empty = former.nodes.is_empty() && former.clients.is_empty();
-            !is_empty && former.nodes.iter().all(|node| node.state == NodeState::Down)
-        };
-        let is_renewed = view.as_ref().is_some_and(|view| view.former_authority.as_ref().is_none_or(is_ready));
+        let is_renewed =
+            view.as_ref().is_some_and(|view| view.former_authority.as_ref().is_none_or(waits_only_for_absent));
         match view {
             Some(view) if is_renewed || Instant::now() > until => break (view, is_renewed),
             None if Instant::now() > until => {
@@ -110,9 +107,18 @@ async fn rotate(client: &Client, force: bool) -> Result<()> {
     };
     let waits = if is_renewed { "all reachable nodes have new certificates; " } else { "" };
     printer::message(&format!("{waits}the former CA stays trusted until it is replaced on"));
-    dependents(&former).iter().for_each(|dependent| printer::message(&format!("  {dependent}")));
+    for dependent in &dependents(&former) {
+        printer::message(&format!("  {dependent}"));
+    }
     printer::message("`orch cluster ca` shows this list; `orch cluster ca rotate --force` drops the former CA now");
     Ok(())
+}
+
+/// Whether only clients and nodes that are down still depend on the former CA.
+fn waits_only_for_absent(former: &FormerAuthority) -> bool {
+    // With an empty list, the leader is about to drop the former CA.
+    let is_empty = former.nodes.is_empty() && former.clients.is_empty();
+    !is_empty && former.nodes.iter().all(|node| node.state == NodeState::Down)
 }
 
 async fn drop_former(client: &Client, former: &FormerAuthority) -> Result<()> {

@@ -209,13 +209,9 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore, daemon: 
     let (content, backup) = decrypt(args, daemon)?;
     let client = connect(settings)?;
     let present = client.call(&routes::CLUSTER, [], &()).await?;
-    let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
-    let known = volumes.iter().filter(|volume| backup.volumes.contains_key(&volume.name));
-    // A folder is data if it has a live stamp, or if the backup knows of no data either.
-    let has_data = |name: &String| backup.is_of_cluster || backup.volumes[name].has_data;
-    let known = known.filter(|volume| volume.live().is_some() || !has_data(&volume.name));
-    let volumes: Vec<&str> = known.map(|volume| volume.name.as_str()).collect();
-    // They cannot be read without a quorum.
+    let volumes = volumes_with_data(&client, &backup).await?;
+    let volumes: Vec<&str> = volumes.iter().map(String::as_str).collect();
+    // The stacks cannot be read without a quorum.
     let stacks = tokio::time::timeout(STACKS_TIMEOUT, client.call(&routes::STACKS, [], &())).await;
     let stacks: Vec<String> = stacks.into_iter().flatten().flatten().map(|stack| stack.name).collect();
     for effect in super::forecast::effects(&backup, &present, &stacks, &volumes) {
@@ -233,11 +229,7 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore, daemon: 
         force: args.force,
         volumes: volumes.join(","),
     };
-    let content = Bytes::from(content);
-    let parts = (0..content.len()).step_by(UPLOAD_PART_BYTES);
-    let parts: Vec<_> =
-        parts.map(|from| Ok(content.slice(from..content.len().min(from + UPLOAD_PART_BYTES)))).collect();
-    let restored = client.upload(routes::RESTORE_BACKUP.with([], &query), futures_util::stream::iter(parts)).await?;
+    let restored = upload(&client, Bytes::from(content), &query).await?;
     let is_up = |view: &ClusterView| {
         view.id == restored.cluster && view.node == restored.node && (!view.open || view.leader == restored.node)
     };
@@ -250,6 +242,27 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore, daemon: 
     }
     report(&restored);
     Ok(())
+}
+
+async fn upload(client: &Client, content: Bytes, query: &RestoreQuery) -> Result<Restored> {
+    let parts = (0..content.len()).step_by(UPLOAD_PART_BYTES);
+    let parts: Vec<_> =
+        parts.map(|from| Ok(content.slice(from..content.len().min(from + UPLOAD_PART_BYTES)))).collect();
+    Ok(client.upload(routes::RESTORE_BACKUP.with([], query), futures_util::stream::iter(parts)).await?)
+}
+
+/// The volumes of a backup whose data this host has.
+async fn volumes_with_data(client: &Client, backup: &Summary) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for volume in client.call(&routes::NODE_VOLUMES, [], &()).await? {
+        let Some(recorded) = backup.volumes.get(&volume.name) else { continue };
+        // A folder is data if it has a live stamp, or if the backup knows of no data either.
+        let expects_data = backup.is_of_cluster || recorded.has_data;
+        if volume.live().is_some() || !expects_data {
+            names.push(volume.name);
+        }
+    }
+    Ok(names)
 }
 
 fn decrypt(args: &ClusterRestore, daemon: Daemon) -> Result<(Vec<u8>, Summary)> {

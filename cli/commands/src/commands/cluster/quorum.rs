@@ -50,7 +50,7 @@ pub(super) fn describe(quorum: &Quorum) -> (String, String) {
 /// `host3   6   1812   2026-08-01T12:00:00.000Z (2 minutes ago)`.
 fn row(name: String, position: &LogPosition) -> Vec<String> {
     let time = Some(position.changed_at).filter(|time| *time > 0);
-    let changed = time.map_or_else(|| "unknown".to_owned(), |_| format!("{} ({})", timestamp(time), ago(time)));
+    let changed = if time.is_some() { format!("{} ({})", timestamp(time), ago(time)) } else { "unknown".to_owned() };
     vec![name, position.term.to_string(), position.index.to_string(), changed]
 }
 
@@ -86,7 +86,8 @@ pub(super) async fn recover(settings: &Settings, args: ClusterRecover) -> Result
     if view.leader.is_empty() {
         printer::message(&comparison(&view));
     }
-    if let Some(objection) = view.objection.as_ref().filter(|_| !args.force || !view.leader.is_empty()) {
+    let is_overruled = args.force && view.leader.is_empty();
+    if !is_overruled && let Some(objection) = &view.objection {
         return Err(Failure::new(Exit::Failed, &objection.message).hint(&objection.hint).into());
     }
     let question = format!("Make {} the only voting manager? Other managers must not run elsewhere.", view.hostname);

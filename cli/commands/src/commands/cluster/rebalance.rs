@@ -38,7 +38,9 @@ pub(crate) async fn run(settings: &Settings, most: Option<usize>) -> Result<Exit
     let most = most.unwrap_or(planned.len());
     crate::commands::volume::anonymous::warn_of_moves(&client, &planned[..most.min(planned.len())]).await;
     if settings.dry_run {
-        planned.iter().take(most).for_each(|next| printer::line(&text(next)));
+        for next in planned.iter().take(most) {
+            printer::line(&text(next));
+        }
         return Ok(Exit::Done);
     }
     let mut moved = 0;

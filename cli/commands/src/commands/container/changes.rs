@@ -61,7 +61,9 @@ pub(super) async fn port(settings: &Settings, container: &str, wanted: Option<&s
         (format!("{}/{}", port.target, port.protocol), format!("{address}:{}", port.published))
     });
     let ports: Vec<_> = ports.filter(|(port, _)| wanted.as_ref().is_none_or(|wanted| wanted == port)).collect();
-    if let (Some(wanted), true) = (&wanted, ports.is_empty()) {
+    if ports.is_empty()
+        && let Some(wanted) = &wanted
+    {
         return Err(
             Failure::new(Exit::Failed, format!("container {} does not publish port {wanted}", view.name)).into()
         );

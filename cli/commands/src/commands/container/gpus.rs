@@ -40,15 +40,17 @@ pub(super) fn request(text: &str) -> Result<Value, Failure> {
 
 /// Splits at commas; fields that contain commas are in double quotes.
 fn fields(text: &str) -> Vec<String> {
-    let mut fields = vec![String::new()];
+    let mut fields = Vec::new();
+    let mut field = String::new();
     let mut is_quoted = false;
     for letter in text.chars() {
         match letter {
             '"' => is_quoted = !is_quoted,
-            ',' if !is_quoted => fields.push(String::new()),
-            _ => fields.iter_mut().next_back().into_iter().for_each(|field| field.push(letter)),
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            _ => field.push(letter),
         }
     }
+    fields.push(field);
     fields
 }
 

@@ -36,14 +36,7 @@ pub(super) async fn run(settings: &Settings, args: ContainerRun) -> Result<Exit>
 
 async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Exit> {
     // Docker's `run` keeps all other exit codes for the container.
-    let refused = |error: anyhow::Error| match error.downcast::<Failure>() {
-        Ok(failure) if start && settings.dialect.is_docker() => Failure { exit: Exit::Code(125), ..failure }.into(),
-        Err(other) if start && settings.dialect.is_docker() => {
-            Failure::new(Exit::Code(125), format!("{other:#}")).into()
-        }
-        Ok(failure) => failure.into(),
-        Err(other) => other,
-    };
+    let refused = |error| if start && settings.dialect.is_docker() { with_exit_125(error) } else { error };
     let mut spec = service(&args, &settings.typed_env_files).map_err(refused)?;
     // A released agent would run the container without the runtime.
     spec.check_runtime().map_err(|runtime| Failure::new(Exit::Code(125), runtime.to_string()))?;
@@ -88,10 +81,7 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
     }
     let begin = async || client.call(&routes::RUN_CONTAINER, [], &request).await;
     let connection = images.provide(settings, &client, begin).await.map_err(run_failure)?;
-    // With `-a`, only the named streams are attached.
-    let is_attached = |name: &str| args.attach.is_empty() || args.attach.iter().any(|it| it.eq_ignore_ascii_case(name));
-    let streams = [("stdout", Kind::Stdout), ("stderr", Kind::Stderr)].into_iter();
-    let hidden: Vec<Kind> = streams.filter(|(name, _)| !args.tty && !is_attached(name)).map(|(_, kind)| kind).collect();
+    let hidden = hidden_streams(&args);
     let options = SessionOptions {
         stdin: args.interactive,
         tty: args.tty,
@@ -99,8 +89,32 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         detach_keys: if args.rm { "" } else { &args.detach_keys },
         hidden: &hidden,
     };
-    let started = |made: &Created| id_file.map_or(Ok(()), |file| file.write(&made.id));
+    let started = |made: &Created| match id_file {
+        Some(file) => file.write(&made.id),
+        None => Ok(()),
+    };
     Ok(session::run_started(connection, &options, started).await.map_err(run_failure)?.exit())
+}
+
+fn with_exit_125(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<Failure>() {
+        Ok(failure) => Failure { exit: Exit::Code(125), ..failure }.into(),
+        Err(other) => Failure::new(Exit::Code(125), format!("{other:#}")).into(),
+    }
+}
+
+/// The streams that `-a` leaves out. A terminal has only one stream, which is always shown.
+fn hidden_streams(args: &ContainerRun) -> Vec<Kind> {
+    if args.tty || args.attach.is_empty() {
+        return Vec::new();
+    }
+    let mut hidden = Vec::new();
+    for (name, kind) in [("stdout", Kind::Stdout), ("stderr", Kind::Stderr)] {
+        if !args.attach.iter().any(|attached| attached.eq_ignore_ascii_case(name)) {
+            hidden.push(kind);
+        }
+    }
+    hidden
 }
 
 /// The file of `--cidfile`; removed again if no container was created.
@@ -300,6 +314,15 @@ fn structured_options(
     if let Some(gpus) = &args.gpus {
         put("gpus", json!([gpus::request(gpus)?]));
     }
+    let block = block_io(args)?;
+    if !block.is_empty() {
+        put("blkio_config", block.into());
+    }
+    Ok(())
+}
+
+/// The limits of block devices, as the keys of `blkio_config`.
+fn block_io(args: &ContainerRun) -> Result<serde_json::Map<String, Value>, Failure> {
     let mut block = serde_json::Map::from_iter(args.blkio_weight.map(|weight| ("weight".to_owned(), weight.into())));
     for (key, field, typed) in [
         ("weight_device", "weight", &args.blkio_weight_device),
@@ -308,22 +331,24 @@ fn structured_options(
         ("device_read_iops", "rate", &args.device_read_iops),
         ("device_write_iops", "rate", &args.device_write_iops),
     ] {
-        let limit = |text: &String| match text.split_once(':') {
-            Some((path, value)) => Ok(
-                json!({"path": path, field: value.parse::<u64>().map_or_else(|_| json!(value), |number| json!(number))}),
-            ),
-            None => {
-                Err(Failure::usage(format!("invalid limit of a device {text}")).hint("use for example /dev/sda:10mb"))
-            }
-        };
         if !typed.is_empty() {
-            block.insert(key.to_owned(), typed.iter().map(limit).collect::<Result<_, _>>()?);
+            let limits = typed.iter().map(|text| device_limit(field, text));
+            block.insert(key.to_owned(), limits.collect::<Result<_, _>>()?);
         }
     }
-    if !block.is_empty() {
-        put("blkio_config", block.into());
-    }
-    Ok(())
+    Ok(block)
+}
+
+/// Converts `PATH:VALUE`; `field` is the key of the value.
+fn device_limit(field: &str, text: &str) -> Result<Value, Failure> {
+    let Some((path, value)) = text.split_once(':') else {
+        return Err(Failure::usage(format!("invalid limit of a device {text}")).hint("use for example /dev/sda:10mb"));
+    };
+    let value = match value.parse::<u64>() {
+        Ok(number) => json!(number),
+        Err(_) => json!(value),
+    };
+    Ok(json!({"path": path, field: value}))
 }
 
 /// Labels of `--label-file`, whose lines are used literally as by Docker, followed by those of `--label`.
@@ -403,7 +428,7 @@ struct Mount {
 }
 
 impl Mount {
-    /// Its target, as the service has it.
+    /// The target in the normal form that the service has.
     fn target(&self) -> String {
         let written = Path::new(self.keys["target"].as_str().unwrap_or_default());
         written.components().collect::<PathBuf>().to_string_lossy().into_owned()
@@ -442,7 +467,7 @@ fn healthcheck(args: &ContainerRun) -> Result<Option<Healthcheck>, Failure> {
         start_period: duration("health-start-period", &args.health_start_period)?,
         start_interval: duration("health-start-interval", &args.health_start_interval)?,
     };
-    Ok((check != Healthcheck::default()).then_some(check))
+    if check == Healthcheck::default() { Ok(None) } else { Ok(Some(check)) }
 }
 
 fn namespace(option: &str, text: Option<&str>, default: NamespaceMode) -> Result<NamespaceMode, Failure> {
@@ -487,16 +512,16 @@ fn network(args: &ContainerRun, spec: &mut ServiceSpec) -> Result<(), Failure> {
             },
         }
     }
-    let address = args.ip.is_some() || args.ip6.is_some() || !args.link_local_ip.is_empty();
-    if (address && spec.networks.len() != 1) || (!args.network_alias.is_empty() && spec.networks.is_empty()) {
+    let has_address = args.ip.is_some() || args.ip6.is_some() || !args.link_local_ip.is_empty();
+    if (has_address && spec.networks.len() != 1) || (!args.network_alias.is_empty() && spec.networks.is_empty()) {
         return Err(Failure::usage(
             "--ip, --ip6 and --link-local-ip need exactly one network created by `orch network create`, --network-alias at least one",
         )
         .hint("`orch network create NAME --subnet 10.9.0.0/24`, then `--network NAME`"));
     }
-    let alone = args.network.len() > 1
+    let mixes_modes = args.network.len() > 1
         && (!matches!(spec.network_mode, NetworkMode::Stack) || spec.networks.len() < args.network.len());
-    if alone {
+    if mixes_modes {
         return Err(Failure::usage(
             "`bridge`, `none`, `host` and `container:NAME` cannot be combined with other networks",
         )

@@ -37,7 +37,7 @@ pub(super) fn texts(mut file: &File, dockerfile: &str) -> Result<Option<Texts>> 
         if path == plain(Path::new(dockerfile)) {
             texts.dockerfile = Some(read()?);
         } else if path == plain(Path::new(&own_ignore)) {
-            // It replaces the one of the context.
+            // The Dockerfile's own ignore file replaces that of the context.
             texts.ignore = Some((own_ignore.clone(), read()?));
         } else if path == ".dockerignore" && texts.ignore.is_none() {
             texts.ignore = Some((path, read()?));

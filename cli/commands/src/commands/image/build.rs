@@ -35,16 +35,7 @@ struct Opened {
 /// Runs the command.
 pub(super) async fn run(settings: &Settings, client: &Client, mut args: ImageBuild) -> Result<Exit> {
     let outputs = output::parse(&args.output)?;
-    // As in buildx, the names of an output are those that are pushed.
-    let pushed = if outputs.push && !args.push && !outputs.names.is_empty() {
-        outputs.names.clone()
-    } else {
-        [&args.tags[..], &outputs.names].concat()
-    };
-    let pushed = if outputs.push || args.push { pushed } else { Vec::new() };
-    if (outputs.push || args.push) && pushed.is_empty() {
-        return Err(Failure::usage("an image needs a name to be pushed").hint("give it one with -t").into());
-    }
+    let pushed = names_to_push(&args, &outputs)?;
     args.tags.extend(outputs.names);
     let mut opened = Opened::default();
     let mut request = request(&args, &mut opened)?;
@@ -93,6 +84,21 @@ pub(super) async fn run(settings: &Settings, client: &Client, mut args: ImageBui
         printer::line(id);
     }
     Ok(Exit::Done)
+}
+
+fn names_to_push(args: &ImageBuild, outputs: &output::Outputs) -> Result<Vec<String>, Failure> {
+    if !outputs.push && !args.push {
+        return Ok(Vec::new());
+    }
+    // As in buildx, the names of an output are those that are pushed.
+    if !args.push && !outputs.names.is_empty() {
+        return Ok(outputs.names.clone());
+    }
+    let names = [&args.tags[..], &outputs.names].concat();
+    if names.is_empty() {
+        return Err(Failure::usage("an image needs a name to be pushed").hint("give it one with -t"));
+    }
+    Ok(names)
 }
 
 fn request(args: &ImageBuild, opened: &mut Opened) -> Result<BuildRequest> {

@@ -13,9 +13,9 @@ use super::super::download::write_archive;
 /// Where the result goes beside the image store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Output {
-    /// Its files in a folder.
+    /// The image's files in a folder.
     Folder(PathBuf),
-    /// Its files as a tar; without a path on standard output.
+    /// The image's files as a tar; without a path on standard output.
     Tar(Option<PathBuf>),
     /// The image as an archive.
     Image(Option<PathBuf>),
@@ -33,11 +33,13 @@ pub(super) struct Outputs {
 /// Parses the options. An image that is only to be in the image store gives none.
 pub(super) fn parse(texts: &[String]) -> Result<Outputs, Failure> {
     let mut outputs = Outputs::default();
-    texts.iter().try_for_each(|text| one(text, &mut outputs))?;
+    for text in texts {
+        parse_one(text, &mut outputs)?;
+    }
     Ok(outputs)
 }
 
-fn one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
+fn parse_one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
     if !text.contains('=') {
         outputs.files.push(if text == "-" { Output::Tar(None) } else { Output::Folder(text.into()) });
         return Ok(());
@@ -64,7 +66,7 @@ fn one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
     }
     let target = target.filter(|path| path.as_os_str() != "-");
     outputs.push |= kind == "registry";
-    outputs.files.extend(match (kind.as_str(), target) {
+    let file = match (kind.as_str(), target) {
         ("local", Some(folder)) => Some(Output::Folder(folder)),
         ("local", None) => return Err(invalid("`dest=FOLDER` is missing")),
         ("tar", target) => Some(Output::Tar(target)),
@@ -76,7 +78,8 @@ fn one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
             return Err(invalid(&format!("unknown type {kind:?}"))
                 .hint("known are local, tar, oci, docker, image and registry"));
         }
-    });
+    };
+    outputs.files.extend(file);
     Ok(())
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn run(settings: &Settings, client: &Client, command: TrustComm
                 .await?;
         }
         TrustCommand::Rm { pattern, signer } => {
-            _ = client.call(&routes::REMOVE_TRUST_RULES, [], &TrustQuery { pattern, signer }).await?
+            client.call(&routes::REMOVE_TRUST_RULES, [], &TrustQuery { pattern, signer }).await?;
         }
         TrustCommand::Ls(list) => {
             let format = Format::parse(&list.format)?;
@@ -44,8 +44,8 @@ pub(super) async fn run(settings: &Settings, client: &Client, command: TrustComm
                 let TrustEntry { pattern, key, identity, issuer, .. } = rule.clone();
                 vec![pattern, key.or(identity).unwrap_or_default(), issuer.unwrap_or_default()]
             };
-            printer::listing(&format, settings.quiet, &rules, &["PATTERN", "SIGNER", "ISSUER"], cells, |it| {
-                it.pattern.clone()
+            printer::listing(&format, settings.quiet, &rules, &["PATTERN", "SIGNER", "ISSUER"], cells, |rule| {
+                rule.pattern.clone()
             })?;
         }
     }

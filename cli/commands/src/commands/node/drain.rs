@@ -103,8 +103,11 @@ async fn wait_until_drained(client: &Client, name: &str, timeout: Option<Duratio
             next_look += QUIET_TIME;
             // The drain goes on without its explanation.
             let lines = waits(client, &node).await.unwrap_or_default();
-            let news = lines.into_iter().filter(|line| said.insert(line.clone()));
-            news.for_each(|line| printer::message(&line));
+            for line in lines {
+                if said.insert(line.clone()) {
+                    printer::message(&line);
+                }
+            }
         }
         tokio::time::sleep(NODE_POLL_INTERVAL).await;
     }
@@ -113,19 +116,20 @@ async fn wait_until_drained(client: &Client, name: &str, timeout: Option<Duratio
 /// A line for each task that is still on a node.
 async fn waits(client: &Client, node: &NodeView) -> Result<Vec<String>> {
     let tasks = client.call(&routes::TASKS, [], &TaskQuery::default()).await?;
-    let line = |task: &TaskView| {
-        let waits: Vec<&str> = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect();
-        let is_successor =
-            |it: &&TaskView| (&it.stack, &it.service, it.slot) == (&task.stack, &task.service, task.slot);
-        let blocked = tasks.iter().filter(is_successor).find(|it| it.id != task.id && !it.blocked.is_empty());
-        let name = &task.container_name;
-        match blocked {
-            Some(next) => {
-                format!("{name} stays for up to 10 minutes, because its replacement cannot start: {}", next.blocked)
-            }
-            None if waits.is_empty() => format!("{name} is still on {}", node.hostname),
-            None => format!("{name} is waiting for {}", waits.join(" and ")),
+    Ok(tasks.iter().filter(|task| task.node == node.id).map(|task| why_it_stays(task, node, &tasks)).collect())
+}
+
+fn why_it_stays(task: &TaskView, node: &NodeView, tasks: &[TaskView]) -> String {
+    let waits: Vec<&str> = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect();
+    let is_successor =
+        |other: &&TaskView| (&other.stack, &other.service, other.slot) == (&task.stack, &task.service, task.slot);
+    let blocked = tasks.iter().filter(is_successor).find(|other| other.id != task.id && !other.blocked.is_empty());
+    let name = &task.container_name;
+    match blocked {
+        Some(next) => {
+            format!("{name} stays for up to 10 minutes, because its replacement cannot start: {}", next.blocked)
         }
-    };
-    Ok(tasks.iter().filter(|task| task.node == node.id).map(line).collect())
+        None if waits.is_empty() => format!("{name} is still on {}", node.hostname),
+        None => format!("{name} is waiting for {}", waits.join(" and ")),
+    }
 }

@@ -3,6 +3,7 @@
 //! Every host joins as a worker, and becomes a manager only when a manager has reached it. So a closed port never costs the quorum.
 
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -22,7 +23,7 @@ use orch_console::ssh::Ssh;
 use orch_spec::role::Role;
 use tokio::time::Instant;
 
-use super::executable::Executables;
+use super::executable::{Executable, Executables, check_versions};
 use super::network::{FIREWALL_HINT, broken_tunnels, check_reach, port_of, reaches};
 use super::server::{Purpose, Server, report};
 use crate::commands::cluster::wait_for_membership;
@@ -36,12 +37,12 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The cluster that hosts are added to.
 struct Cluster {
-    /// The name of its context, if it has one.
+    /// The name of the cluster's context, if there is one.
     context: Option<String>,
     /// A manager; `None` until the first host has made the cluster.
     manager: Option<Client>,
     id: String,
-    /// The number of its managers.
+    /// The number of managers.
     managers: usize,
     /// The managers among the hosts of this command.
     added_managers: Vec<(String, Client)>,
@@ -62,7 +63,10 @@ pub(in super::super) async fn run(settings: &Settings, args: &NodeAdd) -> Result
         }
     }
     let has_closed_ports = !settings.dry_run && cluster.report_closed_ports().await?;
-    if let Some(name) = cluster.context.as_ref().filter(|_| cluster.manager.is_some() && !settings.dry_run) {
+    if !settings.dry_run
+        && cluster.manager.is_some()
+        && let Some(name) = &cluster.context
+    {
         cluster.make_current(settings, name).await?;
     }
     match failed {
@@ -78,6 +82,21 @@ pub(in super::super) async fn run(settings: &Settings, args: &NodeAdd) -> Result
 
 fn say(server: &Server, text: &str) {
     printer::message(&format!("{}: {text}", server.ssh.host()));
+}
+
+/// The executable that a host needs; `None` if the host keeps the one that it has.
+async fn executable_to_install(server: &Server, executables: &mut Executables) -> Result<Option<Rc<Executable>>> {
+    if server.has("cluster") && server.has("sum") {
+        return Ok(None);
+    }
+    let executable = executables.get(server.machine()).await?;
+    if executable.sum == server.fact("sum") {
+        return Ok(None);
+    }
+    if server.has("version") {
+        check_versions(server.fact("version"), &executable.version, false)?;
+    }
+    Ok(Some(executable))
 }
 
 impl Cluster {
@@ -121,7 +140,7 @@ impl Cluster {
         if view.open {
             // A host that replaces a lost manager becomes one.
             let nodes = client.call(&routes::NODES, [], &()).await?;
-            let managers = nodes.iter().filter(|it| it.role == "manager" && it.state.as_str() != "down").count();
+            let managers = nodes.iter().filter(|node| node.role == "manager" && node.state.as_str() != "down").count();
             return Self { manager: Some(client), id: view.id, managers, ..new(settings.context) }.checked(args);
         }
         let own = settings.host.as_deref().and_then(Ssh::from_url).map(|ssh| ssh.to_string());
@@ -134,7 +153,7 @@ impl Cluster {
         new(settings.context).checked(args)
     }
 
-    /// Refuses options that do not fit it.
+    /// Refuses options that do not fit the cluster.
     fn checked(self, args: &NodeAdd) -> Result<Self> {
         if self.manager.is_none() && args.role == Some(RoleArg::Worker) {
             return Err(Failure::usage("a new cluster needs a manager")
@@ -154,12 +173,7 @@ impl Cluster {
         let server = Server::open(host).await?;
         server.check_cluster(&self.id)?;
         let is_member = server.has("cluster");
-        let executable =
-            if is_member && server.has("sum") { None } else { Some(executables.get(server.machine()).await?) };
-        let executable = executable.filter(|it| it.sum != server.fact("sum"));
-        if let Some(new) = executable.as_ref().filter(|_| server.has("version")) {
-            super::executable::check_versions(server.fact("version"), &new.version, false)?;
-        }
+        let executable = executable_to_install(&server, executables).await?;
         if self.managers > 0 && !is_member && server.has("stack") {
             let text = format!("it runs the stack {}, which the cluster would not know about", server.fact("stack"));
             return Err(Failure::new(Exit::Failed, text).hint("take its stacks down first; their volumes stay").into());
@@ -170,23 +184,11 @@ impl Cluster {
         }
         let is_manager = args.role.map_or(self.managers < DEFAULT_MANAGERS, |role| role == RoleArg::Manager);
         if settings.dry_run {
-            self.describe(&server, executable.as_ref().map(|it| it.version.as_str()), is_manager);
+            self.describe(&server, executable.as_ref().map(|new| new.version.as_str()), is_manager);
             return Ok(());
         }
         if !is_set_up {
-            say(
-                &server,
-                &executable
-                    .as_ref()
-                    .map_or("starting its agent".to_owned(), |it| format!("installing orch {}", it.version)),
-            );
-            server.install(Purpose::Add, &self.id, executable.as_deref()).await?;
-            if server.fact("rights") != "root" {
-                say(
-                    &server,
-                    &format!("user {} is in the group orch, which is as powerful as root", server.fact("user")),
-                );
-            }
+            self.set_up(&server, executable.as_deref()).await?;
         }
         if !server.has("systemd") {
             printer::message(&format!(
@@ -218,7 +220,22 @@ impl Cluster {
         }
         say(&server, &format!("{} at {}", view.role, view.address));
         self.added_nodes.push(view.node.clone());
-        self.added_managers.extend((view.role == "manager").then(|| (host.host().to_owned(), client)));
+        if view.role == "manager" {
+            self.added_managers.push((host.host().to_owned(), client));
+        }
+        Ok(())
+    }
+
+    /// Installs the executable, if there is one, and starts the agent.
+    async fn set_up(&self, server: &Server, executable: Option<&Executable>) -> Result<()> {
+        match executable {
+            Some(new) => say(server, &format!("installing orch {}", new.version)),
+            None => say(server, "starting its agent"),
+        }
+        server.install(Purpose::Add, &self.id, executable).await?;
+        if server.fact("rights") != "root" {
+            say(server, &format!("user {} is in the group orch, which is as powerful as root", server.fact("user")));
+        }
         Ok(())
     }
 
@@ -228,15 +245,20 @@ impl Cluster {
             version.map(|version| format!("install orch {version} as {}, ", server.fact("path"))).unwrap_or_default();
         let host = server.ssh.host();
         let role = if is_manager { "manager" } else { "worker" };
-        printer::line(&match self.managers {
-            _ if server.has("cluster") && is_manager => {
-                format!("{host}: is a node already; a worker becomes a manager")
-            }
-            _ if server.has("cluster") => format!("{host}: is a node already"),
-            0 => format!("{host}: {install}make a new cluster"),
-            _ => format!("{host}: {install}join as {role}"),
-        });
-        self.managers += usize::from(is_manager && !server.has("cluster"));
+        let is_member = server.has("cluster");
+        let step = if is_member && is_manager {
+            "is a node already; a worker becomes a manager".to_owned()
+        } else if is_member {
+            "is a node already".to_owned()
+        } else if self.managers == 0 {
+            format!("{install}make a new cluster")
+        } else {
+            format!("{install}join as {role}")
+        };
+        printer::line(&format!("{host}: {step}"));
+        if is_manager && !is_member {
+            self.managers += 1;
+        }
     }
 
     async fn init(
@@ -277,10 +299,9 @@ impl Cluster {
     fn remember(&self, server: &Server, node: &str) -> Result<(), Failure> {
         let Some(name) = &self.context else { return Ok(()) };
         Contexts::change(|all| {
-            all.contexts
-                .get_mut(name)
-                .into_iter()
-                .for_each(|it| drop(it.nodes.insert(node.to_owned(), server.ssh.to_string())));
+            if let Some(context) = all.contexts.get_mut(name) {
+                context.nodes.insert(node.to_owned(), server.ssh.to_string());
+            }
         })
     }
 
@@ -289,12 +310,10 @@ impl Cluster {
         let view = manager.call(&routes::CLUSTER, [], &()).await?;
         Contexts::change(|all| {
             if let Some(context) = all.contexts.get_mut(name) {
-                let url = context
-                    .nodes
-                    .get(&view.node)
-                    .filter(|_| context.host.starts_with("ssh://"))
-                    .unwrap_or(&context.host)
-                    .clone();
+                let url = match context.nodes.get(&view.node) {
+                    Some(url) if context.host.starts_with("ssh://") => url.clone(),
+                    _ => context.host.clone(),
+                };
                 *context = Context { cluster: view.id.clone(), ..context.clone() }.with_managers(&view, &url);
             }
             // A context that was chosen for this command alone does not become the current one.
@@ -315,29 +334,27 @@ impl Cluster {
         let Some(manager) = &self.manager else { return Ok(false) };
         let view = manager.call(&routes::CLUSTER, [], &()).await?;
         let nodes = manager.call(&routes::NODES, [], &()).await?;
-        let is_replaced = |old: &&NodeView| nodes.iter().any(|it| it.hostname == old.hostname && it.id != old.id);
-        for old in nodes.iter().filter(|it| it.state.as_str() == "down").filter(is_replaced) {
+        let is_replaced = |old: &&NodeView| nodes.iter().any(|node| node.hostname == old.hostname && node.id != old.id);
+        for old in nodes.iter().filter(|node| node.state.as_str() == "down").filter(is_replaced) {
             printer::message(&format!(
                 "note: a former {} is still listed; `orch node rm {}` removes it",
                 old.hostname, old.id
             ));
         }
+        let is_ready = |id: &str| nodes.iter().any(|node| node.id == id && node.state.as_str() == "ready");
         let mut closed = Vec::new();
         // The first manager has reached each host already.
         for (name, client) in self.added_managers.iter().skip(1) {
-            for other in view
-                .members
-                .iter()
-                .filter(|it| nodes.iter().any(|node| node.id == it.node && node.state.as_str() == "ready"))
-            {
+            for other in view.members.iter().filter(|member| is_ready(&member.node)) {
                 if !reaches(client, &other.node).await {
                     closed.push(format!("{name} cannot reach TCP port {}", port_of(&other.address)));
                 }
             }
         }
         // The managers stand for the former nodes, which may be hundreds.
-        let is_probed =
-            |it: &&NodeView| self.added_nodes.contains(&it.id) || it.role == "manager" && it.state.as_str() == "ready";
+        let is_probed = |node: &&NodeView| {
+            self.added_nodes.contains(&node.id) || node.role == "manager" && node.state.as_str() == "ready"
+        };
         let probed = Vec::from_iter(nodes.iter().filter(is_probed));
         if probed.len() > 1 && !self.added_nodes.is_empty() {
             printer::message("checking the network between the hosts");
@@ -370,7 +387,7 @@ async fn join(manager: &Client, client: &Client) -> Result<ClusterView> {
 /// Refuses a manager at the address of a lost one: a host that was installed again.
 async fn check_address(manager: &Client, node: &ClusterView) -> Result<()> {
     let members = manager.call(&routes::CLUSTER, [], &()).await?.members;
-    let Some(former) = members.iter().find(|it| it.address == node.address && it.node != node.node) else {
+    let Some(former) = members.iter().find(|member| member.address == node.address && member.node != node.node) else {
         return Ok(());
     };
     Err(Failure::new(Exit::Failed, "it has joined as a worker, because a former node with its address is still listed")
@@ -380,13 +397,8 @@ async fn check_address(manager: &Client, node: &ClusterView) -> Result<()> {
 
 /// Makes a worker a manager.
 async fn promote(manager: &Client, client: &Client, node: &str) -> Result<ClusterView> {
-    manager
-        .call(
-            &routes::UPDATE_NODE,
-            [node],
-            &NodeUpdate { role: Some(Role::Manager.to_string()), ..NodeUpdate::default() },
-        )
-        .await?;
+    let update = NodeUpdate { role: Some(Role::Manager.to_string()), ..NodeUpdate::default() };
+    manager.call(&routes::UPDATE_NODE, [node], &update).await?;
     restarted(client, |view| view.role == "manager" && !view.leader.is_empty() && !view.members.is_empty()).await
 }
 

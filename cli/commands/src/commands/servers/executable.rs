@@ -43,7 +43,7 @@ impl Executables {
         Ok(Self { release, read: BTreeMap::new() })
     }
 
-    /// The one for a machine, as `uname -m` names it.
+    /// The executable for a machine, as `uname -m` names it.
     ///
     /// # Errors
     /// When there is none, or its checksum is wrong.
@@ -62,10 +62,10 @@ impl Executables {
         let release =
             self.release.as_ref().map(|(place, sums)| (place, Vec::from_iter(sums.lines().filter_map(Archive::parse))));
         // All hosts get one version.
-        let is_own_version = release.iter().flat_map(|(_, all)| all).all(|it| it.version == OWN_VERSION);
+        let is_own_version = release.iter().flat_map(|(_, all)| all).all(|archive| archive.version == OWN_VERSION);
         let listed = release
             .iter()
-            .find_map(|(place, all)| Some((*place, all.iter().find(|it| it.architecture == architecture)?)));
+            .find_map(|(place, all)| Some((*place, all.iter().find(|archive| archive.architecture == architecture)?)));
         let (version, content) = match (listed, &release) {
             (Some((place, archive)), _) => (archive.version, archive.executable(&fetch(place, archive.name).await?)?),
             (None, Some((place, all))) if all.is_empty() || architecture != own || !is_own_version => {
@@ -113,10 +113,13 @@ impl<'s> Archive<'s> {
         let (sum, name) = line.trim_end().split_once(' ')?;
         let name = name.trim_start_matches([' ', '*']);
         let (version, architecture) = name.strip_prefix("orch-")?.strip_suffix(".tar.gz")?.split_once("-linux-")?;
-        (!name.contains('/')).then_some(Self { sum, name, version, architecture })
+        if name.contains('/') {
+            return None;
+        }
+        Some(Self { sum, name, version, architecture })
     }
 
-    /// The executable in its bytes.
+    /// Checks the bytes of the archive, and unpacks the executable.
     fn executable(&self, bytes: &[u8]) -> Result<Vec<u8>> {
         ensure!(
             Digest::of(bytes).hex() == self.sum,
@@ -173,7 +176,7 @@ async fn fetch(place: &str, name: &str) -> Result<Vec<u8>> {
 /// Refuses to go back, and in a cluster to skip a version: only neighbours can run together.
 pub(super) fn check_versions(present: &str, new: &str, is_cluster: bool) -> Result<(), Failure> {
     let numbers = |version: &str| -> [u64; 3] {
-        let mut parts = version.split(|it: char| !it.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
+        let mut parts = version.split(|letter: char| !letter.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
         [(); 3].map(|()| parts.next().unwrap_or(0))
     };
     let from = numbers(present);

@@ -60,7 +60,7 @@ pub(super) async fn broken_tunnels(manager: &Client, nodes: &[&NodeView]) -> Vec
         for (from, to) in std::mem::take(&mut open) {
             let why = match manager.send(routes::PROBE_TUNNEL.with([&to.id], &()).on_node(&from.id)).await {
                 Ok(None) => continue,
-                Err(ClientError::Refused(it)) if it.reason == Some(Reason::UnknownRoute) => continue,
+                Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::UnknownRoute) => continue,
                 Ok(Some(why)) if waited >= TUNNEL_SETUP_TIME => why,
                 Err(error) if waited >= TUNNEL_TIMEOUT => error.to_string(),
                 _ => {

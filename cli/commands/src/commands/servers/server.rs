@@ -56,8 +56,10 @@ impl Server {
         let (code, output) = run(&ssh, &["sh"], format!("{{\n{COMMON}{DESCRIBE}}} </dev/null\n").as_bytes()).await?;
         let facts = output.lines().filter_map(|line| line.strip_prefix("orch-")?.split_once('='));
         let facts: BTreeMap<String, String> = facts.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        if code == SSH_ERROR {
+            return Err(unreachable().into());
+        }
         match facts.get("machine") {
-            _ if code == SSH_ERROR => Err(unreachable().into()),
             Some(machine) if machine.starts_with("Linux ") => Ok(Self { ssh, facts, _login: login }),
             Some(machine) => Err(Failure::new(Exit::Failed, format!("it runs {machine}, and orch needs Linux")).into()),
             // Cloud images answer so for root, and name the right user.
@@ -74,7 +76,7 @@ impl Server {
         !self.fact(fact).is_empty()
     }
 
-    /// Its architecture, as `uname -m` names it.
+    /// The host's architecture, as `uname -m` names it.
     pub(super) fn machine(&self) -> &str {
         self.fact("machine").trim_start_matches("Linux ")
     }
@@ -112,7 +114,7 @@ impl Server {
         }
     }
 
-    /// A client of its agent.
+    /// A client of the host's agent.
     pub(super) fn client(&self) -> Client {
         Client::new(Endpoint::Other(Remote::by_ssh(self.ssh.with_new_login())))
     }
@@ -128,7 +130,7 @@ impl Server {
         let files = texts
             .into_iter()
             .map(|(name, text)| (name, text.as_bytes()))
-            .chain(executable.map(|it| ("orch", &*it.content)));
+            .chain(executable.map(|new| ("orch", &*new.content)));
         let unpack =
             format!("umask 077 && rm -rf {UPLOAD_FOLDER} && mkdir {UPLOAD_FOLDER} && tar -xmof - -C {UPLOAD_FOLDER}");
         if run(&self.ssh, &["sh", "-c", &unpack], &archive(files)?).await?.0 != 0 {
@@ -139,7 +141,7 @@ impl Server {
         let sudo = if is_root { "" } else { "sudo" };
         let call = format!("{sudo} sh {UPLOAD_FOLDER}/install.sh \"$@\"; code=$?; rm -rf {UPLOAD_FOLDER}; exit $code");
         let mode = if purpose == Purpose::Add { "add" } else { "upgrade" };
-        let sum = executable.map_or("", |it| &it.sum);
+        let sum = executable.map_or("", |new| &new.sum);
         let user = if is_root { "root" } else { self.fact("user") };
         let (mut command, _session) =
             self.ssh.session(&["sh", "-c", &call, "orch", mode, cluster, self.fact("path"), sum, user], asks);
@@ -185,7 +187,7 @@ async fn run(ssh: &Ssh, words: &[&str], input: &[u8]) -> Result<(i32, String)> {
     let (mut command, _session) = ssh.session(words, false);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let stdin = child.stdin.take();
-    // A command that does not read it all has failed, which its exit code says.
+    // A command that does not read all its input has failed, which its exit code says.
     let write = async move { stdin?.write_all(input).await.ok() };
     let output = tokio::join!(write, child.wait_with_output()).1?;
     Ok((output.status.code().unwrap_or(SSH_ERROR), String::from_utf8_lossy(&output.stdout).into_owned()))

@@ -98,7 +98,7 @@ fn context(settings: &Settings, args: &ClusterUpgrade, view: &ClusterView, nodes
     let mut context =
         stored.unwrap_or_else(|| Context { host: settings.host.clone().unwrap_or_default(), ..Context::default() });
     if Ssh::from_url(&context.host).is_none() {
-        // Only its user counts.
+        // Only the user of this URL counts.
         "ssh://root@localhost".clone_into(&mut context.host);
     } else if context.nodes.is_empty() {
         context.nodes.insert(view.node.clone(), context.host.clone());
@@ -124,7 +124,7 @@ async fn check(
 ) -> Result<Option<(Server, Rc<Executable>)>> {
     anyhow::ensure!(node.state.as_str() != "down", "the node is down");
     let alone = PeerView { node: node.id.clone(), ..PeerView::default() };
-    let ssh = context.ssh_to(view.members.iter().find(|it| it.node == node.id).unwrap_or(&alone));
+    let ssh = context.ssh_to(view.members.iter().find(|member| member.node == node.id).unwrap_or(&alone));
     let server = Server::open(&ssh.ok_or_else(|| anyhow::anyhow!("its address for ssh is unknown"))?).await?;
     server.check_cluster(&view.id)?;
     anyhow::ensure!(!server.has("node") || server.fact("node") == node.id, "{} is another host", server.ssh);
@@ -140,7 +140,8 @@ async fn check(
 
 async fn upgrade(client: &Client, cluster: &str, Outdated { node, server, executable }: &Outdated) -> Result<()> {
     let before = ready_replicas(client).await?;
-    server.install(Purpose::Upgrade, cluster, Some(&**executable).filter(|it| it.sum != server.fact("sum"))).await?;
+    let new = if executable.sum == server.fact("sum") { None } else { Some(&**executable) };
+    server.install(Purpose::Upgrade, cluster, new).await?;
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while let Some(why) =
         lacking(client, node, &executable.version, &before).await.unwrap_or_else(|error| Some(format!("{error:#}")))
@@ -158,7 +159,11 @@ async fn upgrade(client: &Client, cluster: &str, Outdated { node, server, execut
 /// The ready replicas of the services that keep running, by ID.
 async fn ready_replicas(client: &Client) -> Result<BTreeMap<String, u32>> {
     let services = client.call(&routes::SERVICES, [], &ServiceQuery::default()).await?;
-    Ok(services.into_iter().filter(|it| it.job.is_none()).map(|it| (it.id, it.ready)).collect())
+    Ok(services
+        .into_iter()
+        .filter(|service| service.job.is_none())
+        .map(|service| (service.id, service.ready))
+        .collect())
 }
 
 /// What the cluster lacks after the upgrade of a node; `None` if it is as well as before.
@@ -169,7 +174,10 @@ async fn lacking(
     before: &BTreeMap<String, u32>,
 ) -> Result<Option<String>> {
     let view = client.call(&routes::CLUSTER, [], &()).await?;
-    if view.open && (view.leader.is_empty() || view.quorum.iter().flat_map(|it| &it.managers).any(|it| it.silent)) {
+    if view.open
+        && (view.leader.is_empty()
+            || view.quorum.iter().flat_map(|quorum| &quorum.managers).any(|manager| manager.silent))
+    {
         return Ok(Some("not all managers answer".to_owned()));
     }
     let now = client.call(&routes::NODE, [&node.id], &()).await?;
@@ -180,9 +188,14 @@ async fn lacking(
     let problems = orch_stack::commands::status::problems(client).await;
     // A service that crashes anyway is ready only now and then, and a one-shot may have completed meanwhile.
     let is_steady = |stack: &str, name: &String| {
-        !problems.iter().any(|it| it.stack == stack && it.kind == "crash-loop" && it.object == *name)
+        !problems
+            .iter()
+            .any(|problem| problem.stack == stack && problem.kind == "crash-loop" && problem.object == *name)
     };
-    let mut steady = services.iter().filter(|it| !it.one_shot && is_steady(&it.stack, &it.name));
-    let short = steady.find(|it| before.get(&it.id).is_some_and(|ready| it.ready < it.desired.min(*ready)));
-    Ok(short.map(|it| format!("service {} has only {} of {} replicas ready", it.id, it.ready, it.desired)))
+    let mut steady = services.iter().filter(|service| !service.one_shot && is_steady(&service.stack, &service.name));
+    let short =
+        steady.find(|service| before.get(&service.id).is_some_and(|ready| service.ready < service.desired.min(*ready)));
+    Ok(short.map(|service| {
+        format!("service {} has only {} of {} replicas ready", service.id, service.ready, service.desired)
+    }))
 }

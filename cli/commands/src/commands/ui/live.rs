@@ -27,7 +27,7 @@ struct Live {
     logs: Collector,
 }
 
-/// Opens the stream, without logs if `service` is empty. It ends when the agent is lost or the stack is removed.
+/// Opens the stream, without logs if `service` is empty. The stream ends when the agent is lost or the stack is removed.
 pub(super) async fn open(client: &Client, stack: &str, service: String) -> Result<Response, ClientError> {
     let query = ClusterEventQuery { follow: true, ..ClusterEventQuery::default() };
     let events = client.call(&routes::EVENTS, [], &query).await?;
@@ -69,7 +69,9 @@ impl Live {
         };
         let query =
             LogQuery { follow: true, tail: Some(TAIL_LINES), until_end: FollowEnd::Removal, ..LogQuery::default() };
-        for task in tasks.iter().filter(|t| self.services.contains(&t.service) && !t.status.container.is_empty()) {
+        for task in
+            tasks.iter().filter(|task| self.services.contains(&task.service) && !task.status.container.is_empty())
+        {
             self.logs.add_query(&task.service, task.slot, &task.status.container, &query);
         }
     }

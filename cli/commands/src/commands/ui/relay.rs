@@ -50,7 +50,10 @@ impl Relay {
             let (head, body) = self.send(&Request::get(call.into_raw().uri).body(Bytes::new())?).await?.into_parts();
             let bytes = to_bytes(body, usize::MAX).await?;
             anyhow::ensure!(head.status != StatusCode::SERVICE_UNAVAILABLE, "unavailable");
-            Ok(head.status.is_success().then(|| serde_json::from_slice(&bytes)).transpose()?)
+            if !head.status.is_success() {
+                return Ok(None);
+            }
+            Ok(Some(serde_json::from_slice(&bytes)?))
         };
         tokio::time::timeout(READ_TIMEOUT, reading).await?
     }
@@ -69,7 +72,9 @@ impl Relay {
     ) -> Result<Response, axum::BoxError> {
         let method = given.method();
         let mut request = Request::builder().method(method).uri(given.uri()).header(HOST, "orch");
-        if let Some(name) = given.headers().get(REQUEST_HEADER).filter(|_| method != Method::GET) {
+        if method != Method::GET
+            && let Some(name) = given.headers().get(REQUEST_HEADER)
+        {
             request = request.header(REQUEST_HEADER, name);
         }
         let request = request.header(CONTENT_TYPE, "application/json").body(Body::from(given.body().clone()))?;

@@ -33,7 +33,7 @@ pub(super) struct Round {
 
 #[derive(Clone, Serialize)]
 struct Sample {
-    /// The id of its service, whose chart outlives the task.
+    /// The ID of the task's service, whose chart outlives the task.
     service: String,
     node: String,
     /// Percent of one CPU; `None` in the first round after a start.

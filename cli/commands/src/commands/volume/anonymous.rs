@@ -33,8 +33,10 @@ pub(crate) async fn warn(client: &Client, node: &str, containers: &BTreeSet<Stri
         return printer::message("warning: the present node does not answer; anonymous volumes stay there");
     };
     for volume in volumes.iter().filter(|volume| volume.anonymous) {
-        let coming =
-            volume.held_by.iter().filter_map(|it| if let Holder::NewContainer(name) = it { Some(name) } else { None });
+        let coming = volume.held_by.iter().filter_map(|holder| match holder {
+            Holder::NewContainer(name) => Some(name),
+            _ => None,
+        });
         if let Some(user) = volume.used_by.iter().chain(coming).find(|user| containers.contains(*user)) {
             let name = &volume.name;
             printer::message(&format!(

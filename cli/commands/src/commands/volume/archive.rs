@@ -29,7 +29,10 @@ async fn record(client: &Client, name: &str) -> Result<Option<ControlVolume>, Cl
 fn check_own_files(record: Option<&ControlVolume>) -> Result<(), Failure> {
     let Some(ControlVolume { name, driver_opts, .. }) = record else { return Ok(()) };
     let is_bind = driver_opts.get("o").is_some_and(|o| o.split(',').any(|word| matches!(word, "bind" | "rbind")));
-    let Some(folder) = driver_opts.get("device").filter(|_| is_bind) else { return Ok(()) };
+    if !is_bind {
+        return Ok(());
+    }
+    let Some(folder) = driver_opts.get("device") else { return Ok(()) };
     let message = format!("volume {name} is the folder {folder} of its host");
     Err(Failure::new(Exit::Failed, message).hint("use `tar` there, or `orch cp` with a container that mounts it"))
 }

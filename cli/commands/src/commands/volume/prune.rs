@@ -67,17 +67,19 @@ pub(crate) async fn everywhere(client: &Client, request: &PruneRequest) -> Resul
         join_all(nodes.iter().map(|node| client.send(routes::PRUNE.with([], request).on_node(&node.id)))).await;
     if request.all_volumes {
         let answered =
-            nodes.iter().zip(&mut answers).filter_map(|(node, it)| Some((node.id.as_str(), it.as_mut().ok()?)));
+            nodes.iter().zip(&mut answers).filter_map(|(node, answer)| Some((node.id.as_str(), answer.as_mut().ok()?)));
         prune_records(client, &mut answered.collect()).await?;
     }
     for (node, answer) in nodes.iter().zip(&answers) {
         printer::line(&match answer {
-            Ok(it) => format!("{}: {} removed, {} reclaimed", node.hostname, it.removed.len(), size(it.reclaimed)),
+            Ok(pruned) => {
+                format!("{}: {} removed, {} reclaimed", node.hostname, pruned.removed.len(), size(pruned.reclaimed))
+            }
             Err(why) => format!("{}: not cleaned: {why}", node.hostname),
         });
     }
-    let sum = answers.iter().flatten().map(|it| it.reclaimed).sum();
-    let failed = answers.iter().filter(|it| it.is_err()).count();
+    let sum = answers.iter().flatten().map(|pruned| pruned.reclaimed).sum();
+    let failed = answers.iter().filter(|answer| answer.is_err()).count();
     printer::message(&format!("reclaimed {} on {} nodes", size(sum), nodes.len() - failed));
     if failed == 0 {
         return Ok(Exit::Done);
@@ -90,7 +92,7 @@ async fn prune_records(client: &Client, nodes: &mut BTreeMap<&str, &mut Pruned>)
     let records = client.call(&routes::VOLUMES, [], &()).await?;
     let usage = join_all(nodes.keys().map(|node| client.send(routes::DISK_USE.with([], &()).on_node(node)))).await;
     let what = VolumeRemoval::Unused(nodes.keys().map(|id| (*id).to_owned()).collect());
-    for name in records.iter().filter(|it| !it.declared).map(|it| &it.name) {
+    for name in records.iter().filter(|record| !record.declared).map(|record| &record.name) {
         let had = match remove(client, name, &what).await {
             Err(ClientError::Refused(e))
                 if matches!(e.code, ErrorCode::InUse | ErrorCode::NotFound | ErrorCode::Conflict) =>
@@ -99,8 +101,10 @@ async fn prune_records(client: &Client, nodes: &mut BTreeMap<&str, &mut Pruned>)
             }
             had => had?,
         };
-        for ((_, pruned), usage) in nodes.iter_mut().zip(&usage).filter(|((id, _), _)| had.iter().any(|it| it == **id))
-        {
+        for ((id, pruned), usage) in nodes.iter_mut().zip(&usage) {
+            if !had.iter().any(|node| node == id) {
+                continue;
+            }
             pruned.removed.push(name.clone());
             pruned.reclaimed += usage.as_ref().ok().and_then(|usage| usage.volume_sizes.get(name)).unwrap_or(&0);
         }

@@ -106,7 +106,9 @@ pub(super) async fn mv(
 async fn joined_on_its_node(client: &Client, volume: &ControlVolume) -> Result<Vec<String>> {
     let mut joined = Vec::new();
     for name in &volume.joined {
-        joined.extend((get(client, name).await?.node == volume.node).then(|| name.clone()));
+        if get(client, name).await?.node == volume.node {
+            joined.push(name.clone());
+        }
     }
     Ok(joined)
 }
@@ -167,8 +169,11 @@ async fn check_standalone_containers(client: &Client, volume: &ControlVolume) ->
 async fn finish(settings: &Settings, client: &Client, volume: &ControlVolume, timeout: Option<Duration>) -> Result<()> {
     let name = &volume.name;
     let from = &volume.moved_from;
-    let from =
-        if from.is_empty() { String::new() } else { node(client, from).await.map_or(from.clone(), |it| it.hostname) };
+    let from = if from.is_empty() {
+        String::new()
+    } else {
+        node(client, from).await.map_or(from.clone(), |node| node.hostname)
+    };
     if let Err(error) = wait_for_services(settings, client, volume, timeout).await {
         printer::message(&format!("note: {from} keeps its copy of {name} until the containers run"));
         return Err(error);
@@ -234,30 +239,7 @@ pub(super) async fn pin(
         printer::message(&format!("volume {name} is on {} already", target.hostname));
         return Ok(Exit::Done);
     }
-    for name in together(&volume) {
-        let copy = client.send(routes::NODE_VOLUME.with([name], &()).on_node(&target.id)).await;
-        let copy = match copy {
-            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => None,
-            copy => Some(copy?),
-        };
-        let record = get(client, name).await?;
-        let host = &target.hostname;
-        let is_lost = !record.problem.is_empty() && !empty;
-        let has_replica = is_lost && record.replica.as_ref().is_some_and(|replica| replica.node == *host);
-        if has_replica || !record.driver_opts.is_empty() || copy.as_ref().is_some_and(|copy| copy.stamp.is_some()) {
-            continue;
-        }
-        if empty {
-            printer::message(&format!("warning: volume {name} starts empty on {host}"));
-        } else if copy.is_none() || !record.node.is_empty() && stamps(&target) {
-            let message =
-                format!("node {host} has no {} {name}", if copy.is_none() { "volume" } else { "data of volume" });
-            let hint = format!(
-                "`orch volume ls` shows where volumes are; `orch volume mv {name} {to}` moves it there, and --empty starts without its data"
-            );
-            return Err(Failure::new(Exit::Failed, message).hint(hint).into());
-        }
-    }
+    check_copies(client, &volume, &target, to, empty).await?;
     if volume.node != target.id {
         warn_of_anonymous_volumes(client, &volume).await?;
     }
@@ -276,4 +258,33 @@ pub(super) async fn pin(
     }
     printer::line(name);
     Ok(Exit::Done)
+}
+
+/// Refuses a pin to a node that lacks the data; with `empty`, only warns. `to` is the node as the user has named it.
+async fn check_copies(client: &Client, volume: &ControlVolume, target: &NodeView, to: &str, empty: bool) -> Result<()> {
+    for name in together(volume) {
+        let copy = client.send(routes::NODE_VOLUME.with([name], &()).on_node(&target.id)).await;
+        let copy = match copy {
+            Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => None,
+            copy => Some(copy?),
+        };
+        let record = get(client, name).await?;
+        let host = &target.hostname;
+        let is_lost = !record.problem.is_empty() && !empty;
+        let has_replica = is_lost && record.replica.as_ref().is_some_and(|replica| replica.node == *host);
+        if has_replica || !record.driver_opts.is_empty() || copy.as_ref().is_some_and(|copy| copy.stamp.is_some()) {
+            continue;
+        }
+        if empty {
+            printer::message(&format!("warning: volume {name} starts empty on {host}"));
+        } else if copy.is_none() || !record.node.is_empty() && stamps(target) {
+            let message =
+                format!("node {host} has no {} {name}", if copy.is_none() { "volume" } else { "data of volume" });
+            let hint = format!(
+                "`orch volume ls` shows where volumes are; `orch volume mv {name} {to}` moves it there, and --empty starts without its data"
+            );
+            return Err(Failure::new(Exit::Failed, message).hint(hint).into());
+        }
+    }
+    Ok(())
 }

@@ -19,17 +19,19 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) fn new(mut volume: VolumeView, records: &[Record]) -> Self {
-        let is_its = |it: &&Record| it.name == volume.name && (it.hostname == volume.node || volume.node.is_empty());
-        let record =
-            records.binary_search_by(|it| it.name.cmp(&volume.name)).ok().map(|at| &records[at]).filter(is_its);
-        volume.held_by.extend(record.iter().flat_map(|it| it.held_by.clone()));
-        let (replica, last_failover) =
-            record.map(|it| (it.replica.clone(), it.last_failover.clone())).unwrap_or_default();
-        Self { volume, replica, last_failover }
+        let found = records.binary_search_by(|record| record.name.cmp(&volume.name)).ok().map(|at| &records[at]);
+        let Some(record) = found.filter(|record| record.hostname == volume.node || volume.node.is_empty()) else {
+            return Self { volume, replica: None, last_failover: None };
+        };
+        volume.held_by.extend(record.held_by.clone());
+        Self { volume, replica: record.replica.clone(), last_failover: record.last_failover.clone() }
     }
 
     pub(super) fn replica_cell(&self) -> String {
-        self.replica.as_ref().map(|it| format!("{} ({})", it.node, ago(milliseconds(&it.taken_at)))).unwrap_or_default()
+        match &self.replica {
+            Some(replica) => format!("{} ({})", replica.node, ago(milliseconds(&replica.taken_at))),
+            None => String::new(),
+        }
     }
 }
 
