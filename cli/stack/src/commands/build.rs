@@ -47,32 +47,12 @@ impl Builds {
         let buildable = loaded.buildable();
         let specs: BTreeMap<String, BuildSpec> =
             buildable.iter().filter_map(|(name, service)| Some(((*name).clone(), service.build_spec()?))).collect();
-        let mut nodes = BTreeMap::new();
-        for (name, spec) in &specs {
-            let names = buildable.get(name).map(|service| image_names(service, spec)).unwrap_or_default();
-            let text = match sources::dockerfile(name, spec) {
-                Ok((text, _)) => text,
-                // It may not be needed.
-                Err(_) if !services.contains(name) => String::new(),
-                Err(error) => return Err(error),
-            };
-            let images = sources::images(&text, spec, options);
-            nodes.insert(
-                name.clone(),
-                Node { names, services: spec.used_services().map(str::to_owned).collect(), images },
-            );
-        }
+        let nodes = graph_nodes(loaded, &specs, services, options)?;
         let needs = graph::dependencies(&nodes).map_err(|circle| {
             let text = format!("these builds use each other's images: {}", circle.join(", "));
             Failure::new(Exit::Usage, text).hint("remove one `additional_contexts` entry or `FROM`")
         })?;
-        let mut chosen = services.clone();
-        let mut queue: Vec<String> = services.iter().cloned().collect();
-        while let Some(service) = queue.pop() {
-            queue.extend(
-                needs.get(&service).into_iter().flatten().filter(|need| chosen.insert((*need).clone())).cloned(),
-            );
-        }
+        let chosen = with_needed(services, &needs);
         let mut requests = BTreeMap::new();
         let mut folders = Vec::new();
         for name in &chosen {
@@ -80,8 +60,8 @@ impl Builds {
             let (sources, opened) = sources::sources(loaded, name, spec)?;
             folders.extend(opened);
             let mut request = request(&loaded.spec.name, name, service, spec, sources, options);
-            let makers = needs.get(name).into_iter().flatten().filter_map(|it| nodes.get(it));
-            request.built_images = makers.flat_map(|it| it.names.clone()).collect();
+            let makers = needs.get(name).into_iter().flatten().filter_map(|need| nodes.get(need));
+            request.built_images = makers.flat_map(|maker| maker.names.clone()).collect();
             orch_console::proxies::add_to(&mut request.args);
             for cache in request.cache_from.iter_mut().chain(&mut request.cache_to) {
                 *cache = absolute_cache(cache);
@@ -94,15 +74,55 @@ impl Builds {
         Ok(Self { requests, needs, images, specs, _folders: folders })
     }
 
-    /// Runs them. Returns the IDs of the images.
+    /// Runs the builds. Returns the IDs of the images.
     ///
     /// # Errors
-    /// That of the first build that fails.
+    /// The error of the first build that fails.
     pub async fn run(&mut self, settings: &Settings, client: &Client) -> Result<BTreeMap<String, String>> {
         let logins = credentials::for_images(self.images.iter().map(String::as_str)).await;
-        self.requests.values_mut().for_each(|request| request.logins.clone_from(&logins));
+        for request in self.requests.values_mut() {
+            request.logins.clone_from(&logins);
+        }
         run_builds(settings, client, &self.requests, &self.needs).await
     }
+}
+
+/// What the order of each build depends on. Only the Dockerfiles of `services` must be readable.
+fn graph_nodes(
+    loaded: &Loaded,
+    specs: &BTreeMap<String, BuildSpec>,
+    services: &BTreeSet<String>,
+    options: &BuildOptions,
+) -> Result<BTreeMap<String, Node>> {
+    let buildable = loaded.buildable();
+    let mut nodes = BTreeMap::new();
+    for (name, spec) in specs {
+        let names = buildable.get(name).map(|service| image_names(service, spec)).unwrap_or_default();
+        let text = match sources::dockerfile(name, spec) {
+            Ok((text, _)) => text,
+            // The build of this service may not be needed.
+            Err(_) if !services.contains(name) => String::new(),
+            Err(error) => return Err(error),
+        };
+        let images = sources::images(&text, spec, options);
+        let used = spec.used_services().map(str::to_owned).collect();
+        nodes.insert(name.clone(), Node { names, services: used, images });
+    }
+    Ok(nodes)
+}
+
+/// These services, and all whose builds they wait for.
+fn with_needed(services: &BTreeSet<String>, needs: &BTreeMap<String, BTreeSet<String>>) -> BTreeSet<String> {
+    let mut chosen = services.clone();
+    let mut queue: Vec<&String> = services.iter().collect();
+    while let Some(service) = queue.pop() {
+        for need in needs.get(service).into_iter().flatten() {
+            if chosen.insert(need.clone()) {
+                queue.push(need);
+            }
+        }
+    }
+    chosen
 }
 
 /// `ci` sets this variable for its command, so that `run` and `up` in it build as `ci` does.
@@ -123,7 +143,6 @@ pub enum BuildWhen {
 pub struct StackBuilds<'a> {
     loaded: &'a Loaded,
     services: Option<BTreeSet<String>>,
-    /// When they are built.
     pub when: BuildWhen,
     policy: Option<PullPolicy>,
     quiet: bool,
@@ -135,12 +154,14 @@ impl<'a> StackBuilds<'a> {
     /// The images of these services; `None` = all.
     pub fn new(loaded: &'a Loaded, mut services: Option<BTreeSet<String>>, options: &Building) -> Self {
         let is_ci = options.is_ci || loaded.is_set(CI_VARIABLE);
-        let when = match options {
-            Building { no_build: true, .. } => BuildWhen::Never,
-            _ if options.build || is_ci => BuildWhen::Always,
-            _ => BuildWhen::Missing,
+        let when = if options.no_build {
+            BuildWhen::Never
+        } else if options.build || is_ci {
+            BuildWhen::Always
+        } else {
+            BuildWhen::Missing
         };
-        if let Some(services) = services.as_mut().filter(|_| is_ci) {
+        if is_ci && let Some(services) = &mut services {
             // A service may run the image that another one builds.
             let all = &loaded.spec.services;
             let used: Vec<&str> = services.iter().filter_map(|name| Some(untagged(&all.get(name)?.image))).collect();

@@ -14,6 +14,6 @@ pub fn chunks<R: AsyncRead + Send + Sync + Unpin + 'static>(
     futures_util::stream::try_unfold(reader, |mut reader| async move {
         let mut buffer = bytes::BytesMut::with_capacity(UPLOAD_CHUNK_BYTES);
         let count = reader.read_buf(&mut buffer).await?;
-        Ok((count > 0).then(|| (buffer.freeze(), reader)))
+        if count == 0 { Ok(None) } else { Ok(Some((buffer.freeze(), reader))) }
     })
 }

@@ -76,7 +76,7 @@ pub(super) async fn check_beside(client: &Client, spec: &StackSpec) -> Result<()
 pub struct Takeover {
     containers: Vec<ContainerView>,
     networks: Vec<String>,
-    /// The plan of the stack once they are gone.
+    /// The plan of the stack once the containers and networks are gone.
     pub planned: ApplyResponse,
 }
 
@@ -110,13 +110,10 @@ pub(super) async fn take_over(client: &Client, request: &ApplyRequest, refusal: 
         "taking over the project {project} from Docker Compose: its containers are recreated, its volumes stay"
     ));
     for view in &containers {
-        client
-            .call(&routes::STOP_CONTAINER, [&view.id], &StopRequest { timeout: request.options.timeout, signal: None })
-            .await?;
-        client
-            .call(&routes::REMOVE_CONTAINER, [&view.id], &ContainerRemovalQuery { force: false, volumes: false })
-            .await
-            .or_else(gone)?;
+        let stop = StopRequest { timeout: request.options.timeout, signal: None };
+        client.call(&routes::STOP_CONTAINER, [&view.id], &stop).await?;
+        let removal = ContainerRemovalQuery { force: false, volumes: false };
+        client.call(&routes::REMOVE_CONTAINER, [&view.id], &removal).await.or_else(gone)?;
     }
     let deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
     for network in &networks {
@@ -135,10 +132,9 @@ pub(super) async fn take_over(client: &Client, request: &ApplyRequest, refusal: 
 
 /// A container of `run --rm` is gone after its stop.
 fn gone(error: ClientError) -> Result<(), ClientError> {
-    if matches!(&error, ClientError::Refused(detail) if detail.code == ErrorCode::NotFound) {
-        Ok(())
-    } else {
-        Err(error)
+    match error {
+        ClientError::Refused(detail) if detail.code == ErrorCode::NotFound => Ok(()),
+        other => Err(other),
     }
 }
 
@@ -163,34 +159,58 @@ async fn check(
     networks: &[String],
 ) -> Result<()> {
     let spec = &request.spec;
+    check_containers(request, containers)?;
+    let services = containers.iter().filter_map(|view| view.labels.get("com.docker.compose.service"));
+    let missing = client.call(&routes::MISSING_PATHS, [], &host_paths::required(spec)).await.unwrap_or_default();
+    host_paths::check(spec, &missing, services).map_err(ClientError::Refused)?;
+    if let Some(why) = subnet_clash(spec, &client.call(&routes::NETWORKS, [], &()).await?, networks) {
+        return refused(spec, why, "choose another subnet in the file");
+    }
+    check_other_containers(client, spec, containers, networks).await?;
+    check_anonymous_volumes(client, request, containers).await
+}
+
+fn refused(spec: &StackSpec, why: String, hint: &str) -> Result<()> {
+    let text = format!("Docker Compose has made the project {}, and {why}", spec.name);
+    Err(Failure::new(Exit::Failed, text).hint(hint).into())
+}
+
+/// Refuses a request that would not replace each container of the project as Compose would.
+fn check_containers(request: &ApplyRequest, containers: &[ContainerView]) -> Result<()> {
+    let spec = &request.spec;
     let options = &request.options;
-    let refused = |why: String, hint: &str| {
-        Err(Failure::new(Exit::Failed, format!("Docker Compose has made the project {}, and {why}", spec.name))
-            .hint(hint)
-            .into())
-    };
     if !containers.is_empty() && (!options.services.is_empty() || options.no_recreate) {
         return refused(
+            spec,
             "only all of it can be taken over".to_owned(),
             "run `orch up` without names of services and --no-recreate",
         );
     }
     if options.no_start && containers.iter().any(|view| matches!(view.state, TaskState::Running | TaskState::Paused)) {
-        return refused("new containers that do not start would replace its running ones".to_owned(), "run `orch up`");
+        return refused(
+            spec,
+            "new containers that do not start would replace its running ones".to_owned(),
+            "run `orch up`",
+        );
     }
     let is_replaced = |view: &&ContainerView| {
         view.labels.get("com.docker.compose.service").is_some_and(|name| spec.services.contains_key(name))
     };
-    if let Some(view) = containers.iter().find(|view| !is_replaced(view)).filter(|_| !options.remove_orphans) {
+    if !options.remove_orphans
+        && let Some(view) = containers.iter().find(|view| !is_replaced(view))
+    {
         let hint = "switch its profile on, or remove it with --remove-orphans";
-        return refused(format!("the stack has no service for its container {}", view.name), hint);
+        return refused(spec, format!("the stack has no service for its container {}", view.name), hint);
     }
     let runs_once = |view: &&ContainerView| {
-        view.state != TaskState::Exited && view.labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True")
+        view.state != TaskState::Exited
+            && view.labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True")
     };
-    if let Some(view) = containers.iter().find(runs_once).filter(|_| !options.remove_orphans) {
+    if !options.remove_orphans
+        && let Some(view) = containers.iter().find(runs_once)
+    {
         let hint = "wait for its end, or remove it with --remove-orphans";
-        return refused(format!("its container {} of `run` has not ended", view.name), hint);
+        return refused(spec, format!("its container {} of `run` has not ended", view.name), hint);
     }
     let has_hook = |view: &&ContainerView| {
         let service = view.labels.get("com.docker.compose.service").and_then(|name| spec.services.get(name));
@@ -199,47 +219,60 @@ async fn check(
     };
     if let Some(view) = containers.iter().find(has_hook) {
         return refused(
+            spec,
             format!("only Compose can run `pre_stop` of {}", view.name),
             "stop the project with that Compose first",
         );
     }
-    let services = containers.iter().filter_map(|view| view.labels.get("com.docker.compose.service"));
-    let missing = client.call(&routes::MISSING_PATHS, [], &host_paths::required(spec)).await.unwrap_or_default();
-    host_paths::check(spec, &missing, services).map_err(ClientError::Refused)?;
-    if let Some(why) = subnet_clash(spec, &client.call(&routes::NETWORKS, [], &()).await?, networks) {
-        return refused(why, "choose another subnet in the file");
-    }
+    Ok(())
+}
+
+/// Refuses if a container outside of the project has a name that the stack needs, or uses a network of the project.
+async fn check_other_containers(
+    client: &Client,
+    spec: &StackSpec,
+    containers: &[ContainerView],
+    networks: &[String],
+) -> Result<()> {
     let all = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await?;
     for view in all.iter().filter(|view| !containers.iter().any(|own| own.id == view.id)) {
         if spec.services.values().any(|service| service.container_name.as_ref() == Some(&view.name)) {
             return refused(
+                spec,
                 format!("another container has the name {}", view.name),
                 "remove or rename that container first",
             );
         }
         if let Some(network) = networks.iter().find(|network| view.networks.contains_key(*network)) {
             let hint = "disconnect that container first, or make the network `external` in the file";
-            return refused(format!("the container {} uses its network {network}", view.name), hint);
+            return refused(spec, format!("the container {} uses its network {network}", view.name), hint);
         }
         let details = client.call(&routes::INSPECT_CONTAINER, [&view.id], &()).await;
         let shared = details.ok().and_then(|details| details.network_of);
-        if let Some(own) =
-            containers.iter().find(|own| shared.as_ref().is_some_and(|it| *it == own.id || *it == own.name))
+        if let Some(owner) = shared
+            && let Some(own) = containers.iter().find(|own| owner == own.id || owner == own.name)
         {
             return refused(
+                spec,
                 format!("the container {} uses the network of {}", view.name, own.name),
                 "remove that container first",
             );
         }
     }
+    Ok(())
+}
+
+async fn check_anonymous_volumes(client: &Client, request: &ApplyRequest, containers: &[ContainerView]) -> Result<()> {
     let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
-    let anonymous =
-        |view: &ContainerView| volumes.iter().find(|volume| volume.anonymous && view.volumes.contains(&volume.name));
-    if let Some((view, volume)) =
-        containers.iter().find_map(|view| Some((view, anonymous(view)?))).filter(|_| !options.renew_anonymous_volumes)
-    {
-        let hint = "`orch up -V` starts with empty ones and keeps the old, except those of `run --rm`; `orch volume export` and `import` copy one into a named volume";
-        return refused(format!("a new {} would not get its anonymous volume {}", view.name, volume.name), hint);
+    if request.options.renew_anonymous_volumes {
+        return Ok(());
+    }
+    let hint = "`orch up -V` starts with empty ones and keeps the old, except those of `run --rm`; `orch volume export` and `import` copy one into a named volume";
+    for view in containers {
+        if let Some(volume) = volumes.iter().find(|volume| volume.anonymous && view.volumes.contains(&volume.name)) {
+            let why = format!("a new {} would not get its anonymous volume {}", view.name, volume.name);
+            return refused(&request.spec, why, hint);
+        }
     }
     Ok(())
 }

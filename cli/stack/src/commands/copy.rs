@@ -1,6 +1,7 @@
 //! `cp`: tar streams between a container and the local file system. The node resolves and scopes paths in the container; this side packs
 //! and unpacks with the `tar` library.
 
+use std::fs::Permissions;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
@@ -47,8 +48,11 @@ pub async fn stack(settings: &Settings, args: Cp) -> Result<Exit> {
     let client = connect(settings)?;
     let containers = async |service: String| -> Result<Vec<String>> {
         let tasks = act::with_container(&client, &stack, &service).await?;
-        let found: Vec<String> =
-            tasks.into_iter().filter(|t| args.index.is_none_or(|i| i == t.slot)).map(|t| t.status.container).collect();
+        let found: Vec<String> = tasks
+            .into_iter()
+            .filter(|task| args.index.is_none_or(|index| index == task.slot))
+            .map(|task| task.status.container)
+            .collect();
         if found.is_empty() {
             return Err(Failure::new(Exit::Failed, format!("service {service} has no matching container"))
                 .hint(format!("`orch ps -a` lists all containers; `orch create {service}` creates one"))
@@ -118,7 +122,11 @@ async fn copy_out(client: &Client, container: &str, path: &str, to: Side, follow
         return Err(no_folder(&destination.to_string_lossy(), "locally").into());
     }
     // The copy has the name of the link, not that of its target.
-    let name = (source != path).then(|| path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned());
+    let name = if source == path {
+        None
+    } else {
+        Some(path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned())
+    };
     let names = Names { first: name, content: is_content(path) };
     // A pipe to an unpacking thread, so that a large copy needs little memory.
     let (reader, mut writer) = std::io::pipe().context("create a pipe")?;
@@ -174,7 +182,7 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
     let base = if into {
         destination
     } else {
-        destination.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."))
+        destination.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
     };
     let mut archive = tar::Archive::new(reader);
     archive.set_preserve_permissions(true);
@@ -188,31 +196,7 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
         let is_dot = path.components().next() == Some(Component::CurDir);
         let is_unnamed = *begins_with_dot.get_or_insert(is_dot);
         let strip = names.content && !is_unnamed;
-        let mut components = path.components().filter(|c| !matches!(c, Component::CurDir));
-        let first = components.next();
-        let rest: PathBuf = components.collect();
-        let plain = |c: Component<'_>| matches!(c, Component::Normal(_));
-        if first.is_some_and(|c| !plain(c)) || !rest.components().all(plain) {
-            anyhow::bail!("the archive contains the path {}, which is outside of the destination", path.display());
-        }
-        let target = match (into, first) {
-            (true, None) => continue,
-            (false, None) => destination.file_name().map(PathBuf::from).unwrap_or_default(),
-            (false, Some(first)) if is_unnamed => {
-                let name = destination.file_name().map(Path::new).unwrap_or(Path::new(""));
-                [Component::Normal(name.as_os_str()), first].into_iter().chain(rest.components()).collect()
-            }
-            (true, Some(_)) if strip && rest.as_os_str().is_empty() => continue,
-            (true, Some(_)) if strip => rest,
-            (true, Some(first)) => {
-                let name = names.first.as_ref().map_or(first.as_os_str(), |name| name.as_ref());
-                if rest.as_os_str().is_empty() { PathBuf::from(name) } else { Path::new(name).join(&rest) }
-            }
-            (false, Some(_)) => {
-                let name = destination.file_name().map(PathBuf::from).unwrap_or_default();
-                if rest.as_os_str().is_empty() { name } else { name.join(&rest) }
-            }
-        };
+        let Some(target) = target_of(&path, destination, names, Layout { into, is_unnamed, strip })? else { continue };
         let kind = entry.header().entry_type();
         if kind.is_fifo() || kind.is_character_special() || kind.is_block_special() {
             printer::message(&format!("warning: skipped {}: it is a pipe or a device", path.display()));
@@ -220,10 +204,9 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
         }
         // `unpack_in` follows no link out of the base and refuses `..`. Hard links refer to paths of the archive, so they need new targets
         // when names change.
-        let header = entry.header().clone();
         let renamed = !into || strip || names.first.is_some();
-        if header.entry_type().is_hard_link() && renamed {
-            let link = entry.link_name()?.map(|l| l.into_owned()).unwrap_or_default();
+        if kind.is_hard_link() && renamed {
+            let link = entry.link_name()?.map(|link| link.into_owned()).unwrap_or_default();
             let below = link.components().skip(1).collect::<PathBuf>();
             let above = match &names.first {
                 _ if strip => PathBuf::new(),
@@ -246,10 +229,9 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
             check_for_links(base, &target)?;
             entry.unpack(&full).with_context(|| format!("unpack {}", full.display()))?;
         }
-        // Only root can fill a read-only folder.
-        let found = kind.is_dir().then(|| full.symlink_metadata().ok()).flatten().filter(std::fs::Metadata::is_dir);
-        if let Some(rights) = found.map(|found| found.permissions()).filter(|rights| rights.mode() & 0o700 != 0o700) {
-            std::fs::set_permissions(&full, std::fs::Permissions::from_mode(rights.mode() | 0o700))?;
+        if kind.is_dir()
+            && let Some(rights) = make_writable(&full)?
+        {
             closed.push((full, rights));
         }
     }
@@ -259,13 +241,67 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
     Ok(())
 }
 
+/// How the entries of an archive map to the destination.
+struct Layout {
+    /// The destination is an existing directory.
+    into: bool,
+    /// The archive begins with `.`, not with the name of the source.
+    is_unnamed: bool,
+    /// The name of the source is removed from each path.
+    strip: bool,
+}
+
+/// Where an entry goes, relative to the folder that is unpacked to; `None` for an entry that is that folder itself.
+fn target_of(path: &Path, destination: &Path, names: &Names, layout: Layout) -> Result<Option<PathBuf>> {
+    let Layout { into, is_unnamed, strip } = layout;
+    let mut components = path.components().filter(|part| !matches!(part, Component::CurDir));
+    let first = components.next();
+    let rest: PathBuf = components.collect();
+    let plain = |part: Component<'_>| matches!(part, Component::Normal(_));
+    if first.is_some_and(|part| !plain(part)) || !rest.components().all(plain) {
+        anyhow::bail!("the archive contains the path {}, which is outside of the destination", path.display());
+    }
+    let target = match (into, first) {
+        (true, None) => return Ok(None),
+        (false, None) => destination.file_name().map(PathBuf::from).unwrap_or_default(),
+        (false, Some(first)) if is_unnamed => {
+            let name = destination.file_name().map(Path::new).unwrap_or(Path::new(""));
+            [Component::Normal(name.as_os_str()), first].into_iter().chain(rest.components()).collect()
+        }
+        (true, Some(_)) if strip && rest.as_os_str().is_empty() => return Ok(None),
+        (true, Some(_)) if strip => rest,
+        (true, Some(first)) => {
+            let name = names.first.as_ref().map_or(first.as_os_str(), |name| name.as_ref());
+            if rest.as_os_str().is_empty() { PathBuf::from(name) } else { Path::new(name).join(&rest) }
+        }
+        (false, Some(_)) => {
+            let name = destination.file_name().map(PathBuf::from).unwrap_or_default();
+            if rest.as_os_str().is_empty() { name } else { name.join(&rest) }
+        }
+    };
+    Ok(Some(target))
+}
+
+/// Lets the owner fill a folder: only root can fill a read-only one. Returns the former rights, if they have changed.
+fn make_writable(folder: &Path) -> std::io::Result<Option<Permissions>> {
+    let rights = match folder.symlink_metadata() {
+        Ok(found) if found.is_dir() => found.permissions(),
+        _ => return Ok(None),
+    };
+    if rights.mode() & 0o700 == 0o700 {
+        return Ok(None);
+    }
+    std::fs::set_permissions(folder, Permissions::from_mode(rights.mode() | 0o700))?;
+    Ok(Some(rights))
+}
+
 /// Refuses to write through a symbolic link that an earlier entry created.
 fn check_for_links(base: &Path, target: &Path) -> Result<()> {
     let mut at = base.to_path_buf();
     let parts: Vec<_> = target.components().collect();
     for part in parts.iter().take(parts.len().saturating_sub(1)) {
         at.push(part);
-        if at.symlink_metadata().is_ok_and(|m| m.file_type().is_symlink()) {
+        if at.symlink_metadata().is_ok_and(|found| found.file_type().is_symlink()) {
             anyhow::bail!("the archive writes through the symbolic link {}", at.display());
         }
     }
@@ -303,8 +339,7 @@ async fn copy_in(client: &Client, from: &Side, container: &str, path: &str, arch
                 (if parent.is_empty() { "/".to_owned() } else { parent.to_owned() }, last.to_owned())
             };
             let (reader, writer) = std::io::pipe().context("create a pipe")?;
-            let packed = name;
-            let pack = std::thread::spawn(move || pack(writer, &source, &packed));
+            let pack = std::thread::spawn(move || pack(writer, &source, &name));
             let file = tokio::fs::File::from_std(std::fs::File::from(std::os::fd::OwnedFd::from(reader)));
             // A link at the destination is followed, as with `docker cp`.
             client.upload(unpack(&directory, !is_directory), chunks(file)).await?;

@@ -76,7 +76,6 @@ pub struct Failures {
 }
 
 impl Failures {
-    /// No failures yet.
     pub fn new(names: &[String], color: bool, dialect: Dialect) -> Self {
         Self { several: names.len() > 1, color, dialect, exit: None }
     }
@@ -102,6 +101,9 @@ impl Failures {
     /// # Errors
     /// When an action failed; the error has already been printed.
     pub fn into_result(self) -> Result<Exit> {
-        self.exit.map_or(Ok(Exit::Done), |exit| Err(Failure::reported(exit).into()))
+        match self.exit {
+            Some(exit) => Err(Failure::reported(exit).into()),
+            None => Ok(Exit::Done),
+        }
     }
 }

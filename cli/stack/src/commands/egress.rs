@@ -42,8 +42,9 @@ pub async fn run(settings: &Settings, EgressCommand::Ls { list, services }: Egre
             Err(error) => {
                 // A node of an older version does not know the question.
                 let service = client.call(&routes::SERVICE, [&format!("{stack}_{}", task.service)], &()).await;
-                if service.ok().is_none_or(|it| it.spec.limits_egress()) {
-                    let is_old = matches!(&error, ClientError::Refused(it) if it.code == ErrorCode::Forbidden);
+                if service.ok().is_none_or(|detail| detail.spec.limits_egress()) {
+                    let is_old =
+                        matches!(&error, ClientError::Refused(refusal) if refusal.code == ErrorCode::Forbidden);
                     let error = if is_old {
                         "its node runs an older orch without `x-egress`".to_owned()
                     } else {

@@ -30,11 +30,11 @@ pub async fn run(settings: &Settings, args: Events) -> Result<Exit> {
     let since = since.map(|since| since.parse::<jiff::Timestamp>()).transpose()?;
     let left = until.map(|until| until.duration_since(jiff::Timestamp::now()));
     let over = left.is_some_and(|left| !left.is_positive());
-    let since_index = args.since_index.or((since.is_some() || over).then_some(0));
+    let since_index = if since.is_some() || over { Some(args.since_index.unwrap_or(0)) } else { args.since_index };
     let query = ClusterEventQuery { since_index, follow: !args.no_follow && !over, stack };
     let mut events = client.call(&routes::EVENTS, [], &query).await?;
     let mut containers = if as_json { Containers::known(&client, query.stack).await? } else { Containers::default() };
-    let wait = left.and_then(|left| std::time::Duration::try_from(left).ok()).filter(|_| !over);
+    let wait = if over { None } else { left.and_then(|left| std::time::Duration::try_from(left).ok()) };
     let end = tokio::time::sleep(wait.unwrap_or_default());
     tokio::pin!(end);
     loop {

@@ -23,7 +23,10 @@ const RECONNECTS_MAX: u32 = 3;
 /// # Errors
 /// When a transfer fails.
 pub(crate) async fn send_missing(settings: &Settings, client: &Client, missing: &[String]) -> Result<Vec<String>> {
-    let Some(local) = settings.remote.as_ref().and_then(|_| connect::connect_local(settings)) else {
+    if settings.remote.is_none() {
+        return Ok(missing.to_vec());
+    }
+    let Some(local) = connect::connect_local(settings) else {
         return Ok(missing.to_vec());
     };
     let mut others = Vec::new();
@@ -61,8 +64,10 @@ pub(crate) async fn send_rebuilt(settings: &Settings, client: &Client, names: Ve
 
 /// An image for another platform stays here: that host can pull the right one. A pull on this host changes nothing there.
 async fn send_newer(settings: &Settings, client: &Client, names: Vec<String>, sends_missing: bool) -> Result<()> {
-    let is_needed = settings.remote.is_some() && !names.is_empty();
-    let Some(local) = is_needed.then(|| connect::connect_local(settings)).flatten() else { return Ok(()) };
+    if settings.remote.is_none() || names.is_empty() {
+        return Ok(());
+    }
+    let Some(local) = connect::connect_local(settings) else { return Ok(()) };
     // The request that follows says what is wrong with a name.
     let query = ImagesQuery { name: names };
     let there = client.call(&routes::RESOLVE_IMAGES, [], &query).await.unwrap_or_default();
@@ -76,7 +81,9 @@ async fn send_newer(settings: &Settings, client: &Client, names: Vec<String>, se
         return Ok(());
     }
     let platform = client.call(&routes::INFO, [], &()).await.map(|info| info.platform).unwrap_or_default();
-    here.retain(|_, own| own.as_ref().is_some_and(|it| it.platform.is_empty() || it.platform.starts_with(&platform)));
+    here.retain(|_, own| {
+        own.as_ref().is_some_and(|own| own.platform.is_empty() || own.platform.starts_with(&platform))
+    });
     send_missing(settings, client, &Vec::from_iter(here.into_keys())).await.map(drop)
 }
 
@@ -84,9 +91,9 @@ async fn send_newer(settings: &Settings, client: &Client, names: Vec<String>, se
 async fn offer(local: &Client, reference: &str) -> Option<ImageOffer> {
     let offer = local.call(&routes::IMAGE_OFFER, [], &ImageQuery::new(reference)).await.ok()?;
     // Send only the requested name: others may refer to other images there. An image requested by ID gets no name.
-    let named = offer.names.iter().any(|_| !reference.contains('@') && !offer.id.contains(reference));
-    let names = named.then(|| ImageName { name: reference.to_owned(), since: 0 });
-    Some(ImageOffer { names: names.into_iter().collect(), ..offer })
+    let is_named = !offer.names.is_empty() && !reference.contains('@') && !offer.id.contains(reference);
+    let names = if is_named { vec![ImageName { name: reference.to_owned(), since: 0 }] } else { Vec::new() };
+    Some(ImageOffer { names, ..offer })
 }
 
 async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<(), ClientError> {
@@ -95,7 +102,8 @@ async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<(), 
     let mut reported = false;
     loop {
         let Offered { missing } = remote.call(&routes::OFFER_IMAGE, [], &offer).await?;
-        if !std::mem::replace(&mut reported, true) {
+        if !reported {
+            reported = true;
             let bytes = missing.iter().map(|blob| blob.size).sum();
             let layers = if missing.len() == 1 { "layer" } else { "layers" };
             printer::message(&format!("pushing image {name}: {} {layers}, {}", missing.len(), size(bytes)));

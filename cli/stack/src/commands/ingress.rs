@@ -37,14 +37,8 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
         IngressCommand::Ls(list) => {
             let format = Format::parse(&list.format)?;
             let all = client.call(&routes::INGRESS_ROUTES, [], &()).await?;
-            printer::listing(
-                &format,
-                settings.quiet,
-                &all,
-                &["HOST", "PATH", "SERVICE", "READY", "CERTIFICATE"],
-                cells,
-                |it| it.url.clone(),
-            )?;
+            let titles = ["HOST", "PATH", "SERVICE", "READY", "CERTIFICATE"];
+            printer::listing(&format, settings.quiet, &all, &titles, cells, |route| route.url.clone())?;
             printer::warnings(&problems(&all));
         }
         IngressCommand::Logs { follow, tail, list, name } => {
@@ -56,7 +50,11 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
                 view = client.call(&routes::CREATE_LOCAL_AUTHORITY, [], &()).await?;
             }
             printer::out(&view.local_authority);
-            HOW_TO_TRUST.lines().filter(|_| !settings.quiet).for_each(printer::message);
+            if !settings.quiet {
+                for line in HOW_TO_TRUST.lines() {
+                    printer::message(line);
+                }
+            }
         }
         IngressCommand::Renew { name } => {
             let view = client.call(&routes::RENEW_CERTIFICATE, [&name], &()).await?;
@@ -78,7 +76,8 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
             }
         }
         IngressCommand::Update(args) => {
-            printer::warnings(&client.call(&routes::UPDATE_INGRESS, [], &update(args)?).await?.problems)
+            let updated = client.call(&routes::UPDATE_INGRESS, [], &update(args)?).await?;
+            printer::warnings(&updated.problems);
         }
     }
     Ok(Exit::Done)

@@ -49,12 +49,14 @@ pub(super) fn parse_time(flag: &str, text: &str) -> Result<String, Failure> {
     if let Some(at) = local.and_then(|at| at.to_zoned_datetime(jiff::tz::TimeZone::system()).ok()) {
         return Ok(at.timestamp().to_string());
     }
-    let ago = text.parse::<orch_spec::model::Duration>().ok();
-    ago.and_then(|d| jiff::Timestamp::now().checked_sub(d.to_std()).ok()).map(|at| at.to_string()).ok_or_else(|| {
-        Failure::usage(format!(
-            "--{flag} {text}: use a time like 2026-01-31T12:00:00Z, a date, or a duration ago like 10m"
-        ))
-    })
+    if let Ok(ago) = text.parse::<orch_spec::model::Duration>()
+        && let Ok(at) = jiff::Timestamp::now().checked_sub(ago.to_std())
+    {
+        return Ok(at.to_string());
+    }
+    Err(Failure::usage(format!(
+        "--{flag} {text}: use a time like 2026-01-31T12:00:00Z, a date, or a duration ago like 10m"
+    )))
 }
 
 /// `logs`.
@@ -83,10 +85,11 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
     let runs: Vec<String> = view.services.iter().filter(is_run).map(|service| service.name.clone()).collect();
     args.services.extend(runs);
     let wanted = |service: &str, slot: u32| {
-        (args.services.is_empty() || args.services.iter().any(|s| s == service)) && args.index.is_none_or(|i| i == slot)
+        (args.services.is_empty() || args.services.iter().any(|name| name == service))
+            && args.index.is_none_or(|index| index == slot)
     };
     let mut collector = Collector::new(client.clone(), style, args.select.follow);
-    for task in view.tasks.iter().filter(|t| wanted(&t.service, t.slot) && !t.status.container.is_empty()) {
+    for task in view.tasks.iter().filter(|task| wanted(&task.service, task.slot) && !task.status.container.is_empty()) {
         collector.add_query(&task.service, task.slot, &task.status.container, &query);
     }
     if !args.select.follow {
@@ -111,13 +114,13 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
                     let query = &LogQuery { follow: true, until_end: FollowEnd::Removal, ..LogQuery::default() };
                     collector.add_query(&task.service, task.slot, &task.status.container, query);
                 }
-                end = match tasks().all(|task| task.has_finished() && !task.again) {
-                    false => None,
+                end = if !tasks().all(|task| task.has_finished() && !task.again) {
+                    None
+                } else if tasks().any(|task| task.desired == DesiredTask::Stopped) {
                     // Manually stopped containers may be started again.
-                    true if tasks().any(|task| task.desired == DesiredTask::Stopped) => {
-                        end.or_else(|| Some(Instant::now() + STOPPED_STACK_TIMEOUT))
-                    }
-                    true => Some(Instant::now()),
+                    end.or_else(|| Some(Instant::now() + STOPPED_STACK_TIMEOUT))
+                } else {
+                    Some(Instant::now())
                 };
             }
             () = collector.print_next() => {}

@@ -25,13 +25,13 @@ pub(super) async fn find(settings: &Settings, client: &Client, name: &str) -> Re
         (found.stack, found.name)
     };
     let view = client.call(&routes::STACK, [&stack], &()).await?;
-    let is_named = |it: &&ServiceView| {
-        it.name == name
-            || it.id == name
-            || view.tasks.iter().any(|task| task.container_name == name && task.service == it.name)
+    let is_named = |service: &&ServiceView| {
+        service.name == name
+            || service.id == name
+            || view.tasks.iter().any(|task| task.container_name == name && task.service == service.name)
     };
     let Some(service) = view.services.iter().find(is_named).cloned() else {
-        let known: Vec<&str> = view.services.iter().map(|it| it.name.as_str()).collect();
+        let known: Vec<&str> = view.services.iter().map(|service| service.name.as_str()).collect();
         return Err(Failure::new(Exit::Failed, format!("stack {stack} has no service {name}"))
             .hint(format!("its services: {}; write STACK/SERVICE for another stack", known.join(", ")))
             .into());

@@ -28,7 +28,7 @@ use super::stack::act;
 use super::stack::follow::{self, Follow};
 use super::transfer::provision::Images;
 use super::transfer::pull;
-use crate::stack_file;
+use crate::stack_file::{self, Loaded};
 
 const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -43,8 +43,8 @@ pub async fn replica(
     // Without a number, the first replica that runs, else a container of `run`.
     let found = running
         .into_iter()
-        .filter(|t| index.is_none_or(|index| t.slot == index && !t.one_off))
-        .min_by_key(|t| (t.one_off, t.slot));
+        .filter(|task| index.is_none_or(|index| task.slot == index && !task.one_off))
+        .min_by_key(|task| (task.one_off, task.slot));
     found.ok_or_else(|| {
         Failure::new(Exit::Failed, settings.dialect.not_running(service, index))
             .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
@@ -139,10 +139,7 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     }
     let (loaded, client) = loaded?;
     let Some(service) = loaded.spec.services.get(name) else {
-        let known: Vec<&str> = loaded.spec.services.keys().map(String::as_str).collect();
-        let hint = format!("services of the file: {}", known.join(", "));
-        let hint = if settings.dialect.is_compose() { hint } else { format!("{hint}. {as_image}") };
-        return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).hint(hint).into());
+        return Err(no_such_service(settings, &loaded, name, &as_image).into());
     };
     let stack = loaded.spec.name.clone();
     let mounts = super::stack::local_files::mounts(settings, &client, &loaded, (name, &args.volume)).await?;
@@ -152,35 +149,18 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::compose_project::refuse_while_served(&client, &stack).await?;
     client.check_volumes_for_released_agent(&loaded.spec, &UpOptions::default()).await?;
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
-    let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
-    let mut printed = Vec::new();
-    if !args.no_deps && !dependencies.is_empty() {
-        let options = UpOptions {
-            services: dependencies.clone(),
-            ignore_orphans: true,
-            incidental: true,
-            ..UpOptions::default()
-        };
-        let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: None };
-        let applied = images
-            .provide(settings, &client, async || {
-                super::stack::data::apply(settings, &client, &request, &Default::default()).await
-            })
-            .await?;
-        printer::warnings(&applied.warnings);
-        printed.clone_from(&applied.warnings);
-        let what = Follow::new(&stack, Some(dependencies.into_iter().collect()), Goal::Ready, applied);
-        follow::follow(&client, settings, &what).await?;
-    }
+    let printed = if args.no_deps {
+        Vec::new()
+    } else {
+        start_dependencies(settings, &client, &loaded, service, &images).await?
+    };
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
     let stdin = !args.detach && args.interactive;
     // Compose keeps the input of a detached container open.
     let stdin_open = stdin || args.interactive && settings.dialect.is_compose();
-    let spec = super::stack::copy::confine(
-        overridden(service, (&args, mounts), loaded.environment(), tty, stdin_open)?,
-        &loaded.spec,
-    )?;
+    let spec = overridden(service, (&args, mounts), loaded.environment(), tty, stdin_open)?;
+    let spec = super::stack::copy::confine(spec, &loaded.spec)?;
     let goal = if args.detach { Goal::Started } else { Goal::Created };
     let request = RunRequest {
         service: name.to_owned(),
@@ -199,51 +179,41 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::versions::require_agent_for(&client, &loaded.spec).await?;
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
-    printer::warnings(&Vec::from_iter(made.warnings.iter().filter(|it| !printed.contains(it)).cloned()));
-    let mut terminate = signal(SignalKind::terminate())?;
-    let one_off = OneOff { settings, client: &client, stack: &stack, made: &made };
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut wait = async |goal, request| {
-        tokio::select! {
-            container = one_off.wait(goal, request) => container.map(Ok),
-            _ = interrupt.recv() => one_off.give_up(130).await.map(Err),
-            _ = terminate.recv() => one_off.give_up(143).await.map(Err),
-        }
-    };
-    let container = match wait(goal, made.request).await? {
-        Ok(container) => container,
-        Err(exit) => return Ok(exit),
-    };
-    if args.detach {
-        printer::line(&made.container_name);
-        return Ok(Exit::Done);
+    let mut warnings = made.warnings.clone();
+    warnings.retain(|warning| !printed.contains(warning));
+    printer::warnings(&warnings);
+    OneOff { settings, client: &client, stack: &stack, made: &made }.run(&args, goal, tty, stdin).await
+}
+
+/// Starts the services that a one-off container depends on, and waits until they are ready. Returns the warnings that were printed.
+async fn start_dependencies(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    service: &ServiceSpec,
+    images: &Images<'_>,
+) -> Result<Vec<String>> {
+    let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
+    if dependencies.is_empty() {
+        return Ok(Vec::new());
     }
-    let attach = AttachRequest { stdin, size: session::window(), start: false };
-    let connection = client.call(&routes::ATTACH, [&container], &attach).await?;
-    // Start the container only now, so that no output is lost.
-    let start = DesiredRequest { desired: DesiredTask::Running, timeout: None, signal: None, remove_volumes: false };
-    client.call(&routes::SET_TASK_DESIRED, [&made.task], &start).await?;
-    // With --rm, it may already be removed.
-    if let Ok(view) = client.call(&routes::TASK, [&made.task], &()).await
-        && !(view.blocked.is_empty() && view.waiting_on.is_empty())
-    {
-        match wait(Goal::Started, None).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(exit)) => return Ok(exit),
-            Err(error) if is_not_found(&error) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q", hidden: &[] };
-    let ended = session::run(connection, &options).await;
-    if args.rm
-        && !matches!(ended, Ok(Ended::Detached))
-        && let Err(error) = one_off.remove().await
-    {
-        // The exit code of the command takes precedence.
-        printer::message(&format!("warning: container {} may not have been removed: {error}", made.container_name));
-    }
-    Ok(ended?.exit())
+    let options =
+        UpOptions { services: dependencies.clone(), ignore_orphans: true, incidental: true, ..UpOptions::default() };
+    let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: None };
+    let apply = async || super::stack::data::apply(settings, client, &request, &Default::default()).await;
+    let applied = images.provide(settings, client, apply).await?;
+    printer::warnings(&applied.warnings);
+    let printed = applied.warnings.clone();
+    let what = Follow::new(&loaded.spec.name, Some(dependencies.into_iter().collect()), Goal::Ready, applied);
+    follow::follow(client, settings, &what).await?;
+    Ok(printed)
+}
+
+fn no_such_service(settings: &Settings, loaded: &Loaded, name: &str, as_image: &str) -> Failure {
+    let known: Vec<&str> = loaded.spec.services.keys().map(String::as_str).collect();
+    let hint = format!("services of the file: {}", known.join(", "));
+    let hint = if settings.dialect.is_compose() { hint } else { format!("{hint}. {as_image}") };
+    Failure::new(Exit::Failed, format!("no such service: {name}")).hint(hint)
 }
 
 fn is_not_found(error: &anyhow::Error) -> bool {
@@ -259,6 +229,55 @@ struct OneOff<'a> {
 }
 
 impl OneOff<'_> {
+    /// Waits for the container. Without `--detach`, attaches to the container, starts it and runs the session.
+    async fn run(&self, args: &Run, goal: Goal, tty: bool, stdin: bool) -> Result<Exit> {
+        let Self { client, made, .. } = *self;
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut wait = async |goal, request| {
+            tokio::select! {
+                container = self.wait(goal, request) => container.map(Ok),
+                _ = interrupt.recv() => self.give_up(130).await.map(Err),
+                _ = terminate.recv() => self.give_up(143).await.map(Err),
+            }
+        };
+        let container = match wait(goal, made.request).await? {
+            Ok(container) => container,
+            Err(exit) => return Ok(exit),
+        };
+        if args.detach {
+            printer::line(&made.container_name);
+            return Ok(Exit::Done);
+        }
+        let attach = AttachRequest { stdin, size: session::window(), start: false };
+        let connection = client.call(&routes::ATTACH, [&container], &attach).await?;
+        // Start the container only now, so that no output is lost.
+        let start =
+            DesiredRequest { desired: DesiredTask::Running, timeout: None, signal: None, remove_volumes: false };
+        client.call(&routes::SET_TASK_DESIRED, [&made.task], &start).await?;
+        // With --rm, the task may already be removed.
+        if let Ok(view) = client.call(&routes::TASK, [&made.task], &()).await
+            && !(view.blocked.is_empty() && view.waiting_on.is_empty())
+        {
+            match wait(Goal::Started, None).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(exit)) => return Ok(exit),
+                Err(error) if is_not_found(&error) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let options = SessionOptions { stdin, tty, signals: true, detach_keys: "ctrl-p,ctrl-q", hidden: &[] };
+        let ended = session::run(connection, &options).await;
+        if args.rm
+            && !matches!(ended, Ok(Ended::Detached))
+            && let Err(error) = self.remove().await
+        {
+            // The exit code of the command takes precedence.
+            printer::message(&format!("warning: container {} may not have been removed: {error}", made.container_name));
+        }
+        Ok(ended?.exit())
+    }
+
     /// Waits for a goal, by the record of a request if there is one. Returns the ID of its container, if that still exists.
     async fn wait(&self, goal: Goal, request: Option<u64>) -> Result<String> {
         let RunResponse { index, task: id, .. } = self.made;
@@ -276,24 +295,24 @@ impl OneOff<'_> {
         }
     }
 
-    /// Removes it while it still waits for its container, which would otherwise start without anyone to see it.
+    /// Removes the task while it still waits for its container, which would otherwise start without anyone to see it.
     async fn give_up(&self, code: i32) -> Result<Exit> {
         self.remove().await.map(|()| Exit::Code(code))
     }
 
-    /// Removes it because it cannot start, and returns the reason.
+    /// Removes the task because it cannot start, and returns the reason.
     async fn not_started(&self, why: &str, exit_code: Option<i32>) -> Result<Failure> {
         self.remove().await?;
         Ok(Failure::new(Exit::Code(exit_code.unwrap_or(125)), format!("container {}: {why}", self.made.container_name)))
     }
 
-    /// Removes it and waits until it is gone, so that later commands do not see it.
+    /// Removes the task and waits until it is gone, so that later commands do not see it.
     async fn remove(&self) -> Result<()> {
         let options = ActOptions { remove_volumes: true, stop: true, ..ActOptions::default() };
         let removal = self.client.act_on_task((self.stack, &self.made.task), Action::Remove, options);
         let late = || Failure::new(Exit::Deadline, format!("timed out after {} s", REMOVAL_TIMEOUT.as_secs()));
         match tokio::time::timeout(REMOVAL_TIMEOUT, removal).await.map_err(|_| late())? {
-            // Its exit has removed it.
+            // The exit of its container has removed the task already.
             Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => Ok(()),
             result => follow::outcome(result?),
         }

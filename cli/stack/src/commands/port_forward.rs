@@ -30,7 +30,7 @@ struct Target {
     index: Option<u32>,
 }
 
-/// Runs until it is interrupted.
+/// Forwards the ports until the command is interrupted.
 pub async fn run(settings: &Settings, args: &PortForward) -> Result<Exit> {
     let ports = args.ports.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
     let client = connect(settings)?;
@@ -85,12 +85,15 @@ async fn serve(listener: TcpListener, target: Target, port: u16) -> std::io::Res
 impl Target {
     /// The first running replica, a ready one if there is any.
     fn container<'v>(&self, view: &'v StackView) -> Result<&'v str, Failure> {
-        let is_meant = |it: &&TaskView| {
-            it.service == self.service && !it.one_off && self.index.is_none_or(|index| index == it.slot)
+        let is_meant = |task: &&TaskView| {
+            task.service == self.service && !task.one_off && self.index.is_none_or(|index| index == task.slot)
         };
-        let running =
-            view.tasks.iter().filter(is_meant).filter(|it| it.status.state == TaskState::Running && !it.is_unreachable);
-        let best = running.min_by_key(|it| !matches!(it.status.health, Health::None | Health::Healthy));
+        let running = view
+            .tasks
+            .iter()
+            .filter(is_meant)
+            .filter(|task| task.status.state == TaskState::Running && !task.is_unreachable);
+        let best = running.min_by_key(|task| !matches!(task.status.health, Health::None | Health::Healthy));
         best.map(|task| task.status.container.as_str()).ok_or_else(|| {
             let which = self.index.map(|index| format!(" with the number {index}")).unwrap_or_default();
             Failure::new(Exit::Failed, format!("service {} has no running container{which}", self.service))
@@ -101,7 +104,9 @@ impl Target {
     /// Fails at once without the rights or with an older agent. Nothing listens on port 0, so the service sees no connection.
     async fn check(&self, view: &StackView) -> Result<()> {
         match self.client.call(&routes::FORWARD_PORT, [self.container(view)?], &ForwardRequest { port: 0 }).await {
-            Err(orch_api::client::ClientError::Refused(it)) if it.code == orch_api::error::ErrorCode::Conflict => {
+            Err(orch_api::client::ClientError::Refused(refusal))
+                if refusal.code == orch_api::error::ErrorCode::Conflict =>
+            {
                 Ok(())
             }
             answer => answer.map(drop).map_err(needs_newer_agent),

@@ -50,7 +50,8 @@ impl Ended {
 
 /// Rows and columns of the terminal, if standard output is one.
 pub fn window() -> Option<(u16, u16)> {
-    std::io::stdout().is_terminal().then(|| terminal::size(std::io::stdout().as_fd())).flatten()
+    let stdout = std::io::stdout();
+    if stdout.is_terminal() { terminal::size(stdout.as_fd()) } else { None }
 }
 
 /// Runs a session until the process exits or the user detaches.
@@ -80,7 +81,7 @@ async fn session(
 ) -> Result<Ended> {
     let keys = DetachKeys::parse(if options.tty { options.detach_keys } else { "" })?;
     let (reader, writer) = tokio::io::split(connection);
-    let raw = (options.tty && options.stdin).then(RawMode::enter).flatten();
+    let raw = if options.tty && options.stdin { RawMode::enter() } else { None };
     let signals = (signal(SignalKind::window_change())?, forwarded_signals(options.signals && raw.is_none())?);
     let has_started = Notify::new();
     // Each direction has its own loop: input must not interrupt the read of a frame, and a full connection must not stop the output.
@@ -158,7 +159,7 @@ async fn send_input(
 }
 
 async fn resize(writer: &mut WriteHalf<Upgraded>, tty: bool) {
-    if let Some((rows, columns)) = window().filter(|_| tty) {
+    if tty && let Some((rows, columns)) = window() {
         let _ = write_frame(writer, &Frame::resize(rows, columns)).await;
     }
 }

@@ -33,7 +33,7 @@ use crate::stack_file;
 /// The snapshot of a restore.
 pub struct Wanted {
     name: String,
-    /// The command has found it in a repository.
+    /// The command has found the snapshot in a repository.
     is_backup: bool,
 }
 
@@ -42,7 +42,7 @@ struct Selected<'s> {
     settings: &'s Settings,
     client: Client,
     stack: String,
-    /// The stack that has its snapshots, as far as this command knows.
+    /// The stack that owns the snapshots, as far as this command knows.
     original: String,
 }
 
@@ -88,7 +88,7 @@ impl<'s> Selected<'s> {
     async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<Wanted>> {
         let local = || Ok(Some(Wanted { name: name.clone(), is_backup: false }));
         let is_named = options.repo.is_some() || options.passphrase_file.is_some();
-        if !is_named && self.find(&name).await.is_ok_and(|it| !it.out_of_reach) {
+        if !is_named && self.find(&name).await.is_ok_and(|found| !found.out_of_reach) {
             return local();
         }
         let pull = |repository| SnapshotAction::Pull { name: self.reference(&name), repository, strict: true };
@@ -117,25 +117,21 @@ impl<'s> Selected<'s> {
     ) -> Result<WorkResult> {
         let settings = self.settings;
         let client = &self.client;
-        let lacking = |result: &Result<WorkResult, ClientError>| match result {
-            Err(ClientError::Refused(it)) if it.code == ErrorCode::ImageMissing && !settings.dry_run => {
-                Some(it.subjects.clone()).filter(|references| !references.is_empty())
-            }
-            _ => None,
-        };
         let result = run(Vec::new()).await?;
-        let Some(missing) = lacking(&result) else { return Ok(result?) };
+        let Some(missing) = lacking_images(settings, &result) else { return Ok(result?) };
         // A tag that exists here stays as it is.
         let when = |name: &str| if name.contains('@') { PullWhen::Always } else { PullWhen::Missing };
         let image = |name: String| PullImage { when: when(&name), name, platform: String::new() };
         let images = send_missing(settings, client, &missing).await?.into_iter().map(image).collect();
-        let pulled = pull(settings, client, images, false).await.and_then(|it| it.check(settings));
+        let pulled = pull(settings, client, images, false).await.and_then(|outcome| outcome.check(settings));
         let result = run(Vec::new()).await?;
-        let Some(missing) = lacking(&result) else { return Ok(result?) };
+        let Some(missing) = lacking_images(settings, &result) else { return Ok(result?) };
         let rebuilt = if may_build { self.build_again(&missing).await? } else { Vec::new() };
         if rebuilt.is_empty() {
             // The refusal names what is still missing.
-            pulled.err().into_iter().for_each(|error| _ = settings.report(&error));
+            if let Err(error) = pulled {
+                settings.report(&error);
+            }
             return Ok(result?);
         }
         printer::warnings(&[format!(
@@ -147,17 +143,14 @@ impl<'s> Selected<'s> {
 
     /// Builds the images of the stack file that these references are versions of. Returns their names.
     async fn build_again(&self, references: &[String]) -> Result<Vec<String>> {
-        let is_it = |name: &str| {
-            let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(it, _)| it);
-            references.iter().any(|it| it == name || it.split_once('@').is_some_and(|(it, _)| it == untagged))
-        };
+        let is_lacking = |name: &str| references.iter().any(|reference| is_version_of(reference, name));
         if !stack_file::outline::exists(self.settings) {
             return Ok(Vec::new());
         }
         let Ok(file) = stack_file::load_images(self.settings, &[]) else { return Ok(Vec::new()) };
-        let built = file.buildable().into_iter().filter(|(_, service)| is_it(&service.image));
+        let built = file.buildable().into_iter().filter(|(_, service)| is_lacking(&service.image));
         let (services, images): (BTreeSet<_>, Vec<_>) =
-            built.map(|(name, it)| (name.clone(), it.image.clone())).unzip();
+            built.map(|(name, service)| (name.clone(), service.image.clone())).unzip();
         if !services.is_empty() {
             StackBuilds::new(&file, None, &Building::default()).build(self.settings, &self.client, &services).await?;
         }
@@ -170,25 +163,43 @@ impl<'s> Selected<'s> {
             ErrorDetail::new(ErrorCode::NotFound, format!("stack {stack} has no snapshot {name}"))
                 .with_hint("`orch snapshot ls` lists the snapshots")
         };
-        Ok(local(&self.client, Some(stack.to_owned()))
-            .await?
-            .into_iter()
-            .find(|it| it.name == name)
-            .ok_or_else(missing)?)
+        let snapshots = local(&self.client, Some(stack.to_owned())).await?;
+        Ok(snapshots.into_iter().find(|snapshot| snapshot.name == name).ok_or_else(missing)?)
     }
 
     /// Says what was done with each snapshot of a result.
     fn report(&self, result: &WorkResult, done: &str, with_amount: bool) {
         for snapshot in &result.snapshots {
-            let word = match () {
-                () if result.is_unchanged => "Exists".to_owned(),
-                () if self.settings.dry_run => format!("Would be {}", done.to_lowercase()),
-                () if with_amount => format!("{done} ({})", amount(snapshot)),
-                () => done.to_owned(),
+            let word = if result.is_unchanged {
+                "Exists".to_owned()
+            } else if self.settings.dry_run {
+                format!("Would be {}", done.to_lowercase())
+            } else if with_amount {
+                format!("{done} ({})", amount(snapshot))
+            } else {
+                done.to_owned()
             };
             show(self.settings, &format!("snapshot {}", snapshot.name), &word);
         }
     }
+}
+
+/// The images for whose lack work was refused. A dry run provides none.
+fn lacking_images(settings: &Settings, result: &Result<WorkResult, ClientError>) -> Option<Vec<String>> {
+    let Err(ClientError::Refused(refusal)) = result else { return None };
+    if refusal.code != ErrorCode::ImageMissing || settings.dry_run || refusal.subjects.is_empty() {
+        return None;
+    }
+    Some(refusal.subjects.to_vec())
+}
+
+/// Whether a reference is this name, or has a digest in place of the name's tag.
+fn is_version_of(reference: &str, name: &str) -> bool {
+    let untagged = match name.rsplit_once(':') {
+        Some((repository, tag)) if !tag.contains('/') => repository,
+        _ => name,
+    };
+    reference == name || reference.split_once('@').is_some_and(|(repository, _)| repository == untagged)
 }
 
 async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotView>, ClientError> {
@@ -205,22 +216,7 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
                 printer::line(&snapshot.name);
             }
         }
-        SnapshotCommand::Ls { all, repository, list } => {
-            let format = Format::parse(&list.format)?;
-            let repository = repository::named(settings, &repository)?;
-            let stack = if all { None } else { Some(Selected::new(settings, None)?.original) };
-            let client = connect(settings)?;
-            let snapshots = match repository {
-                None => local(&client, stack).await?,
-                Some(repository) => {
-                    let path = stack.clone().unwrap_or_else(|| "all".to_owned());
-                    snapshot_work::run(settings, &client, &path, SnapshotAction::List { stack, repository })
-                        .await?
-                        .snapshots
-                }
-            };
-            print_list(settings, &format, &snapshots, all)?;
-        }
+        SnapshotCommand::Ls { all, repository, list } => ls(settings, &repository, &list.format, all).await?,
         SnapshotCommand::Inspect { format, names } => {
             let selected = Selected::new(settings, names.first().map(String::as_str))?;
             let mut found = Vec::new();
@@ -255,57 +251,80 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
             let push = |repository| SnapshotAction::Push { name: selected.reference(&name), repository, force };
             selected.report(&selected.run_in(&repository, true, push).await??, "Pushed", true);
         }
-        SnapshotCommand::Pull { repository, name } => {
-            let selected = Selected::new(settings, Some(&name))?;
-            let pull = |repository| SnapshotAction::Pull { name: selected.reference(&name), repository, strict: false };
-            let result = match selected.run_in(&repository, false, pull).await {
-                Ok(result) => result?,
-                // One that is here needs no repository and no passphrase.
-                Err(error) => {
-                    let warning = format!("the snapshot here is not compared with a backup: {error}");
-                    let snapshot = selected.find(&name).await.ok().filter(|it| !it.out_of_reach).ok_or(error)?;
-                    printer::warnings(&[warning]);
-                    WorkResult { snapshots: vec![snapshot], is_unchanged: true, ..WorkResult::default() }
-                }
-            };
-            selected.report(&result, "Pulled", true);
-        }
+        SnapshotCommand::Pull { repository, name } => pull_backup(settings, &repository, &name).await?,
     }
     Ok(Exit::Done)
 }
 
+async fn ls(settings: &Settings, options: &RepositoryOptions, format: &str, all: bool) -> Result<()> {
+    let format = Format::parse(format)?;
+    let repository = repository::named(settings, options)?;
+    let stack = if all { None } else { Some(Selected::new(settings, None)?.original) };
+    let client = connect(settings)?;
+    let snapshots = match repository {
+        None => local(&client, stack).await?,
+        Some(repository) => {
+            let path = stack.clone().unwrap_or_else(|| "all".to_owned());
+            let list = SnapshotAction::List { stack, repository };
+            snapshot_work::run(settings, &client, &path, list).await?.snapshots
+        }
+    };
+    print_list(settings, &format, &snapshots, all)
+}
+
+async fn pull_backup(settings: &Settings, options: &RepositoryOptions, name: &str) -> Result<()> {
+    let selected = Selected::new(settings, Some(name))?;
+    let pull = |repository| SnapshotAction::Pull { name: selected.reference(name), repository, strict: false };
+    let result = match selected.run_in(options, false, pull).await {
+        Ok(result) => result?,
+        // A snapshot that is here needs no repository and no passphrase.
+        Err(error) => {
+            let warning = format!("the snapshot here is not compared with a backup: {error}");
+            let snapshot = selected.find(name).await.ok().filter(|found| !found.out_of_reach).ok_or(error)?;
+            printer::warnings(&[warning]);
+            WorkResult { snapshots: vec![snapshot], is_unchanged: true, ..WorkResult::default() }
+        }
+    };
+    selected.report(&result, "Pulled", true);
+    Ok(())
+}
+
 fn print_list(settings: &Settings, format: &Format, snapshots: &[SnapshotView], all: bool) -> Result<()> {
-    let name = |it: &SnapshotView| if all { format!("{}/{}", it.stack, it.name) } else { it.name.clone() };
-    let cells = |it: &SnapshotView| {
-        let created = ago(orch_console::cells::milliseconds(&it.created_at));
-        let notes = [(it.other_data, "other data"), (it.out_of_reach, "out of reach")].into_iter();
+    let name = |snapshot: &SnapshotView| {
+        if all { format!("{}/{}", snapshot.stack, snapshot.name) } else { snapshot.name.clone() }
+    };
+    let cells = |snapshot: &SnapshotView| {
+        let created = ago(orch_console::cells::milliseconds(&snapshot.created_at));
+        let mut notes = Vec::new();
+        if snapshot.other_data {
+            notes.push("other data");
+        }
+        if snapshot.out_of_reach {
+            notes.push("out of reach");
+        }
         vec![
-            name(it),
-            it.copy.clone().unwrap_or_default(),
-            it.cause.clone(),
+            name(snapshot),
+            snapshot.copy.clone().unwrap_or_default(),
+            snapshot.cause.clone(),
             created,
-            it.volumes.len().to_string(),
-            size(it.bytes),
-            notes.filter_map(|(is_so, note)| is_so.then_some(note)).collect::<Vec<_>>().join(", "),
+            snapshot.volumes.len().to_string(),
+            size(snapshot.bytes),
+            notes.join(", "),
         ]
     };
-    printer::listing(
-        format,
-        settings.quiet,
-        snapshots,
-        &["NAME", "COPY", "CAUSE", "CREATED", "VOLUMES", "SIZE", "NOTE"],
-        cells,
-        name,
-    )
+    let titles = ["NAME", "COPY", "CAUSE", "CREATED", "VOLUMES", "SIZE", "NOTE"];
+    printer::listing(format, settings.quiet, snapshots, &titles, cells, name)
 }
 
 /// `snapshot restore`; without a name `undo`.
 pub async fn restore(settings: &Settings, name: Option<Wanted>, data_only: bool, wait: &Undo) -> Result<Exit> {
-    let selected = Selected::new(settings, name.as_ref().map(|it| &*it.name))?;
+    let selected = Selected::new(settings, name.as_ref().map(|wanted| &*wanted.name))?;
     if name.is_none()
         && let Some(undo) = way_back::releases(&selected.client, &selected.stack).await.undo
     {
-        way_back::describe(&undo).lines().for_each(printer::message);
+        for line in way_back::describe(&undo).lines() {
+            printer::message(line);
+        }
     }
     tokio::select! {
         exit = restore_selected(&selected, name, data_only, wait) => exit,
@@ -323,7 +342,7 @@ async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_on
     let stack = &selected.stack;
     // Otherwise the present sources may be the very version that the user wants to leave.
     let is_backup = name.as_ref().is_some_and(|name| name.is_backup);
-    let name = name.map(|it| selected.reference(&it.name));
+    let name = name.map(|wanted| selected.reference(&wanted.name));
     let folders = stack_file::included_folders(settings, stack);
     let run = async |rebuilt| {
         let action = SnapshotAction::Restore { name: name.clone(), data_only, rebuilt, folders: folders.clone() };
@@ -339,11 +358,17 @@ async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_on
         show(settings, &format!("snapshot {}", replaced.name), "Created (the data that is replaced)");
     }
     selected.report(&result, "Restored", true);
-    result.snapshots.iter().for_each(snapshot_work::warn_of_skipped);
+    for snapshot in &result.snapshots {
+        snapshot_work::warn_of_skipped(snapshot);
+    }
     printer::warnings(&applied.warnings);
     if settings.dry_run {
-        result.filled.values().for_each(|volume| printer::line(&format!("restore volume {volume}")));
-        applied.plan.operations.iter().for_each(|operation| printer::line(&operation.to_string()));
+        for volume in result.filled.values() {
+            printer::line(&format!("restore volume {volume}"));
+        }
+        for operation in &applied.plan.operations {
+            printer::line(&operation.to_string());
+        }
         return Ok(Exit::Done);
     }
     let what = Follow::new(stack, None, Goal::Ready, applied).within(wait.wait_timeout).showing_plan();

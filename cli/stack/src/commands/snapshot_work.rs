@@ -109,9 +109,10 @@ pub(crate) fn amount(snapshot: &SnapshotView) -> String {
 
 /// Prints a new snapshot, and what it lacks.
 pub(crate) fn show_created(settings: &Settings, snapshot: &SnapshotView) {
-    let word = match settings.dry_run {
-        true => "Would be created".to_owned(),
-        false => format!("Created ({}, paused {} ms)", amount(snapshot), snapshot.paused_ms),
+    let word = if settings.dry_run {
+        "Would be created".to_owned()
+    } else {
+        format!("Created ({}, paused {} ms)", amount(snapshot), snapshot.paused_ms)
     };
     show(settings, &format!("snapshot {}", snapshot.name), &word);
     warn_of_skipped(snapshot);

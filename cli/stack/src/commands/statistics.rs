@@ -40,9 +40,9 @@ pub async fn top(settings: &Settings, args: Services) -> Result<Exit> {
     for task in tasks {
         let top = client.call(&routes::CONTAINER_TOP, [&task.status.container], &DetailQuery { all: true }).await?;
         for process in &top.processes {
-            let cell = |title: &str| process.get(top.titles.iter().position(|it| it == title)?).cloned();
-            let cells =
-                ["USER", "PID", "PPID", "C", "START", "TTY", "TIME", "CMD"].map(|it| cell(it).unwrap_or_default());
+            let cell = |title: &str| process.get(top.titles.iter().position(|known| known == title)?).cloned();
+            let cells = ["USER", "PID", "PPID", "C", "START", "TTY", "TIME", "CMD"]
+                .map(|title| cell(title).unwrap_or_default());
             rows.push([task.service.clone(), task.slot.to_string()].into_iter().chain(cells).collect());
         }
     }
@@ -65,7 +65,7 @@ pub async fn stack(settings: &Settings, args: Stats) -> Result<Exit> {
     let client = connect(settings)?;
     let mut tasks = act::running(&client, &stack, &args.services).await?;
     tasks.retain(|task| !task.status.sleeping);
-    let containers: Vec<String> = tasks.into_iter().map(|t| t.status.container).collect();
+    let containers: Vec<String> = tasks.into_iter().map(|task| task.status.container).collect();
     let mut stopped = Vec::new();
     if args.all {
         let view = client.call(&routes::STACK, [&stack], &()).await?;

@@ -17,16 +17,18 @@ use crate::stack_file;
 pub async fn run(settings: &Settings, format: &str) -> Result<Exit> {
     let format = Format::parse(format)?;
     let is_selected = settings.project_name.is_some() || !settings.files.is_empty() || settings.copy.is_some();
-    let stack = is_selected.then(|| stack_file::name(settings)).transpose()?;
+    let stack = if is_selected { Some(stack_file::name(settings)?) } else { None };
     let mut problems = Vec::new();
     let mut warnings = Vec::new();
     if let Some(client) = connect_existing(settings)? {
         problems = client.call(&routes::PROBLEMS, [], &()).await.map_err(needs_newer_agent)?;
-        // Not every client may list them.
+        // Not every client may list the notifications.
         let receivers = client.call(&routes::NOTIFICATIONS, [], &()).await.unwrap_or_default();
-        warnings.extend(
-            receivers.into_iter().filter_map(|it| Some(format!("notification {} fails: {}", it.name, it.error?))),
-        );
+        for receiver in receivers {
+            if let Some(error) = receiver.error {
+                warnings.push(format!("notification {} fails: {error}", receiver.name));
+            }
+        }
         if let Some(stack) = &stack {
             // A mistyped name must not look healthy.
             client.call(&routes::STACK, [stack], &()).await?;
@@ -34,17 +36,19 @@ pub async fn run(settings: &Settings, format: &str) -> Result<Exit> {
         }
     }
     if format != Format::Table || settings.quiet {
-        printer::listing(&format, settings.quiet, &problems, &[], |_| Vec::new(), |it| it.object.clone())?;
+        printer::listing(&format, settings.quiet, &problems, &[], |_| Vec::new(), |problem| problem.object.clone())?;
     } else if problems.is_empty() {
         printer::line(&stack.map_or("no problems".to_owned(), |stack| format!("stack {stack} has no problems")));
     } else {
-        problems.iter().for_each(print);
+        for problem in &problems {
+            print(problem);
+        }
     }
     printer::warnings(&warnings);
     Ok(if problems.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-/// Prints a problem for people. It is no row of a table, so no terminal cuts it.
+/// Prints a problem for people. The text is no row of a table, so no terminal cuts it.
 pub fn print(problem: &ProblemView) {
     let since = problem.since.as_deref().map(|since| format!(" (began {})", ago(milliseconds(since))));
     printer::line(&format!("{}: {}{}", problem.kind, printer::inert(&problem.message), since.unwrap_or_default()));

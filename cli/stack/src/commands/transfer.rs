@@ -87,18 +87,7 @@ pub async fn transfer(
     progress.finish();
     followed?;
     let missing = images.iter().filter(|image| !ended.iter().any(|event| event.image == **image));
-    let cut_off: Vec<TransferEvent> = missing
-        .map(|image| {
-            let detail = ErrorDetail::new(ErrorCode::Failed, format!("the agent did not report a result for {image}"))
-                .with_hint("run the command again; completed layers are kept");
-            TransferEvent {
-                image: image.clone(),
-                error: Some(detail),
-                stage: TransferStage::Failed,
-                ..TransferEvent::default()
-            }
-        })
-        .collect();
+    let cut_off: Vec<TransferEvent> = missing.map(|image| without_result(image)).collect();
     let misspelt = |event: &TransferEvent| event.error.as_ref().is_some_and(|error| may_be_misspelt(&error.code));
     let here = if ended.iter().any(misspelt) { local_image_names(client).await } else { Vec::new() };
     let mut outcome = Outcome::default();
@@ -113,6 +102,18 @@ pub async fn transfer(
         outcome.failed.push(FailedTransfer { failure: failure(&event.image, error, &near), image: event.image });
     }
     Ok(outcome)
+}
+
+/// The last event for an image whose result the agent has not reported.
+fn without_result(image: &str) -> TransferEvent {
+    let detail = ErrorDetail::new(ErrorCode::Failed, format!("the agent did not report a result for {image}"))
+        .with_hint("run the command again; completed layers are kept");
+    TransferEvent {
+        image: image.to_owned(),
+        error: Some(detail),
+        stage: TransferStage::Failed,
+        ..TransferEvent::default()
+    }
 }
 
 /// Whether to suggest similar names. Registries do not distinguish missing repositories from private ones.
@@ -136,7 +137,8 @@ fn near_names(image: &str, here: &[String]) -> Vec<String> {
         let distance = strsim::damerau_levenshtein(found, wanted);
         // One wrong character in four is a typo; with more it is another word. A common registry and folder do not count.
         let length = |name: &str| name.rsplit('/').next().map_or(0, str::len);
-        (distance > 0 && distance <= (length(found).max(length(wanted)) / 4).max(1)).then_some((distance, name.clone()))
+        let most = (length(found).max(length(wanted)) / 4).max(1);
+        if (1..=most).contains(&distance) { Some((distance, name.clone())) } else { None }
     };
     let mut near: Vec<(usize, String)> = here.iter().filter(|name| *name != image).filter_map(distance).collect();
     near.sort();
@@ -146,12 +148,13 @@ fn near_names(image: &str, here: &[String]) -> Vec<String> {
 /// The error of one image, with a hint.
 fn failure(image: &str, error: ErrorDetail, near: &[String]) -> Failure {
     let message = if error.message.contains(image) { error.message } else { format!("{image}: {}", error.message) };
-    let near = if near.is_empty() {
-        None
-    } else {
-        Some(format!("did you mean {}, which is on this node?", near.join(" or ")))
-    };
-    let hints: Vec<String> = near.into_iter().chain(Some(error.hint).filter(|hint| !hint.is_empty())).collect();
+    let mut hints = Vec::new();
+    if !near.is_empty() {
+        hints.push(format!("did you mean {}, which is on this node?", near.join(" or ")));
+    }
+    if !error.hint.is_empty() {
+        hints.push(error.hint);
+    }
     Failure::new(error.exit_code.map_or(Exit::Failed, Exit::Code), message)
         .details(error.details.into())
         .hint(hints.join("\n      "))

@@ -38,7 +38,10 @@ fn waiting(nodes: &[&VersionView]) -> Option<String> {
     let newest = managers().map(|node| node.rules).max()?;
     let outdated: Vec<&str> =
         managers().filter(|node| node.rules < newest).map(|node| node.hostname.as_str()).collect();
-    (!outdated.is_empty()).then(|| format!("new behaviour waits for the upgrade of {}", outdated.join(", ")))
+    if outdated.is_empty() {
+        return None;
+    }
+    Some(format!("new behaviour waits for the upgrade of {}", outdated.join(", ")))
 }
 
 /// The nodes that run an older version than others.
@@ -62,18 +65,23 @@ pub async fn require_agent_with(client: &Client, what: &str) -> Result<(), Clien
 
 /// The same, if a stack asks for one of them.
 pub(super) async fn require_agent_for(client: &Client, spec: &StackSpec) -> Result<(), ClientError> {
-    let mut networks = spec.networks.values().map(|it| (it.driver.as_deref().unwrap_or_default(), &it.driver_opts));
+    let mut networks =
+        spec.networks.values().map(|network| (network.driver.as_deref().unwrap_or_default(), &network.driver_opts));
     let policy = spec.snapshot_policy();
     if !policy.include.is_empty() || policy.verify.is_some() {
         let view = client.call(&routes::CLUSTER, [], &()).await?;
-        if view.versions.iter().any(|it| it.node == view.node && it.rules <= orch_api::cluster::RULES_OF_0_2) {
+        if view
+            .versions
+            .iter()
+            .any(|version| version.node == view.node && version.rules <= orch_api::cluster::RULES_OF_0_2)
+        {
             let text = "the agent runs an older orch without `include` and `verify` of `x-snapshots`";
             return Err(ErrorDetail::new(ErrorCode::Conflict, text)
                 .with_hint("upgrade or restart the agent first")
                 .into());
         }
     }
-    let is_used = |key: &&str| spec.services.values().any(|it| it.extensions.contains_key(*key));
+    let is_used = |key: &&str| spec.services.values().any(|service| service.extensions.contains_key(*key));
     if let Some(key) = LIVE_KEYS.into_iter().chain([orch_spec::egress::KEY]).find(is_used) {
         require_agent_with(client, key).await?;
     } else if networks.any(|(driver, options)| orch_spec::network_option::is_encrypted(driver, options)) {

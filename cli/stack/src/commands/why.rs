@@ -43,13 +43,13 @@ struct Container {
     node: String,
     state: String,
     restarts: u32,
-    /// The cause of its last exit.
+    /// The cause of the last exit.
     last_exit: String,
     exited_at: String,
     error: String,
     health_output: String,
     waiting_on: Vec<String>,
-    /// For one without a node: why each node refuses it.
+    /// For a container without a node: why each node refuses it.
     nodes: Vec<String>,
     log: Vec<String>,
     #[serde(skip)]
@@ -63,10 +63,13 @@ pub async fn run(settings: &Settings, args: &Why) -> Result<Exit> {
     let mut problems = client.call(&routes::PROBLEMS, [], &()).await.map_err(status::needs_newer_agent)?;
     let mut tasks = tasks_of(&view, &service);
     // Without a leader, all else may be outdated.
-    let is_of_cluster = |it: &ProblemView| {
-        it.kind == "quorum-at-risk" || it.kind == "node-down" && tasks.iter().any(|task| task.hostname == it.object)
+    let is_of_cluster = |problem: &ProblemView| {
+        problem.kind == "quorum-at-risk"
+            || problem.kind == "node-down" && tasks.iter().any(|task| task.hostname == problem.object)
     };
-    problems.retain(|it| is_of_cluster(it) || it.stack == view.name && it.services.contains(&service.name));
+    problems.retain(|problem| {
+        is_of_cluster(problem) || problem.stack == view.name && problem.services.contains(&service.name)
+    });
     tasks.sort_by_key(|task| is_well(task));
     let troubled = tasks.iter().filter(|task| !is_well(task)).count();
     let mut containers = Vec::new();
@@ -85,7 +88,7 @@ pub async fn run(settings: &Settings, args: &Why) -> Result<Exit> {
 
 /// The replicas of a service, and the containers of its last run that has ended: that of a job, or of a step before an update.
 fn tasks_of<'v>(view: &'v StackView, service: &ServiceView) -> Vec<&'v TaskView> {
-    let runs = view.services.iter().filter_map(|it| Some((&it.name, it.job.as_ref()?.run.as_ref()?)));
+    let runs = view.services.iter().filter_map(|other| Some((&other.name, other.job.as_ref()?.run.as_ref()?)));
     let last =
         runs.filter(|(_, run)| run.job == service.name).max_by_key(|(_, run)| (run.finished_at.is_some(), run.number));
     let has_own = service.job.is_none() || last.is_none();
@@ -110,15 +113,17 @@ async fn explain(client: &Client, task: &TaskView) -> Container {
         Health::Starting => ", not healthy yet",
         Health::None | Health::Healthy => "",
     };
-    let state = match task.desired {
-        _ if task.is_unreachable => "unknown: its node is down".to_owned(),
-        DesiredTask::Stopped if status.state == TaskState::Exited => "stopped by a user".to_owned(),
-        _ => shown_state(status.state, status.sleeping) + health,
+    let state = if task.is_unreachable {
+        "unknown: its node is down".to_owned()
+    } else if task.desired == DesiredTask::Stopped && status.state == TaskState::Exited {
+        "stopped by a user".to_owned()
+    } else {
+        shown_state(status.state, status.sleeping) + health
     };
     let own = status.exit_code.map(|code| CrashView { exit_code: Some(code), out_of_memory: status.oom_killed });
     let mut nodes = Vec::new();
     if task.node.is_empty() {
-        let found = client.call(&routes::EXPLAIN_TASK, [&task.id], &()).await.map(|it| it.nodes).unwrap_or_default();
+        let found = client.call(&routes::EXPLAIN_TASK, [&task.id], &()).await.map(|why| why.nodes).unwrap_or_default();
         nodes.extend(found.iter().filter(|node| !node.fits).map(|node| format!("{}: {}", node.hostname, node.text)));
     }
     let notes = Some(status.note.clone()).filter(|note| !note.is_empty());
@@ -139,10 +144,10 @@ async fn explain(client: &Client, task: &TaskView) -> Container {
 }
 
 fn cause(exit: &CrashView) -> String {
+    if exit.out_of_memory {
+        return "killed for lack of memory; raise its memory limit, or give the host more".to_owned();
+    }
     match exit.exit_code {
-        _ if exit.out_of_memory => {
-            "killed for lack of memory; raise its memory limit, or give the host more".to_owned()
-        }
         None => "it was restarted before its exit code was reported".to_owned(),
         Some(code) => {
             let signal = nix::sys::signal::Signal::try_from(code.saturating_sub(128)).ok();
@@ -152,7 +157,10 @@ fn cause(exit: &CrashView) -> String {
 }
 
 async fn last_lines(client: &Client, task: &TaskView) -> Option<Vec<String>> {
-    let container = Some(&task.status.container).filter(|id| !id.is_empty() && !task.is_unreachable)?;
+    let container = &task.status.container;
+    if container.is_empty() || task.is_unreachable {
+        return None;
+    }
     let query = LogQuery { tail: Some(LOG_LINES), hooks: true, ..LogQuery::default() };
     let mut log = client.call(&routes::CONTAINER_LOGS, [container], &query).await.ok()?;
     let mut lines = Vec::new();
@@ -177,35 +185,50 @@ fn print(explanation: &Explanation, service: &ServiceView, further: usize) {
         printer::line(&format!("{}: {}", problem.kind, printer::inert(&problem.message)));
     }
     for container in containers {
-        let node = if container.node.is_empty() { String::new() } else { format!(" on {}", container.node) };
-        let restarts = match container.restarts {
-            0 => String::new(),
-            1 => ", restarted once".to_owned(),
-            count => format!(", restarted {count} times"),
-        };
-        printer::line(&format!("\n{}{node}: {}{restarts}", container.name, container.state));
-        let exit =
-            container.finished_at.map_or("last exit".to_owned(), |time| format!("last exit, {}", ago(Some(time))));
-        let facts = [(exit.as_str(), &container.last_exit), ("error", &container.error)].into_iter();
-        let facts = facts.chain(container.waiting_on.iter().map(|wait| ("waits for", wait)));
-        for (title, text) in
-            facts.chain(container.nodes.iter().map(|node| ("not on", node))).filter(|it| !it.1.is_empty())
-        {
-            printer::line(&format!("  {title}: {}", printer::inert(text)));
-        }
-        let health: Vec<String> = container.health_output.lines().map(str::to_owned).collect();
-        for (title, lines) in [("output of the health check", &health), ("last log lines", &container.log)] {
-            if !lines.is_empty() {
-                printer::line(&format!("  {title}:"));
-                lines.iter().for_each(|line| printer::line(&format!("  | {}", printer::inert(line))));
-            }
-        }
+        print_container(container);
     }
     if further > 0 {
         printer::line(&format!("\n{further} more containers are not well; `orch -p {stack} ps -a` lists them"));
     }
     // Most hints lead to this command, or to a listing that says less.
     let circular = [format!("orch -p {stack} why {name}"), format!("orch -p {stack} ps -a")];
-    let leads_on = |it: &&ProblemView| it.kind != "node-down" && !circular.contains(&it.hint);
-    problems.iter().filter(leads_on).take(1).for_each(|it| printer::line(&format!("\nnext: {}", it.hint)));
+    if let Some(problem) =
+        problems.iter().find(|problem| problem.kind != "node-down" && !circular.contains(&problem.hint))
+    {
+        printer::line(&format!("\nnext: {}", problem.hint));
+    }
+}
+
+fn print_container(container: &Container) {
+    let node = if container.node.is_empty() { String::new() } else { format!(" on {}", container.node) };
+    let restarts = match container.restarts {
+        0 => String::new(),
+        1 => ", restarted once".to_owned(),
+        count => format!(", restarted {count} times"),
+    };
+    printer::line(&format!("\n{}{node}: {}{restarts}", container.name, container.state));
+    let exit = container.finished_at.map_or("last exit".to_owned(), |time| format!("last exit, {}", ago(Some(time))));
+    print_fact(&exit, &container.last_exit);
+    print_fact("error", &container.error);
+    for wait in &container.waiting_on {
+        print_fact("waits for", wait);
+    }
+    for node in &container.nodes {
+        print_fact("not on", node);
+    }
+    let health: Vec<String> = container.health_output.lines().map(str::to_owned).collect();
+    for (title, lines) in [("output of the health check", &health), ("last log lines", &container.log)] {
+        if !lines.is_empty() {
+            printer::line(&format!("  {title}:"));
+            for line in lines {
+                printer::line(&format!("  | {}", printer::inert(line)));
+            }
+        }
+    }
+}
+
+fn print_fact(title: &str, text: &str) {
+    if !text.is_empty() {
+        printer::line(&format!("  {title}: {}", printer::inert(text)));
+    }
 }

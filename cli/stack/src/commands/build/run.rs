@@ -20,7 +20,7 @@ use crate::progress::build::{BuildProgress, STEP_REPORT_DELAY};
 /// Runs all builds. Each waits for those that `needs` names. Returns the IDs of the images.
 ///
 /// # Errors
-/// That of the first build that fails; the others are cancelled.
+/// The error of the first build that fails; the others are cancelled.
 pub async fn run(
     settings: &Settings,
     client: &Client,
@@ -30,11 +30,7 @@ pub async fn run(
     let node = settings.builder.as_deref().unwrap_or_default();
     let sent;
     let builds = if settings.remote.is_some() || settings.builder.is_some() {
-        let is_built =
-            |image: &String| builds.values().any(|it| it.tags.contains(image) || it.built_images.contains(image));
-        let bases = builds.values().filter(|build| !build.pull && !build.check).flat_map(super::sources::named_images);
-        send_base_images(settings, client, BTreeSet::from_iter(bases).into_iter().filter(|it| !is_built(it)).collect())
-            .await?;
+        send_base_images(settings, client, base_images(builds)).await?;
         sent = upload::send_contexts(settings, client, node, builds).await?;
         &sent
     } else {
@@ -59,7 +55,9 @@ pub async fn run(
             running.push(async move { (name, build(client, node, name, request, progress).await) });
         }
         match running.next().await {
-            Some((name, Ok(id))) => drop(built.insert(name.clone(), id)),
+            Some((name, Ok(id))) => {
+                built.insert(name.clone(), id);
+            }
             Some((_, Err(error))) => break Err(error),
             None => break Ok(built),
         }
@@ -70,12 +68,20 @@ pub async fn run(
     result
 }
 
+/// The images that the builds start from, and that they neither pull nor build themselves.
+fn base_images(builds: &BTreeMap<String, BuildRequest>) -> Vec<String> {
+    let is_built =
+        |image: &String| builds.values().any(|build| build.tags.contains(image) || build.built_images.contains(image));
+    let local = builds.values().filter(|build| !build.pull && !build.check);
+    let bases: BTreeSet<String> = local.flat_map(super::sources::named_images).collect();
+    bases.into_iter().filter(|image| !is_built(image)).collect()
+}
+
 /// Context of the error of a failed build: an image for `--shell-at`.
 #[derive(Debug)]
 pub struct FailedStep {
     /// `Dockerfile:7`.
     place: String,
-    /// The image.
     pub image: String,
 }
 

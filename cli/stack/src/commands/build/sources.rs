@@ -31,12 +31,18 @@ fn find_ignore_file(spec: &BuildSpec) -> Option<(PathBuf, String, String)> {
         return None;
     }
     let folder = PathBuf::from(&spec.context);
-    let own =
-        spec.dockerfile_inline.is_none().then(|| format!("{}.dockerignore", folder.join(&spec.dockerfile).display()));
-    let common = folder.join(".dockerignore").to_string_lossy().into_owned();
+    let mut candidates = Vec::new();
     // The file beside the Dockerfile replaces the one of the context.
-    let found = own.into_iter().chain([common]).find_map(|path| Some((std::fs::read_to_string(&path).ok()?, path)));
-    found.map(|(text, path)| (folder, path, text))
+    if spec.dockerfile_inline.is_none() {
+        candidates.push(format!("{}.dockerignore", folder.join(&spec.dockerfile).display()));
+    }
+    candidates.push(folder.join(".dockerignore").to_string_lossy().into_owned());
+    for path in candidates {
+        if let Ok(text) = std::fs::read_to_string(&path) {
+            return Some((folder, path, text));
+        }
+    }
+    None
 }
 
 /// The folder of the build context and the text of its ignore file.
@@ -136,10 +142,8 @@ fn context(loaded: &Loaded, service: &str, text: &str, folders: &mut Folders) ->
 pub(super) fn with_folder_paths(request: &orch_api::build::BuildRequest) -> orch_api::build::BuildRequest {
     let path = |context: &BuildContext| {
         let BuildContext::Descriptor(number) = context else { return None };
-        Some((
-            *number,
-            std::fs::read_link(format!("/proc/self/fd/{number}")).ok()?.into_os_string().into_string().ok()?,
-        ))
+        let path = std::fs::read_link(format!("/proc/self/fd/{number}")).ok()?;
+        Some((*number, path.into_os_string().into_string().ok()?))
     };
     let folder_paths = request.contexts.values().chain([&request.context]).filter_map(path).collect();
     orch_api::build::BuildRequest { folder_paths, ..request.clone() }

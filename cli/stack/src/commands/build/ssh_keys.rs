@@ -16,7 +16,7 @@ const SUPERVISOR: &str = r#"trap '' INT HUP TERM; folder=$(mktemp -d) || exit; e
 /// Far more than the largest RSA key.
 const KEY_FILE_MAX_BYTES: u64 = 1 << 20;
 
-/// They hold the pipes open.
+/// Keeps the supervisors' standard input open until this process ends.
 static SUPERVISORS: Mutex<Vec<Child>> = Mutex::new(Vec::new());
 
 /// Starts an agent with the keys in these files, which commas separate. Returns its socket.
@@ -35,12 +35,14 @@ pub(super) fn agent(files: &str) -> Result<String> {
         if add_request(&text).is_some_and(|request| is_accepted(&socket, &request).unwrap_or(false)) {
             continue;
         }
-        // From standard input, it takes a key whatever the mode of its file is.
+        // From standard input, `ssh-add` takes a key whatever the mode of its file is.
         let mut command = Command::new("ssh-add");
         command.args(["-q", "-"]).env("SSH_AUTH_SOCK", &socket).stdin(Stdio::piped()).stderr(Stdio::null());
         let mut adding = command.spawn().context("run ssh-add")?;
-        // If it stops reading, its exit code says why.
-        let _ = adding.stdin.take().map(|mut input| input.write_all(&text));
+        if let Some(mut input) = adding.stdin.take() {
+            // If `ssh-add` stops reading, its exit code says why.
+            let _ = input.write_all(&text);
+        }
         ensure!(adding.wait()?.success(), "{path} is no socket of an SSH agent, and no usable key");
     }
     Ok(socket)

@@ -55,7 +55,10 @@ impl StackBuilds<'_> {
             return found;
         }
         let releases = client.call(&routes::RELEASES, [&self.loaded.spec.name], &()).await.unwrap_or_default();
-        for (name, service) in self.built().filter(|_| !releases.taken_back_images.is_empty()) {
+        if releases.taken_back_images.is_empty() {
+            return found;
+        }
+        for (name, service) in self.built() {
             let ids = super::ids(client, std::slice::from_ref(&service.image)).await.unwrap_or_default();
             // Only a build compares the files of this host with the image of another one.
             if !ids.is_disjoint(&releases.taken_back_images)
@@ -70,7 +73,7 @@ impl StackBuilds<'_> {
         found
     }
 
-    /// `None` = that is unknown.
+    /// Whether the sources of a service have changed since its image was built; `None` = unknown.
     async fn is_stale(&self, client: &Client, service: &str) -> Option<bool> {
         let spec = self.loaded.spec.services.get(service)?;
         let mut builds =
@@ -81,9 +84,9 @@ impl StackBuilds<'_> {
         let mut events = client.call(&routes::BUILD, [], &super::sources::with_folder_paths(&request)).await.ok()?;
         let mut is_stale = None;
         while let Ok(Some(event)) = events.next().await {
-            is_stale = is_stale
-                .or(matches!(event, BuildEvent::Changed | BuildEvent::Unchanged)
-                    .then_some(event == BuildEvent::Changed));
+            if is_stale.is_none() && matches!(event, BuildEvent::Changed | BuildEvent::Unchanged) {
+                is_stale = Some(event == BuildEvent::Changed);
+            }
         }
         is_stale
     }

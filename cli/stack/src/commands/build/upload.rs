@@ -128,14 +128,7 @@ fn list(root: &Path, folder: &Path, ignore: &Ignore, offer: &mut ContextOffer) -
         let kind = if metadata.is_dir() {
             list(root, &name, ignore, offer)?;
             // An excluded folder exists only for what is in it.
-            let has_content = || {
-                offer
-                    .entries
-                    .range(format!("{text}/")..)
-                    .next()
-                    .is_some_and(|(path, _)| path.starts_with(&format!("{text}/")))
-            };
-            if excluded && !has_content() {
+            if excluded && !has_entries_below(offer, &text) {
                 continue;
             }
             ContextEntryKind::Folder
@@ -155,6 +148,11 @@ fn list(root: &Path, folder: &Path, ignore: &Ignore, offer: &mut ContextOffer) -
         offer.entries.insert(text, entry);
     }
     Ok(())
+}
+
+fn has_entries_below(offer: &ContextOffer, folder: &str) -> bool {
+    let prefix = format!("{folder}/");
+    offer.entries.range(prefix.clone()..).next().is_some_and(|(path, _)| path.starts_with(&prefix))
 }
 
 fn pack(writer: impl io::Write, files: &[(String, PathBuf)]) -> Result<()> {

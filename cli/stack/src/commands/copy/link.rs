@@ -43,14 +43,19 @@ pub(super) async fn resolve(client: &Client, container: &str, path: &str) -> Res
 fn target(archive: &[u8]) -> Option<String> {
     let mut archive = tar::Archive::new(archive);
     let first = archive.entries().ok()?.next()?.ok()?;
-    let target = first.header().entry_type().is_symlink().then(|| first.link_name().ok().flatten()).flatten()?;
+    if !first.header().entry_type().is_symlink() {
+        return None;
+    }
+    let target = first.link_name().ok()??;
     Some(target.to_string_lossy().into_owned())
 }
 
 /// Target of a link as a path of the container.
 fn resolve_target(link: &str, target: &str) -> String {
+    if target.starts_with('/') {
+        return target.to_owned();
+    }
     match link.trim_end_matches('/').rsplit_once('/') {
-        _ if target.starts_with('/') => target.to_owned(),
         Some((folder, _)) => format!("{folder}/{target}"),
         None => target.to_owned(),
     }

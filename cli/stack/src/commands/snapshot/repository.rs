@@ -77,7 +77,9 @@ pub(super) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
                 ))
             })?;
     }
-    if let Some(file) = variable(CA_VARIABLE).filter(|_| !is_folder(&repo)) {
+    if !is_folder(&repo)
+        && let Some(file) = variable(CA_VARIABLE)
+    {
         let pem = std::fs::read_to_string(&file).with_context(|| format!("read {CA_VARIABLE} {file}"))?;
         credentials.insert(RepositoryAccess::CERTIFICATES.to_owned(), pem);
     }
@@ -92,7 +94,11 @@ pub(super) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
             "the repository needs a passphrase: set {PASSPHRASE_VARIABLE}, or use --passphrase-file"
         ))
     };
-    Ok(RepositoryAccess { repo, passphrase: passphrase.filter(|it| !it.is_empty()).ok_or_else(missing)?, credentials })
+    Ok(RepositoryAccess {
+        repo,
+        passphrase: passphrase.filter(|text| !text.is_empty()).ok_or_else(missing)?,
+        credentials,
+    })
 }
 
 /// A mistyped passphrase of a new repository would make its backups useless, so it is asked for `twice`.
@@ -103,7 +109,10 @@ fn ask(twice: bool) -> Option<String> {
         printer::error_bytes(b"\n");
         typed
     };
-    let passphrase = std::io::stdin().is_terminal().then(|| read("Passphrase of the repository: ")).flatten()?;
+    if !std::io::stdin().is_terminal() {
+        return None;
+    }
+    let passphrase = read("Passphrase of the repository: ")?;
     if twice && read("Once more: ")? != passphrase {
         printer::message("the two passphrases differ");
         return None;

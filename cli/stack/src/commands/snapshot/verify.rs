@@ -28,7 +28,9 @@ pub(super) async fn run(settings: &Settings, args: Verify) -> Result<Exit> {
         }
     };
     let result = selected.with_images(false, async |_| selected.run_in(&args.repository, false, verify).await).await?;
-    result.snapshots.iter().for_each(warn_of_skipped);
+    for snapshot in &result.snapshots {
+        warn_of_skipped(snapshot);
+    }
     if let (Some(copy), [service, command @ ..]) = (&result.copy, &args.check[..]) {
         let client = &selected.client;
         let renewal = RenewRequest { ttl_ms: VERIFY_TTL_MS, since: None };

@@ -40,12 +40,14 @@ impl<'a> Act<'a> {
         Ok(Self { settings, client, stack, action, change: Change::new(selection, Effect::Act(action, options)) })
     }
 
-    /// Carries it out, or prints its plan. `timeout` is in seconds.
+    /// Carries out the action, or prints its plan. `timeout` is in seconds.
     async fn run(self, goal: Goal, timeout: Option<u64>) -> Result<Exit> {
         let Self { settings, client, stack, action, change } = self;
         if settings.dry_run {
             let operations = change::send(&client, &stack, change, None).await?.applied.plan.operations;
-            operations.iter().for_each(|operation| printer::message(&format!("would {operation}")));
+            for operation in &operations {
+                printer::message(&format!("would {operation}"));
+            }
             if operations.is_empty() {
                 printer::message(&format!("would {action:?} no container of stack {stack}").to_lowercase());
             }
@@ -120,8 +122,8 @@ pub async fn running(client: &Client, stack: &str, services: &[String]) -> Resul
     Ok(view
         .tasks
         .into_iter()
-        .filter(|t| services.is_empty() || services.contains(&t.service))
-        .filter(|t| matches!(t.status.state, TaskState::Running | TaskState::Paused))
+        .filter(|task| services.is_empty() || services.contains(&task.service))
+        .filter(|task| matches!(task.status.state, TaskState::Running | TaskState::Paused))
         .collect())
 }
 
@@ -129,9 +131,11 @@ pub async fn running(client: &Client, stack: &str, services: &[String]) -> Resul
 pub async fn with_container(client: &Client, stack: &str, service: &str) -> Result<Vec<orch_api::control::TaskView>> {
     let view = client.call(&routes::STACK, [stack], &()).await?;
     check_services(&view, &[service.to_owned()])?;
-    let has = |t: &orch_api::control::TaskView| t.service == service && !t.one_off && !t.status.container.is_empty();
+    let has = |task: &orch_api::control::TaskView| {
+        task.service == service && !task.one_off && !task.status.container.is_empty()
+    };
     let mut tasks: Vec<_> = view.tasks.into_iter().filter(has).collect();
-    tasks.sort_by_key(|t| (!matches!(t.status.state, TaskState::Running | TaskState::Paused), t.slot));
+    tasks.sort_by_key(|task| (!matches!(task.status.state, TaskState::Running | TaskState::Paused), task.slot));
     Ok(tasks)
 }
 
@@ -139,8 +143,10 @@ pub async fn with_container(client: &Client, stack: &str, service: &str) -> Resu
 pub(crate) fn check_services(view: &StackView, services: &[String]) -> Result<(), Failure> {
     for service in services {
         // A service that only `run` has used has tasks, but no record.
-        if !view.services.iter().any(|s| s.name == *service) && !view.tasks.iter().any(|t| t.service == *service) {
-            let names: Vec<&str> = view.services.iter().map(|s| s.name.as_str()).collect();
+        if !view.services.iter().any(|known| known.name == *service)
+            && !view.tasks.iter().any(|task| task.service == *service)
+        {
+            let names: Vec<&str> = view.services.iter().map(|known| known.name.as_str()).collect();
             return Err(Failure::new(Exit::Failed, format!("no such service: {service}")).hint(format!(
                 "services of stack {}: {}",
                 view.name,
@@ -189,7 +195,8 @@ pub async fn remove(settings: &Settings, args: Rm) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     if !args.force && !settings.dry_run {
-        let names: Vec<&str> = shown.iter().map(|it| it.resource.trim_start_matches("container ")).collect();
+        let names: Vec<&str> =
+            shown.iter().map(|operation| operation.resource.trim_start_matches("container ")).collect();
         if !confirmed(settings.dialect, &format!("Remove {}?", names.join(", "))) {
             return printer::declined(settings.dialect, "answer y, or use `rm -f`");
         }
@@ -205,7 +212,9 @@ pub async fn wait(settings: &Settings, args: Wait) -> Result<Exit> {
     let view = client.call(&routes::STACK, [&stack], &()).await?;
     check_services(&view, &args.services)?;
     let mut code = 0;
-    for task in view.tasks.iter().filter(|t| args.services.contains(&t.service) && !t.status.container.is_empty()) {
+    for task in
+        view.tasks.iter().filter(|task| args.services.contains(&task.service) && !task.status.container.is_empty())
+    {
         code = client.call(&routes::WAIT_FOR_CONTAINER, [&task.status.container], &WaitQuery::default()).await?;
         printer::line(&format!("container {} exited with status code {code}", task.container_name));
     }

@@ -39,12 +39,15 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
         timeout: common.timeout,
         share_binds: common.share_binds,
         ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
-        source: loaded
-            .files
-            .first()
-            .and_then(|file| crate::git::commit(Path::new(file).parent().filter(|it| it.is_absolute())?)),
+        source: source_commit(loaded),
         ..UpOptions::default()
     })
+}
+
+/// The git commit of the folder that has the first stack file.
+fn source_commit(loaded: &Loaded) -> Option<String> {
+    let folder = Path::new(loaded.files.first()?).parent()?;
+    if folder.is_absolute() { crate::git::commit(folder) } else { None }
 }
 
 /// Values of `--scale`.
@@ -52,14 +55,13 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
 /// # Errors
 /// For the first invalid one.
 pub(crate) fn scales(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure> {
-    texts
-        .iter()
-        .map(|text| {
-            text.split_once('=')
-                .and_then(|(service, number)| Some((service.to_owned(), number.parse().ok()?)))
-                .ok_or_else(|| Failure::usage(format!("--scale {text}: use SERVICE=NUMBER, for example web=3")))
-        })
-        .collect()
+    let mut scales = BTreeMap::new();
+    for text in texts {
+        let invalid = || Failure::usage(format!("--scale {text}: use SERVICE=NUMBER, for example web=3"));
+        let (service, number) = text.split_once('=').ok_or_else(invalid)?;
+        scales.insert(service.to_owned(), number.parse().map_err(|_| invalid())?);
+    }
+    Ok(scales)
 }
 
 /// The request of `up`.
@@ -98,7 +100,7 @@ pub(crate) async fn apply(
 /// As [`apply`], with a snapshot before it or data from one.
 ///
 /// # Errors
-/// See there.
+/// As [`apply`].
 pub(crate) async fn apply_with_data(
     settings: &Settings,
     client: &Client,

@@ -17,7 +17,11 @@ use crate::commands::transfer::pull::chosen;
 pub(super) async fn check_up(client: &Client, spec: &StackSpec, services: Option<&BTreeSet<String>>) -> Result<()> {
     let refuse = |text: String| Err(Failure::new(Exit::Failed, text).into());
     for (name, service) in chosen(spec, services) {
-        if service.healthcheck.as_ref().is_some_and(|it| it.start_interval.is_some() && it.start_period.is_none()) {
+        if service
+            .healthcheck
+            .as_ref()
+            .is_some_and(|check| check.start_interval.is_some() && check.start_period.is_none())
+        {
             return refuse(format!(
                 "service {name}: healthcheck.start_interval requires healthcheck.start_period to be set"
             ));

@@ -45,7 +45,11 @@ impl Before {
         match self.0.get(&task.status.container) {
             None => Some(FOLLOW_UNTIL_EXIT),
             Some((last, running)) if *last == Some(started) => {
-                running.then_some(LogQuery { tail: Some(0), ..FOLLOW_UNTIL_EXIT })
+                if *running {
+                    Some(LogQuery { tail: Some(0), ..FOLLOW_UNTIL_EXIT })
+                } else {
+                    None
+                }
             }
             Some(_) => Some(LogQuery { since: Some(timestamp(Some(started))), ..FOLLOW_UNTIL_EXIT }),
         }
@@ -62,7 +66,7 @@ pub(super) fn goal(settings: &Settings, args: &Up) -> Goal {
         None => Exits::Nothing,
     };
     // As in Compose, the dependencies of named services may go on.
-    let awaited = (!args.services.is_empty()).then(|| args.services.iter().cloned().collect());
+    let awaited = if args.services.is_empty() { None } else { Some(args.services.iter().cloned().collect()) };
     Goal::Exited(ExitRule { from: args.exit_code_from.clone(), ends_on, awaited, is_endless: args.watch })
 }
 
@@ -85,12 +89,16 @@ impl Output<'_> {
     fn shows(&self, task: &TaskView) -> bool {
         let args = self.args;
         let service = &task.service;
-        let is_chosen = match () {
-            () if !args.attach.is_empty() => args.attach.contains(service),
-            () if self.loaded.spec.services.get(service).is_some_and(|spec| spec.attach == Some(false)) => false,
-            () if args.services.is_empty() => true,
-            () if args.attach_dependencies => self.services.contains(service),
-            () => args.services.contains(service),
+        let is_chosen = if !args.attach.is_empty() {
+            args.attach.contains(service)
+        } else if self.loaded.spec.services.get(service).is_some_and(|spec| spec.attach == Some(false)) {
+            false
+        } else if args.services.is_empty() {
+            true
+        } else if args.attach_dependencies {
+            self.services.contains(service)
+        } else {
+            args.services.contains(service)
         };
         !task.one_off && is_chosen && !args.no_attach.contains(service)
     }
@@ -98,7 +106,9 @@ impl Output<'_> {
     fn show(&mut self, change: StackChange) {
         let is_first = !self.observed.is_known();
         let is_compose = self.settings.dialect.is_compose();
-        self.observed.fold(change).iter().for_each(|step| self.progress.show(step));
+        for step in &self.observed.fold(change) {
+            self.progress.show(step);
+        }
         let shown: Vec<&TaskView> = self.observed.tasks.values().filter(|task| self.shows(task)).collect();
         if is_first && is_compose {
             let names: BTreeSet<&str> = shown.iter().copied().map(short_name).collect();
@@ -116,7 +126,10 @@ impl Output<'_> {
                 );
             }
             let is_new = || task.has_finished() && !self.exits.iter().any(|(id, _)| *id == task.id);
-            if let Some(code) = task.status.exit_code.filter(|_| is_compose && is_new()) {
+            if is_compose
+                && let Some(code) = task.status.exit_code
+                && is_new()
+            {
                 self.exits.push((task.id.clone(), format!("{} exited with code {code}", short_name(task))));
             }
         }
@@ -128,8 +141,10 @@ impl Output<'_> {
 
     /// Compose also names the containers that have exited by themselves.
     fn show_exited_as_stopped(&mut self) {
-        let exited =
-            self.own_tasks().filter(|it| self.settings.dialect.is_compose() && it.status.state == TaskState::Exited);
+        if !self.settings.dialect.is_compose() {
+            return;
+        }
+        let exited = self.own_tasks().filter(|task| task.status.state == TaskState::Exited);
         for resource in exited.map(|task| format!("container {}", task.container_name)).collect::<Vec<_>>() {
             self.progress.show(&Step { resource, word: "Stopped".to_owned(), settled: true, ..Step::default() });
         }
@@ -137,11 +152,14 @@ impl Output<'_> {
 
     async fn finish(mut self) {
         // Dependencies that go on running have logs without an end.
-        match self.observed.tasks.values().all(|task| task.one_off || task.has_finished()) {
-            true => self.collector.drain().await,
-            false => self.collector.finish().await,
+        if self.observed.tasks.values().all(|task| task.one_off || task.has_finished()) {
+            self.collector.drain().await;
+        } else {
+            self.collector.finish().await;
         }
-        self.exits.iter().for_each(|(_, line)| printer::line(line));
+        for (_, line) in &self.exits {
+            printer::line(line);
+        }
         self.progress.finish();
     }
 }
@@ -156,34 +174,22 @@ pub(super) async fn run(
 ) -> Result<Exit> {
     let stack = &loaded.spec.name;
     let plan = &what.expected.applied.plan;
-    let prefix = !args.style.no_log_prefix;
-    let timestamps = args.style.timestamps;
-    let style = Style { prefix, color: settings.color_stdout && !args.style.no_color, timestamps };
-    let mut collector = Collector::new(client.clone(), style, true);
-    collector.keeps_streams = settings.dialect.keeps_streams();
     let mut progress = ProgressWriter::of(settings).beside_logs().of_plan(plan);
     progress.show_begun(plan);
+    let collector = collector(settings, client, args);
     let observed = ObservedStack::default();
-    let exits = Vec::new();
-    let mut output = Output { settings, args, loaded, services, before, observed, progress, collector, exits };
+    let mut output =
+        Output { settings, args, loaded, services, before, observed, progress, collector, exits: Vec::new() };
 
     // As in Compose, Ctrl-C leaves the dependencies of named services running.
     let named = if args.services.is_empty() { services.clone() } else { args.services.iter().cloned().collect() };
-    let stop = async |services: &BTreeSet<String>, action: Action| {
-        let options =
-            ActOptions { timeout: args.common.timeout.filter(|_| action == Action::Stop), ..ActOptions::default() };
-        let goal = Goal::Exited(ExitRule { from: args.exit_code_from.clone(), ..ExitRule::default() });
-        let change = Change::new(Services::Present(services.clone()).into(), Effect::Act(action, options));
-        let request = ChangeRequest { change, goal: Some(goal.clone()) };
-        let applied = client.change(stack, &request).await?.applied;
-        let what = Follow::new(stack, Some(services.clone()), goal, applied);
-        Ok::<_, ClientError>(Request::new(settings, client, what.expected))
-    };
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut request = Request::new(settings, client, what.expected);
-    // The exit codes of the container that has ended this command, and of the last signal.
-    let (mut decided, mut signalled): (Option<i32>, Option<i32>) = (None, None);
+    // The exit code of the container that has ended this command.
+    let mut decided: Option<i32> = None;
+    // The exit code for the last signal.
+    let mut signalled: Option<i32> = None;
     let result = loop {
         let code = tokio::select! {
             line = request.next() => {
@@ -194,7 +200,8 @@ pub(super) async fn run(
                             decided = Some(code);
                             output.show_exited_as_stopped();
                             // After an abort, scripts of orch 0.1.0 find all of it stopped.
-                            request = stop(if settings.dialect.is_compose() { &named } else { services }, Action::Stop).await?;
+                            let stopped = if settings.dialect.is_compose() { &named } else { services };
+                            request = stop(settings, client, args, stack, stopped, Action::Stop).await?;
                         }
                         result => break result,
                     },
@@ -209,7 +216,8 @@ pub(super) async fn run(
         if is_first {
             printer::message("stopping; press Ctrl-C again to kill");
         }
-        request = stop(&named, if is_first { Action::Stop } else { Action::Kill }).await?;
+        let action = if is_first { Action::Stop } else { Action::Kill };
+        request = stop(settings, client, args, stack, &named, action).await?;
     };
     if !output.observed.gone && output.own_tasks().next().is_none() {
         printer::message(&format!("stack {stack} has no containers to run"));
@@ -220,6 +228,36 @@ pub(super) async fn run(
         Some(code) => Ok(Exit::Code(code)),
         None => follow::outcome(result).map(|()| Exit::Done),
     }
+}
+
+fn collector(settings: &Settings, client: &Client, args: &Up) -> Collector {
+    let style = Style {
+        prefix: !args.style.no_log_prefix,
+        color: settings.color_stdout && !args.style.no_color,
+        timestamps: args.style.timestamps,
+    };
+    let mut collector = Collector::new(client.clone(), style, true);
+    collector.keeps_streams = settings.dialect.keeps_streams();
+    collector
+}
+
+/// Stops or kills services. Returns the wait for their exits.
+async fn stop<'a>(
+    settings: &'a Settings,
+    client: &Client,
+    args: &Up,
+    stack: &str,
+    services: &BTreeSet<String>,
+    action: Action,
+) -> Result<Request<'a>, ClientError> {
+    let timeout = if action == Action::Stop { args.common.timeout } else { None };
+    let options = ActOptions { timeout, ..ActOptions::default() };
+    let goal = Goal::Exited(ExitRule { from: args.exit_code_from.clone(), ..ExitRule::default() });
+    let change = Change::new(Services::Present(services.clone()).into(), Effect::Act(action, options));
+    let request = ChangeRequest { change, goal: Some(goal.clone()) };
+    let applied = client.change(stack, &request).await?.applied;
+    let what = Follow::new(stack, Some(services.clone()), goal, applied);
+    Ok(Request::new(settings, client, what.expected))
 }
 
 /// The name of a container without that of its stack.

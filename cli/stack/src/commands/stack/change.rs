@@ -23,7 +23,9 @@ pub async fn send(
         None => client.plan_change(stack, &change).await?,
         goal => client.change(stack, &ChangeRequest { change, goal }).await?,
     };
-    response.notes.iter().for_each(|note| printer::message(&format!("note: {note}")));
+    for note in &response.notes {
+        printer::message(&format!("note: {note}"));
+    }
     printer::warnings(&response.applied.warnings);
     Ok(response)
 }

@@ -1,6 +1,6 @@
 //! `ci`: a stack that lives as long as one command.
 //!
-//! The stack has a short time to live, which this process renews. So it goes even if this process is killed.
+//! The stack has a short time to live, which this process renews. So the stack goes even if this process is killed.
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
@@ -63,11 +63,8 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     args.common.building.is_ci = true;
     let (loaded, client) = super::local_files::load(settings, &args.services).await?;
     let stack = &loaded.spec.name;
-    let request = apply_request(
-        &loaded,
-        UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? },
-        Goal::Ready,
-    )?;
+    let options = UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? };
+    let request = apply_request(&loaded, options, Goal::Ready)?;
     let images = images(&loaded, &args.common, &args.services)?;
     let services = loaded.chosen(&args.services, !args.common.no_deps)?;
     host_check::check(settings, &client, &loaded, services.as_ref()).await?;
@@ -105,7 +102,8 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         },
     };
     let end = async {
-        if let Some(folder) = args.report.as_ref().filter(|_| exit.code() != 0)
+        if exit.code() != 0
+            && let Some(folder) = &args.report
             && let Err(error) = report::write(&client, stack, folder).await
         {
             printer::message(&format!("warning: no report was written: {error:#}"));
@@ -132,7 +130,8 @@ fn exists(stack: &str) -> Failure {
 async fn wait_for_predecessor(client: &Client, stack: &str) -> Result<()> {
     let until = Instant::now() + PREDECESSOR_TIMEOUT;
     let mut has_said = false;
-    while let Some(present) = client.call(&routes::STACKS, [], &()).await?.into_iter().find(|it| it.name == stack) {
+    while let Some(present) = client.call(&routes::STACKS, [], &()).await?.into_iter().find(|other| other.name == stack)
+    {
         let left = |at: &String| at.parse::<jiff::Timestamp>().ok().map(|at| at.duration_since(jiff::Timestamp::now()));
         let ends_soon = present
             .expires_at
@@ -142,7 +141,8 @@ async fn wait_for_predecessor(client: &Client, stack: &str) -> Result<()> {
         if !(ends_soon || present.removing) || Instant::now() > until {
             return Err(exists(stack).into());
         }
-        if !std::mem::replace(&mut has_said, true) {
+        if !has_said {
+            has_said = true;
             printer::message(&format!("waiting for stack {stack} of an earlier job to go"));
         }
         sleep(PREDECESSOR_POLL_INTERVAL).await;
@@ -180,10 +180,12 @@ async fn run_command(
     let env_files: Vec<String> = settings
         .env_files
         .iter()
-        .map(|file| std::path::absolute(file).map_or(file.clone(), |it| it.display().to_string()))
+        .map(|file| std::path::absolute(file).map_or(file.clone(), |path| path.display().to_string()))
         .collect();
     for (name, values) in [("COMPOSE_PROFILES", &settings.profiles), ("COMPOSE_ENV_FILES", &env_files)] {
-        command.envs((!values.is_empty()).then(|| (name, values.join(","))));
+        if !values.is_empty() {
+            command.env(name, values.join(","));
+        }
     }
     if let Some(folder) = &settings.project_directory {
         command.env("ORCH_PROJECT_DIRECTORY", std::path::absolute(folder)?);
@@ -202,12 +204,16 @@ async fn run_command(
                 let status = status?;
                 return Ok(Exit::Code(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1)));
             }
-            signal = signals.next() => drop(pid.map(|pid| kill(pid, signal))),
+            signal = signals.next() => {
+                if let Some(pid) = pid {
+                    let _ = kill(pid, signal);
+                }
+            }
         }
     }
 }
 
-/// Removes the stack that this command has made at a log index. Its data goes, so its containers get no time to write it.
+/// Removes the stack that this command has made at a log index. The data is removed too, so the containers get no time to write it.
 async fn remove(
     settings: &Settings,
     client: &Client,

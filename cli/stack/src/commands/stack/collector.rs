@@ -65,27 +65,23 @@ pub struct Collector {
 struct Source {
     name: String,
     lines: mpsc::Receiver<LogLine>,
-    /// Its next line, if it has arrived.
+    /// The log's next line, if that has arrived.
     head: Option<LogLine>,
-    /// Has sent nothing lately, so lines of other containers do not wait for it.
+    /// The container has sent nothing lately, so lines of other containers do not wait for it.
     silent: bool,
     ended: bool,
 }
 
 impl Collector {
-    /// A collector without logs.
     pub fn new(client: Client, style: Style, follow: bool) -> Self {
-        let known = BTreeSet::new();
-        let sources = Vec::new();
-        let partial = BTreeMap::new();
         Self {
             client,
             style,
             follow,
-            known,
+            known: BTreeSet::new(),
             finish: watch::Sender::new(false),
-            sources,
-            partial,
+            sources: Vec::new(),
+            partial: BTreeMap::new(),
             width: 0,
             keeps_streams: false,
             waits_for_nodes: false,
@@ -160,7 +156,9 @@ impl Collector {
             let timeout = if incomplete && self.follow { SILENT_LOG_TIMEOUT } else { Duration::MAX };
             if tokio::time::timeout(timeout, self.wait_for_line()).await.is_err() {
                 let quiet = self.sources.iter_mut().filter(|source| source.head.is_none());
-                quiet.for_each(|source| source.silent = true);
+                for source in quiet {
+                    source.silent = true;
+                }
             }
         }
     }
@@ -213,9 +211,10 @@ impl Collector {
             text.push(' ');
         }
         text.push_str(log.strip_suffix('\n').unwrap_or(&log));
-        match self.keeps_streams && line.stream == "stderr" {
-            true => printer::error_bytes((text + "\n").as_bytes()),
-            false => printer::data_line(&text),
+        if self.keeps_streams && line.stream == "stderr" {
+            printer::error_bytes((text + "\n").as_bytes());
+        } else {
+            printer::data_line(&text);
         }
     }
 }
@@ -250,7 +249,6 @@ struct Log {
     client: Client,
     container: String,
     query: LogQuery,
-    /// Whether to reconnect.
     reconnect: bool,
     waits_for_node: bool,
     /// Timestamp of the last line.

@@ -31,11 +31,14 @@ pub fn run(settings: &Settings, args: &Config) -> Result<Exit> {
 /// `config` with image digests from the registries.
 pub async fn with_digests(settings: &Settings, args: &Config) -> Result<Exit> {
     let mut loaded = load(settings, args)?;
-    let tags = loaded.spec.services.values().filter_map(|service| {
-        let reference = Reference::parse(&service.image).ok()?;
-        reference.digest().is_none().then(|| (service.image.clone(), reference.canonical()))
-    });
-    let tags: BTreeMap<String, String> = tags.collect();
+    let mut tags: BTreeMap<String, String> = BTreeMap::new();
+    for service in loaded.spec.services.values() {
+        if let Ok(reference) = Reference::parse(&service.image)
+            && reference.digest().is_none()
+        {
+            tags.insert(service.image.clone(), reference.canonical());
+        }
+    }
     let mut digests = BTreeMap::new();
     for state in outdated::states(&connect(settings)?, tags.keys().cloned().collect()).await? {
         if state.registry.is_empty() {
@@ -71,12 +74,12 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     let spec = &loaded.spec;
-    let names = |names: Vec<&String>| names.iter().map(|n| format!("{n}\n")).collect::<String>();
+    let names = |names: Vec<&String>| names.iter().map(|name| format!("{name}\n")).collect::<String>();
     let text = if args.services {
         names(spec.services.keys().collect())
     } else if args.images {
         let images: std::collections::BTreeSet<&String> =
-            spec.services.values().map(|s| &s.image).filter(|i| !i.is_empty()).collect();
+            spec.services.values().map(|service| &service.image).filter(|image| !image.is_empty()).collect();
         names(images.into_iter().collect())
     } else if args.volumes {
         names(spec.volumes.keys().collect())
@@ -93,7 +96,7 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
     } else if let Some(wanted) = &args.hash {
         let mut text = String::new();
         for (name, service) in &spec.services {
-            if wanted == "*" || wanted.split(',').any(|w| w == name) {
+            if wanted == "*" || wanted.split(',').any(|word| word == name) {
                 text.push_str(&format!("{name} {}\n", service.digest(spec)));
             }
         }

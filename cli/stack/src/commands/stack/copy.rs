@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use orch_api::client::Client;
 use orch_api::control::StackView;
 use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
@@ -14,14 +15,15 @@ use crate::stack_file;
 
 /// Says where the services of a copy answer.
 pub(super) fn print_addresses(settings: &Settings, spec: &StackSpec, view: &StackView) {
-    let Some(copy) = spec.copy.as_ref().filter(|_| !settings.quiet) else { return };
+    let Some(copy) = &spec.copy else { return };
+    if settings.quiet {
+        return;
+    }
     let mut places = BTreeSet::new();
     for task in view.tasks.iter().filter(|task| !task.one_off) {
-        places.extend(
-            super::list::published_ports(view, task)
-                .iter()
-                .map(|port| (format!("{} at {}", task.service, port.host_ip), port.published)),
-        );
+        for port in super::list::published_ports(view, task) {
+            places.insert((format!("{} at {}", task.service, port.host_ip), port.published));
+        }
     }
     let places = Vec::from_iter(places);
     let ranges = places.chunk_by(|one, next| one.0 == next.0 && one.1.checked_add(1) == Some(next.1));
@@ -44,19 +46,22 @@ pub async fn check_copy(settings: &Settings) -> Result<()> {
     }
     let (stack, Some(copy)) = stack_file::name_and_copy(settings)? else { return Ok(()) };
     let Some(client) = connect::connect_existing(settings)? else { return Ok(()) };
-    let volumes = client.call(&routes::VOLUMES, [], &()).await?;
-    if volumes.iter().any(|it| it.stack == stack && it.copy.as_ref() != Some(&copy.name))
-        || client
-            .call(&routes::STACKS, [], &())
-            .await?
-            .iter()
-            .any(|it| it.name == stack && !it.removing && it.copy.as_ref() != Some(&copy.name))
-    {
+    if belongs_to_another(&client, &stack, &copy.name).await? {
         let text =
             format!("stack {stack} or its volumes exist, and it is not the copy {} of {}", copy.name, copy.original);
         return Err(Failure::new(Exit::Failed, text).hint(format!("`-p {stack}` without --copy selects it")).into());
     }
     Ok(())
+}
+
+/// Whether volumes or a stack of this name exist that are not those of this copy.
+async fn belongs_to_another(client: &Client, stack: &str, copy: &str) -> Result<bool> {
+    let volumes = client.call(&routes::VOLUMES, [], &()).await?;
+    if volumes.iter().any(|volume| volume.stack == stack && volume.copy.as_deref() != Some(copy)) {
+        return Ok(true);
+    }
+    let stacks = client.call(&routes::STACKS, [], &()).await?;
+    Ok(stacks.iter().any(|other| other.name == stack && !other.removing && other.copy.as_deref() != Some(copy)))
 }
 
 /// For `-p shop-fix`, the settings of `-p shop --copy fix`: the file must be read as that of the copy. A command that `starts`
@@ -70,20 +75,8 @@ pub async fn selected_by_name(settings: &Settings, starts: bool) -> Result<Optio
     };
     // The command itself reports an agent that does not answer.
     let Ok(Some(client)) = connect::connect_existing(settings) else { return Ok(None) };
-    let copy =
-        match client.call(&routes::STACKS, [], &()).await.unwrap_or_default().into_iter().find(|it| it.name == stack) {
-            Some(present) => present.copy,
-            None => client
-                .call(&routes::VOLUMES, [], &())
-                .await
-                .into_iter()
-                .flatten()
-                .find(|it| it.stack == stack)
-                .and_then(|it| it.copy),
-        };
-    let Some((original, copy)) = copy.and_then(|copy| Some((stack.strip_suffix(&format!("-{copy}"))?, copy))) else {
-        return Ok(None);
-    };
+    let Some(copy) = recorded_copy(&client, &stack).await else { return Ok(None) };
+    let Some(original) = stack.strip_suffix(&format!("-{copy}")) else { return Ok(None) };
     if starts {
         let text = format!("stack {stack} is the copy {copy} of {original}");
         return Err(Failure::new(Exit::Failed, text)
@@ -93,14 +86,27 @@ pub async fn selected_by_name(settings: &Settings, starts: bool) -> Result<Optio
     Ok(Some(Settings { project_name: Some(original.to_owned()), copy: Some(copy), ..settings.clone() }))
 }
 
+/// The name of the copy that a stack is. The volumes tell it for a stack that is down.
+async fn recorded_copy(client: &Client, stack: &str) -> Option<String> {
+    let stacks = client.call(&routes::STACKS, [], &()).await.unwrap_or_default();
+    if let Some(present) = stacks.into_iter().find(|present| present.name == stack) {
+        return present.copy;
+    }
+    let volumes = client.call(&routes::VOLUMES, [], &()).await.ok()?;
+    volumes.into_iter().find(|volume| volume.stack == stack)?.copy
+}
+
 /// Holds the options of `run` to the rules of a copy's file.
 pub(crate) fn confine(mut service: ServiceSpec, stack: &StackSpec) -> Result<ServiceSpec, Failure> {
     let Some(copy) = &stack.copy else { return Ok(service) };
-    service.ports.iter_mut().for_each(|port| port.host_ip = Some(copy.address().into()));
+    for port in &mut service.ports {
+        port.host_ip = Some(copy.address().into());
+    }
     for mount in service.volumes.iter().filter(|mount| !mount.read_only) {
         let MountSource::Volume { name: Some(key), .. } = &mount.source else { continue };
-        let is_own = stack.volumes.get(key).is_some_and(|it| {
-            !it.external && (it.driver_opts.is_empty() || it.driver_opts.get("type").is_some_and(|it| it == "tmpfs"))
+        let is_own = stack.volumes.get(key).is_some_and(|volume| {
+            !volume.external
+                && (volume.driver_opts.is_empty() || volume.driver_opts.get("type").is_some_and(|kind| kind == "tmpfs"))
         });
         if !is_own && !key.starts_with(&format!("{}_", stack.name)) {
             let text = format!("the copy {} cannot write to volume {key}, which is not its own", copy.name);
@@ -117,6 +123,8 @@ pub async fn qualify(settings: &Settings, names: &mut [String]) -> Result<()> {
     }
     check_copy(settings).await?;
     let prefix = stack_file::name_to_change(settings)? + "_";
-    names.iter_mut().filter(|name| !name.starts_with(&prefix)).for_each(|name| name.insert_str(0, &prefix));
+    for name in names.iter_mut().filter(|name| !name.starts_with(&prefix)) {
+        name.insert_str(0, &prefix);
+    }
     Ok(())
 }

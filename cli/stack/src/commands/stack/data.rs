@@ -7,7 +7,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, StackSummary, StackView};
 use orch_api::error::ErrorCode;
 use orch_api::routes;
-use orch_api::snapshot::{SnapshotAction, SnapshotQuery};
+use orch_api::snapshot::{SnapshotAction, SnapshotQuery, WorkResult};
 use orch_console::args::UpData;
 use orch_console::printer;
 use orch_console::settings::Settings;
@@ -45,17 +45,18 @@ pub(crate) async fn apply(
         take_snapshot(settings, client, request).await?;
     }
     let Some(from) = &data.from else { return client.call(&routes::APPLY_STACK, [stack], request).await };
-    let from = &of_main_checkout(client, request)
-        .await
-        .filter(|_| !from.contains('/'))
-        .map_or(from.clone(), |main| format!("{main}/{from}"));
-    let result = snapshot_work::run(
-        settings,
-        client,
-        stack,
-        SnapshotAction::Up { from: from.clone(), request: Box::new(request.clone()) },
-    )
-    .await?;
+    let from = match of_main_checkout(client, request).await {
+        Some(main) if !from.contains('/') => format!("{main}/{from}"),
+        _ => from.clone(),
+    };
+    let action = SnapshotAction::Up { from: from.clone(), request: Box::new(request.clone()) };
+    let result = snapshot_work::run(settings, client, stack, action).await?;
+    show_filled(settings, &from, &result);
+    Ok(result.applied.unwrap_or_default())
+}
+
+/// Says which volumes `--from` has filled, and which not.
+fn show_filled(settings: &Settings, from: &str, result: &WorkResult) {
     for source in &result.snapshots {
         for volume in &source.volumes {
             let Some(name) = result.filled.get(&volume.key) else { continue };
@@ -73,8 +74,12 @@ pub(crate) async fn apply(
             show(settings, &format!("volume {name}"), &word);
         }
         snapshot_work::warn_of_skipped(source);
-        let others: Vec<&str> =
-            source.volumes.iter().map(|it| it.key.as_str()).filter(|key| !result.filled.contains_key(*key)).collect();
+        let others: Vec<&str> = source
+            .volumes
+            .iter()
+            .map(|volume| volume.key.as_str())
+            .filter(|key| !result.filled.contains_key(*key))
+            .collect();
         if !others.is_empty() {
             printer::message(&format!(
                 "note: not filled from {from}: {}; only the volumes that this command creates get data. \
@@ -83,7 +88,6 @@ pub(crate) async fn apply(
             ));
         }
     }
-    Ok(result.applied.unwrap_or_default())
 }
 
 /// The stack of the main checkout, for a copy in a git worktree whose folder gives it an original that does not exist.
@@ -91,8 +95,12 @@ async fn of_main_checkout(client: &Client, request: &ApplyRequest) -> Option<Str
     let copy = request.spec.copy.as_ref()?;
     let file = crate::git::in_main_checkout(Path::new(request.files.first()?))?;
     let stacks = client.call(&routes::STACKS, [], &()).await.ok()?;
-    let is_main = |it: &&StackSummary| it.copy.is_none() && it.files.first().is_some_and(|own| Path::new(own) == file);
-    stacks.iter().find(is_main).filter(|_| stacks.iter().all(|it| it.name != copy.original)).map(|it| it.name.clone())
+    if stacks.iter().any(|stack| stack.name == copy.original) {
+        return None;
+    }
+    let is_main =
+        |stack: &StackSummary| stack.copy.is_none() && stack.files.first().is_some_and(|own| Path::new(own) == file);
+    stacks.into_iter().find(is_main).map(|stack| stack.name)
 }
 
 /// Takes the snapshot for `undo`, if the planner wants one. The leader would take it too, but could not show its progress.
@@ -132,11 +140,11 @@ pub(super) async fn take_snapshot(
     };
     for snapshot in snapshot_work::run(settings, client, stack, action).await?.snapshots {
         snapshot_work::show_created(settings, &snapshot);
-        let named =
-            snapshot.volumes.iter().map(|it| &it.name).chain(snapshot.skipped.iter().map(|it| &it.source)).collect();
-        for name in
-            written.iter().filter(|it| it.external).map(|it| &it.name).collect::<BTreeSet<_>>().difference(&named)
-        {
+        let mut named: BTreeSet<&String> = snapshot.volumes.iter().map(|volume| &volume.name).collect();
+        named.extend(snapshot.skipped.iter().map(|skipped| &skipped.source));
+        let external: BTreeSet<&String> =
+            written.iter().filter(|volume| volume.external).map(|volume| &volume.name).collect();
+        for name in external.difference(&named) {
             printer::message(&format!(
                 "warning: not in the snapshot: {name} (external volume that the stack does not mount yet)"
             ));

@@ -21,10 +21,9 @@ use crate::stack_file;
 pub async fn run(settings: &Settings) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    variables(settings, &client, &stack)
-        .await?
-        .iter()
-        .for_each(|(name, value)| printer::line(&format!("{name}={value}")));
+    for (name, value) in variables(settings, &client, &stack).await? {
+        printer::line(&format!("{name}={value}"));
+    }
     Ok(Exit::Done)
 }
 
@@ -33,8 +32,8 @@ pub(super) async fn variables(settings: &Settings, client: &Client, stack: &str)
     let view = client.call(&routes::STACK, [stack], &()).await?;
     let mut variables = BTreeMap::new();
     let mut owners = BTreeMap::new();
-    let summary =
-        client.call(&routes::STACKS, [], &()).await?.into_iter().find(|it| it.name == stack).unwrap_or_default();
+    let stacks = client.call(&routes::STACKS, [], &()).await?;
+    let summary = stacks.into_iter().find(|summary| summary.name == stack).unwrap_or_default();
     variables.extend(summary.copy.map(|copy| (VARIABLE.to_owned(), copy)));
     variables.extend(summary.address.map(|address| (ADDRESS_VARIABLE.to_owned(), address.to_string())));
     for service in &view.services {
@@ -52,19 +51,11 @@ pub(super) async fn variables(settings: &Settings, client: &Client, stack: &str)
             ));
             continue;
         }
-        let address = |it: &orch_api::control::EndpointView| it.ipv4.map(IpAddr::V4).or(it.ipv6.map(IpAddr::V6));
-        let own = task
-            .networks
-            .get("default")
-            .into_iter()
-            .chain(task.networks.values())
-            .find_map(address)
-            .map(|it| it.to_string());
+        let own = own_address(task).map(|address| address.to_string());
         let ports = published_ports(&view, task);
-        let host = match ports.first().map(|port| port.host_ip.parse::<IpAddr>().ok().filter(|it| !it.is_unspecified()))
-        {
-            Some(Some(bound)) => Some(bound.to_string()),
-            Some(None) => Some(host_of(settings, client, task).await),
+        let host = match ports.first().map(|port| port.host_ip.parse::<IpAddr>()) {
+            Some(Ok(bound)) if !bound.is_unspecified() => Some(bound.to_string()),
+            Some(_) => Some(host_of(settings, client, task).await),
             None => own.clone(),
         };
         variables.extend(host.map(|host| (format!("{prefix}_HOST"), host)));
@@ -76,6 +67,12 @@ pub(super) async fn variables(settings: &Settings, client: &Client, stack: &str)
         }
     }
     Ok(variables)
+}
+
+/// The address of a task, in the network `default` if it has one there.
+fn own_address(task: &TaskView) -> Option<IpAddr> {
+    let mut endpoints = task.networks.get("default").into_iter().chain(task.networks.values());
+    endpoints.find_map(|endpoint| endpoint.ipv4.map(IpAddr::V4).or(endpoint.ipv6.map(IpAddr::V6)))
 }
 
 /// Where this machine reaches a port that is published on all addresses.

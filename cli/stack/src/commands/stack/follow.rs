@@ -25,11 +25,10 @@ use crate::progress::{ObservedStack, ProgressWriter, WaitKind, task_step};
 /// What to wait for.
 #[derive(Clone)]
 pub struct Follow {
-    /// The request.
     pub expected: Expectation,
     /// Maximum time to wait.
     pub timeout: Option<Duration>,
-    /// Print the steps of its plan that are over before the stack is watched.
+    /// Print the steps of the request's plan that are over before the stack is watched.
     pub shows_plan: bool,
 }
 
@@ -101,13 +100,15 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
         };
         let is_whole = matches!(change, StackChange::Stack { .. });
         let steps = observed.fold(change);
-        let untouched =
-            is_whole.then(|| observed.tasks.values()).into_iter().flatten().filter(|task| !what.touches(task));
-        let untouched: BTreeSet<String> = untouched.map(|task| format!("container {}", task.container_name)).collect();
+        let mut untouched = BTreeSet::new();
+        if is_whole {
+            let others = observed.tasks.values().filter(|task| !what.touches(task));
+            untouched.extend(others.map(|task| format!("container {}", task.container_name)));
+        }
         for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
             progress.show(step);
         }
-        // It looks at every task, so it takes all changes that have arrived together at once.
+        // `last_lines` looks at every task, so it takes all changes that have arrived together at once.
         if shows_logs && (!request.has_next() || steps.iter().any(|step| step.failed)) {
             last_lines.update(&observed);
         }
@@ -124,6 +125,12 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
         last_lines.update(&observed);
         last_lines.print(&observed, stack, since).await;
     }
+    print_failed_tasks(client, &observed, &faults, shows_logs).await;
+    Err(with_way_back(client, what, failure(faults)).await.into())
+}
+
+/// Prints the output of the tasks that have faults, after that of the unhealthy tasks that they may wait for.
+async fn print_failed_tasks(client: &Client, observed: &ObservedStack, faults: &[Fault], shows_logs: bool) {
     let failed: BTreeSet<&String> = faults.iter().filter_map(|fault| fault.task.as_ref()).collect();
     // The fault of a task that waits does not name the task that it waits for.
     let is_blocked = failed.iter().any(|id| observed.tasks.get(*id).is_some_and(|task| !task.blocked.is_empty()));
@@ -132,23 +139,20 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
     for task in observed.tasks.values().filter(is_cause).chain(failed.iter().filter_map(|id| observed.tasks.get(*id))) {
         print_output(client, task, shows_logs).await;
     }
-    Err(with_way_back(client, what, failure(faults)).await.into())
 }
 
 /// Adds the way back to the failure of a start.
 async fn with_way_back(client: &Client, what: &Follow, failure: Failure) -> Failure {
-    let starts = matches!(what.expected.goal, Goal::Started | Goal::Ready);
-    match if starts {
-        super::way_back::hint(client, &what.expected.stack, what.expected.applied.index).await
-    } else {
-        None
-    } {
+    if !matches!(what.expected.goal, Goal::Started | Goal::Ready) {
+        return failure;
+    }
+    match super::way_back::hint(client, &what.expected.stack, what.expected.applied.index).await {
         Some(hint) => failure.hint(hint),
         None => failure,
     }
 }
 
-/// Waits for the result of a request without showing its progress. It says only why a task that `is_own` has no node or no data.
+/// Waits for the result of a request without showing its progress. Says only why a task that `is_own` has no node or no data.
 pub async fn quietly(
     client: &Client,
     settings: &Settings,
@@ -171,7 +175,8 @@ pub async fn quietly(
         for task in changed.iter().filter(|task| is_own(task)) {
             let waits =
                 task.waiting_on.iter().filter(|wait| task.node.is_empty() && WaitKind::of(wait) != WaitKind::Turn);
-            let note = Some(&task.status.note).filter(|_| task.status.reason == Some(StatusReason::AwaitsVolume));
+            let note =
+                if task.status.reason == Some(StatusReason::AwaitsVolume) { Some(&task.status.note) } else { None };
             if let Some(why) = waits.map(|wait| &wait.text).chain(note).next()
                 && said.insert(why.clone())
             {
@@ -188,15 +193,21 @@ pub fn faults(result: RequestResult) -> Option<Vec<Fault>> {
         RequestResult::Reached { .. } => None,
         RequestResult::Failed(faults) => Some(faults),
         RequestResult::Superseded { initiator, fault, .. } => {
-            let sender = (!initiator.is_empty()).then(|| Fault::new(format!("that command came from {initiator}")));
-            Some([fault].into_iter().chain(sender).collect())
+            let mut faults = vec![fault];
+            if !initiator.is_empty() {
+                faults.push(Fault::new(format!("that command came from {initiator}")));
+            }
+            Some(faults)
         }
     }
 }
 
 /// The outcome of a command that only waits for this result.
 pub fn outcome(result: RequestResult) -> Result<()> {
-    faults(result).map_or(Ok(()), |faults| Err(failure(faults).into()))
+    match faults(result) {
+        Some(faults) => Err(failure(faults).into()),
+        None => Ok(()),
+    }
 }
 
 /// The failure of a command whose request has these faults.
@@ -233,21 +244,25 @@ async fn report_routes(client: &Client, what: &Follow, reachability: Reachabilit
 
 /// Lists what is still in progress.
 fn timed_out(what: &Follow, observed: &ObservedStack) -> Failure {
-    let services = observed.services.keys().filter(|name| what.includes(name));
-    let updates = services.filter_map(|name| Some((name, observed.rolling_update(name)?)));
-    let updates =
-        updates.map(|(name, it)| format!("service {name}: {} of {} updated", it.done.min(it.total), it.total));
+    let mut missing = Vec::new();
+    for name in observed.services.keys().filter(|name| what.includes(name)) {
+        if let Some(update) = observed.rolling_update(name) {
+            missing.push(format!("service {name}: {} of {} updated", update.done.min(update.total), update.total));
+        }
+    }
     let is_job = |task: &TaskView| observed.services.get(&task.service).is_some_and(|service| service.job.is_some());
-    let tasks =
-        observed.tasks.values().filter(|task| what.touches(task) && observed.rolling_update(&task.service).is_none());
-    let tasks = tasks
-        .map(|task| (task, task_step(task)))
-        .filter(|(task, step)| !step.settled || is_job(task) && !task.has_finished());
-    let missing = updates.chain(tasks.map(|(task, step)| format!("{}: {}", task.container_name, step.word)));
+    for task in observed.tasks.values() {
+        if !what.touches(task) || observed.rolling_update(&task.service).is_some() {
+            continue;
+        }
+        let step = task_step(task);
+        if !step.settled || is_job(task) && !task.has_finished() {
+            missing.push(format!("{}: {}", task.container_name, step.word));
+        }
+    }
     let seconds = what.timeout.unwrap_or_default().as_secs();
     let stack = &what.expected.stack;
-    Failure::new(Exit::Deadline, format!("timed out after {seconds} s waiting for stack {stack}"))
-        .details(missing.collect())
+    Failure::new(Exit::Deadline, format!("timed out after {seconds} s waiting for stack {stack}")).details(missing)
 }
 
 /// Prints the last health check and the last log lines of a failed task.
@@ -255,7 +270,9 @@ async fn print_output(client: &Client, task: &TaskView, shows_logs: bool) {
     let probe = task.status.health_output.trim();
     if !probe.is_empty() && (task.status.state, task.status.health) == (TaskState::Running, Health::Unhealthy) {
         printer::message(&format!("--- last health check of {}", task.container_name));
-        probe.lines().for_each(|line| printer::message(&printer::inert_line(line)));
+        for line in probe.lines() {
+            printer::message(&printer::inert_line(line));
+        }
     }
     if shows_logs && !task.status.container.is_empty() {
         let query = LogQuery { tail: Some(LAST_LINES_MAX as u64), ..LogQuery::default() };

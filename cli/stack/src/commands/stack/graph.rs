@@ -51,7 +51,7 @@ fn dot(spec: &StackSpec) -> String {
         let label = format!("{name}\\n{}", service.image.replace('"', ""));
         let _ = writeln!(text, "  {} [label=\"{label}\"];", quoted(name));
         for port in &service.ports {
-            let published = port.published.map(|p| p.to_string()).unwrap_or_default();
+            let published = port.published.map(|published| published.to_string()).unwrap_or_default();
             let host = format!("{published}:{}/{}", port.target, port.protocol);
             let _ = writeln!(text, "  {} [shape=ellipse]; {} -> {};", quoted(&host), quoted(&host), quoted(name));
         }
@@ -85,12 +85,14 @@ const GAP_Y: usize = 26;
 /// Columns by depth: services without dependencies are on the right.
 fn layers(spec: &StackSpec) -> Vec<Vec<&str>> {
     let mut graph = DiGraphMap::<&str, ()>::new();
-    spec.services.keys().for_each(|name| {
+    for name in spec.services.keys() {
         graph.add_node(name);
-    });
-    edges(spec).filter(|(_, to, _)| spec.services.contains_key(*to)).for_each(|(from, to, _)| {
-        graph.add_edge(from, to, ());
-    });
+    }
+    for (from, to, _) in edges(spec) {
+        if spec.services.contains_key(to) {
+            graph.add_edge(from, to, ());
+        }
+    }
     // The loader rejects cycles, so an order exists; without one, all services would be in one column.
     let order = petgraph::algo::toposort(&graph, None).unwrap_or_default();
     let mut depth: BTreeMap<&str, usize> = BTreeMap::new();
@@ -151,7 +153,7 @@ fn svg(spec: &StackSpec) -> String {
             y + 19,
             xml(name)
         );
-        let image = spec.services.get(*name).map(|s| s.image.as_str()).unwrap_or_default();
+        let image = spec.services.get(*name).map(|service| service.image.as_str()).unwrap_or_default();
         let _ = writeln!(
             text,
             "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\" font-size=\"10\" fill=\"#555\">{}</text>",

@@ -29,16 +29,17 @@ pub(crate) async fn check(
     let unknown =
         services().filter_map(|(name, spec)| Some(loaded.unknown_runtime(name, &spec.check_runtime().err()?)));
     refuse(settings, loaded, &unknown.collect::<Vec<_>>())?;
-    let parents: Vec<(&str, String)> = loaded
-        .spec
-        .networks
-        .iter()
-        .filter(|(key, network)| !network.external && services().any(|(_, spec)| spec.networks.contains_key(*key)))
-        .filter_map(|(key, network)| {
-            let lan = lan(network.driver.as_deref()?, &network.driver_opts).ok()??;
-            Some((key.as_str(), lan.parent))
-        })
-        .collect();
+    let mut parents: Vec<(&str, String)> = Vec::new();
+    for (key, network) in &loaded.spec.networks {
+        let is_used = services().any(|(_, spec)| spec.networks.contains_key(key));
+        if is_used
+            && !network.external
+            && let Some(driver) = &network.driver
+            && let Ok(Some(lan)) = lan(driver, &network.driver_opts)
+        {
+            parents.push((key, lan.parent));
+        }
+    }
     let mut limits: Vec<&str> = services().flat_map(|(_, spec)| unenforced::limits_of(spec)).collect();
     let mut warnings = unenforced::warnings(client, limits.clone()).await;
     if !warnings.is_empty() && client.call(&routes::CLUSTER, [], &()).await?.open {
@@ -80,10 +81,10 @@ fn refuse(settings: &Settings, loaded: &Loaded, problems: &[Problem]) -> Result<
 /// Prints warnings about the agent's host, such as another firewall that blocks containers.
 pub(crate) async fn print_host_warnings(client: &Client) {
     // Without permission or with an older agent there are no warnings.
-    let info = client.call(&routes::INFO, [], &()).await;
-    info.into_iter()
-        .flat_map(|info| info.warnings)
-        .for_each(|warning| printer::message(&format!("warning: {warning}")));
+    let Ok(info) = client.call(&routes::INFO, [], &()).await else { return };
+    for warning in info.warnings {
+        printer::message(&format!("warning: {warning}"));
+    }
 }
 
 /// Whether the host has this interface, or the one that it is a VLAN of.

@@ -44,7 +44,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// The lines so far; without any, it waits for the first until `deadline`.
+    /// The lines so far; without any, waits for the first until `deadline`.
     async fn lines(&self, deadline: Instant) -> VecDeque<String> {
         let mut lines = self.lines.clone();
         let _ = timeout_at(deadline, lines.wait_for(|lines| !lines.is_empty())).await;
@@ -60,10 +60,13 @@ impl Drop for Reader {
 
 impl LastLines {
     pub(crate) fn new(client: &Client) -> Self {
-        let readers = Vec::new();
-        let followed = BTreeSet::new();
-        let failed = BTreeSet::new();
-        Self { client: client.clone(), readers, followed, new: BTreeMap::new(), failed }
+        Self {
+            client: client.clone(),
+            readers: Vec::new(),
+            followed: BTreeSet::new(),
+            new: BTreeMap::new(),
+            failed: BTreeSet::new(),
+        }
     }
 
     /// Starts reading the logs of new tasks, and stops for healthy ones.
@@ -76,7 +79,7 @@ impl LastLines {
             }
         }
         // Changes are merged when they come fast, so a task may be gone without having been seen as failed.
-        // Its successor has the same name, and is up to date.
+        // The task's successor has the same name, and is up to date.
         let is_replaced = |task: &TaskView| observed.tasks.get(&task.id).is_none_or(|now| !now.up_to_date);
         let blamed = self.new.values().filter(|task| is_replaced(task) && observed.is_blamed(task));
         self.failed.extend(blamed.map(|task| task.id.clone()));
@@ -93,7 +96,7 @@ impl LastLines {
             } else if self.followed.len() < LOG_READERS_MAX {
                 self.follow(task);
             } else if !self.followed.contains(&task.id) && task.status.state == TaskState::Running {
-                // They are no longer the newest.
+                // The containers whose logs are read are no longer the newest.
                 self.readers.retain(|reader| self.failed.contains(&reader.task));
             }
         }
@@ -117,8 +120,12 @@ impl LastLines {
     pub(crate) async fn print(&self, observed: &ObservedStack, stack: &str, since: Option<u64>) {
         let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
         let mut has_printed = false;
-        let newest = self.readers.iter().rev().map(|reader| &reader.task).filter(|_| self.failed.is_empty());
-        let tasks = self.failed.iter().chain(newest).filter_map(|id| self.new.get(id));
+        let ids: Vec<&String> = if self.failed.is_empty() {
+            self.readers.iter().rev().map(|reader| &reader.task).collect()
+        } else {
+            self.failed.iter().collect()
+        };
+        let tasks = ids.into_iter().filter_map(|id| self.new.get(id));
         for task in tasks.take(FAILED_CONTAINERS_MAX) {
             let mut lines = match self.readers.iter().find(|reader| reader.task == task.id) {
                 Some(reader) => reader.lines(deadline).await,
@@ -131,7 +138,7 @@ impl LastLines {
             has_printed |= !lines.is_empty();
             print(&task.container_name, lines.iter());
         }
-        if let Some(since) = since.filter(|_| !has_printed) {
+        if !has_printed && let Some(since) = since {
             let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
             let removed = timeout_at(deadline, self.removed_failures(observed, stack, since)).await;
             for task in removed.unwrap_or_default().iter().take(FAILED_CONTAINERS_MAX) {
@@ -163,8 +170,10 @@ impl LastLines {
 pub(crate) fn print<'l>(container: &str, lines: impl ExactSizeIterator<Item = &'l String>) {
     if lines.len() > 0 {
         printer::message(&format!("--- last lines of {container}"));
-        // Each begins with the name: CI systems take some bare lines for their commands.
-        lines.for_each(|line| printer::message(&format!("{container}  | {}", printer::inert(line.trim_end()))));
+        // Each line begins with the name: CI systems take some bare lines for their commands.
+        for line in lines {
+            printer::message(&format!("{container}  | {}", printer::inert(line.trim_end())));
+        }
     }
 }
 

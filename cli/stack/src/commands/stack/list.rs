@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 
 use anyhow::Result;
-use orch_api::control::{StackSummary, StackView, TaskView};
+use orch_api::control::{EndpointView, StackSummary, StackView, TaskView};
 use orch_api::error::ErrorCode;
 use orch_api::node::ContainerView;
 use orch_api::query::{ContainerListQuery, ImageListQuery};
@@ -61,6 +61,15 @@ struct PsAddress {
     ipv6: String,
 }
 
+impl PsAddress {
+    fn of(endpoint: &EndpointView) -> Self {
+        Self {
+            ipv4: endpoint.ipv4.map(|address| address.to_string()).unwrap_or_default(),
+            ipv6: endpoint.ipv6.map(|address| address.to_string()).unwrap_or_default(),
+        }
+    }
+}
+
 fn health(health: Health) -> &'static str {
     match health {
         Health::None => "",
@@ -78,19 +87,24 @@ pub(super) fn published_ports(view: &StackView, task: &TaskView) -> Vec<Publishe
         target: port.target,
         protocol: port.protocol.clone(),
     });
-    let service = view.services.iter().find(|service| service.name == task.service && !task.one_off);
-    let tasks = || view.tasks.iter().filter(|other| other.service == task.service);
-    let everywhere = service.into_iter().flat_map(|service| &service.ports);
-    // Without the ports that tasks publish themselves.
-    let everywhere = everywhere.filter(|port| !tasks().any(|task| task.ports.contains(port)));
-    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused);
-    let everywhere = everywhere.filter(|_| runs).map(|port| PublishedPort {
-        host_ip: port.host_ip.map_or_else(|| "0.0.0.0".to_owned(), |address| address.to_string()),
-        published: port.host_ports.0,
-        target: port.target,
-        protocol: port.protocol.clone(),
-    });
-    own.chain(everywhere).collect()
+    let mut ports: Vec<PublishedPort> = own.collect();
+    if task.one_off || !matches!(task.status.state, TaskState::Running | TaskState::Paused) {
+        return ports;
+    }
+    let Some(service) = view.services.iter().find(|service| service.name == task.service) else { return ports };
+    for port in &service.ports {
+        // Without the ports that tasks publish themselves.
+        if view.tasks.iter().any(|other| other.service == task.service && other.ports.contains(port)) {
+            continue;
+        }
+        ports.push(PublishedPort {
+            host_ip: port.host_ip.map_or_else(|| "0.0.0.0".to_owned(), |address| address.to_string()),
+            published: port.host_ports.0,
+            target: port.target,
+            protocol: port.protocol.clone(),
+        });
+    }
+    ports
 }
 
 /// All containers of a stack, as `ps -a --format json` prints them, but without the arguments of their commands, which may have passwords.
@@ -108,7 +122,7 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
     let status = &task.status;
     let ports = published_ports(view, task);
     let container = containers.iter().find(|container| container.id == status.container);
-    let waiting = task.waiting_on.iter().map(|w| w.text.as_str()).collect::<Vec<_>>().join(", ");
+    let waiting = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect::<Vec<_>>().join(", ");
     let mut docker = docker_names::Container::new(task, health(status.health), &ports, container);
     if task.is_unreachable {
         docker.status = "Unknown (its node is down)".to_owned();
@@ -132,15 +146,7 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
         finished_at: timestamp(status.finished_at),
         docker,
         ports,
-        networks: task
-            .networks
-            .iter()
-            .map(|(key, e)| {
-                let text = |a: Option<String>| a.unwrap_or_default();
-                let ipv4 = text(e.ipv4.map(|a| a.to_string()));
-                (key.clone(), PsAddress { ipv4, ipv6: text(e.ipv6.map(|a| a.to_string())) })
-            })
-            .collect(),
+        networks: task.networks.iter().map(|(key, endpoint)| (key.clone(), PsAddress::of(endpoint))).collect(),
         restarts: status.restarts,
         error: if task.blocked.is_empty() { status.error.clone() } else { task.blocked.clone() },
         waiting_on: if status.note.is_empty() { waiting } else { status.note.clone() },
@@ -179,18 +185,23 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     };
     let mut rows: Vec<PsRow> = tasks.into_iter().map(|task| row(&view, task, &containers)).collect();
     if args.only_services {
-        let mut names: Vec<&str> = rows.iter().map(|r| r.service.as_str()).collect();
+        let mut names: Vec<&str> = rows.iter().map(|row| row.service.as_str()).collect();
         names.dedup();
-        names.iter().for_each(|n| printer::line(n));
+        for name in names {
+            printer::line(name);
+        }
         return Ok(Exit::Done);
     }
     if is_compose && !settings.quiet {
         // Only the node of a container knows what its image exposes.
         let listed = orch_docker_cli::docker::get(&client, "/containers/json").await.unwrap_or_default();
         let listed = listed.as_array().into_iter().flatten();
-        let listed: BTreeMap<_, _> = listed.filter_map(|it| Some((it["Id"].as_str()?, it))).collect();
+        let listed: BTreeMap<_, _> =
+            listed.filter_map(|container| Some((container["Id"].as_str()?, container))).collect();
         for row in &mut rows {
-            listed.get(row.id.as_str()).iter().for_each(|listed| row.docker.add_exposed_ports(&listed["Ports"]));
+            if let Some(container) = listed.get(row.id.as_str()) {
+                row.docker.add_exposed_ports(&container["Ports"]);
+            }
         }
     }
     print_rows(settings, &format, &titles, &rows)?;
@@ -198,8 +209,8 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     if format == Format::Table && !settings.quiet && (!is_compose || std::io::stderr().is_terminal()) {
         let problems = status::problems(&client).await;
         let is_asked = |service: &String| args.services.contains(service);
-        let of_stack = problems.iter().filter(|it| it.stack == stack);
-        status::warn(of_stack.filter(|it| args.services.is_empty() || it.services.iter().any(is_asked)));
+        let of_stack = problems.iter().filter(|problem| problem.stack == stack);
+        status::warn(of_stack.filter(|problem| args.services.is_empty() || problem.services.iter().any(is_asked)));
     }
     if format == Format::Table {
         explain_waits(&client, &view, &rows).await;
@@ -239,23 +250,27 @@ fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>>
             }
         }
     }
-    let orphans: Vec<&str> =
-        view.services.iter().filter(|s| s.orphan && !args.orphans).map(|s| s.name.as_str()).collect();
+    let orphans: Vec<&str> = view
+        .services
+        .iter()
+        .filter(|service| service.orphan && !args.orphans)
+        .map(|service| service.name.as_str())
+        .collect();
     let alive = |state: TaskState| {
         !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
     };
     Ok(view
         .tasks
         .iter()
-        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
-        .filter(|t| !orphans.contains(&t.service.as_str()))
-        .filter(|t| {
+        .filter(|task| args.services.is_empty() || args.services.contains(&task.service))
+        .filter(|task| !orphans.contains(&task.service.as_str()))
+        .filter(|task| {
             args.all
                 || !states.is_empty()
-                || (alive(t.status.state) && !t.one_off)
-                || t.status.state == TaskState::Running
+                || (alive(task.status.state) && !task.one_off)
+                || task.status.state == TaskState::Running
         })
-        .filter(|t| states.is_empty() || states.contains(&shown_state(t.status.state, t.status.sleeping)))
+        .filter(|task| states.is_empty() || states.contains(&shown_state(task.status.state, task.status.sleeping)))
         .collect())
 }
 
@@ -264,22 +279,27 @@ fn print_rows(settings: &Settings, format: &Format, titles: &[&str], rows: &[PsR
     let is_terminal = std::io::stdout().is_terminal();
     let titles = if is_terminal { &["NAME", "IMAGE", "STATUS", "RESTARTS", "PORTS"] } else { titles };
     let has_nodes = !settings.dialect.is_compose() && rows.iter().any(|row| !row.hostname.is_empty());
-    let titles: Vec<&str> = titles.iter().copied().chain(has_nodes.then_some("NODE")).collect();
-    let cells = |r: &PsRow| {
-        let status = r.docker.status.clone();
-        let middle = match settings.dialect.is_compose() {
-            _ if is_terminal => vec![status, r.restarts.to_string()],
-            true => vec![printer::inert(&r.docker.command), r.service.clone(), ago(r.created), status],
-            false => vec![r.service.clone(), ago(r.created), r.state.clone(), status],
-        };
-        [r.name.clone(), r.image.clone()]
-            .into_iter()
-            .chain(middle)
-            .chain([r.docker.ports.clone()])
-            .chain(has_nodes.then(|| r.hostname.clone()))
-            .collect()
+    let mut titles = titles.to_vec();
+    if has_nodes {
+        titles.push("NODE");
+    }
+    let cells = |row: &PsRow| {
+        let status = row.docker.status.clone();
+        let mut cells = vec![row.name.clone(), row.image.clone()];
+        if is_terminal {
+            cells.extend([status, row.restarts.to_string()]);
+        } else if settings.dialect.is_compose() {
+            cells.extend([printer::inert(&row.docker.command), row.service.clone(), ago(row.created), status]);
+        } else {
+            cells.extend([row.service.clone(), ago(row.created), row.state.clone(), status]);
+        }
+        cells.push(row.docker.ports.clone());
+        if has_nodes {
+            cells.push(row.hostname.clone());
+        }
+        cells
     };
-    printer::listing(format, settings.quiet, rows, &titles, cells, |r| r.id.clone())
+    printer::listing(format, settings.quiet, rows, &titles, cells, |row| row.id.clone())
 }
 
 fn print_empty(format: &Format, quiet: bool, titles: &[&str]) -> Result<Exit> {
@@ -314,32 +334,40 @@ pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     let problems = if is_for_people { status::problems(&client).await } else { Vec::new() };
     let has_problem =
         |name: &str| !settings.dialect.is_compose() && problems.iter().any(|problem| problem.stack == name);
-    let runs = |s: &StackSummary| s.status.contains("running") || s.status.contains("paused");
-    stacks.retain(|s| args.all || runs(s) || s.removing || has_problem(&s.name));
+    let runs = |stack: &StackSummary| stack.status.contains("running") || stack.status.contains("paused");
+    stacks.retain(|stack| args.all || runs(stack) || stack.removing || has_problem(&stack.name));
     for filter in &args.filter {
         let Some(("name", part)) = filter.split_once('=') else {
             return Err(Failure::usage(format!("--filter {filter}: use name=PART")).into());
         };
-        stacks.retain(|s| s.name.contains(part));
+        stacks.retain(|stack| stack.name.contains(part));
     }
     let rows: Vec<StackRow> =
         stacks.into_iter().map(|stack| StackRow { docker: docker_names::Stack::new(&stack), stack }).collect();
     let has_backups = rows.iter().any(|row| row.stack.backup.is_some());
-    let titles: Vec<&str> = titles.into_iter().chain(has_backups.then_some("BACKUP")).collect();
-    let cells = |r: &StackRow| {
-        let stack = &r.stack;
-        let backup = has_backups.then(|| stack.backup.as_ref().map(backup_age).unwrap_or_default());
-        let cells = [stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")];
-        cells.into_iter().chain(backup).collect()
+    let mut titles = titles.to_vec();
+    if has_backups {
+        titles.push("BACKUP");
+    }
+    let cells = |row: &StackRow| {
+        let stack = &row.stack;
+        let mut cells =
+            vec![stack.name.clone(), stack.status.clone(), stack.services.to_string(), stack.files.join(",")];
+        if has_backups {
+            cells.push(stack.backup.as_ref().map(backup_age).unwrap_or_default());
+        }
+        cells
     };
-    printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, |r| {
-        r.stack.name.clone()
+    printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, |row| {
+        row.stack.name.clone()
     })?;
-    status::warn(problems.iter().filter(|it| it.stack.is_empty() || rows.iter().any(|row| row.stack.name == it.stack)));
+    let is_listed = |name: &str| rows.iter().any(|row| row.stack.name == name);
+    status::warn(problems.iter().filter(|problem| problem.stack.is_empty() || is_listed(&problem.stack)));
     // An agent of 0.2.0 has no list of problems.
     for stack in rows.iter().map(|row| &row.stack).filter(|stack| is_for_people && stack.backup.is_none()) {
-        let warning = |error| format!("the last scheduled snapshot of {} has failed: {error}", stack.name);
-        printer::warnings(stack.snapshot_error.as_ref().map(warning).as_slice());
+        if let Some(error) = &stack.snapshot_error {
+            printer::warnings(&[format!("the last scheduled snapshot of {} has failed: {error}", stack.name)]);
+        }
     }
     Ok(Exit::Done)
 }
@@ -366,13 +394,13 @@ pub async fn images(settings: &Settings, args: Images) -> Result<Exit> {
     let mut rows: Vec<ImageRow> = view
         .tasks
         .iter()
-        .filter(|t| args.services.is_empty() || args.services.contains(&t.service))
-        .map(|t| {
-            let id = if t.status.image_id.is_empty() { t.image_id.clone() } else { t.status.image_id.clone() };
-            let image = known.iter().find(|i| i.id == id);
-            let docker = docker_names::Image::new(t, &id, image);
+        .filter(|task| args.services.is_empty() || args.services.contains(&task.service))
+        .map(|task| {
+            let id = if task.status.image_id.is_empty() { task.image_id.clone() } else { task.status.image_id.clone() };
+            let image = known.iter().find(|image| image.id == id);
+            let docker = docker_names::Image::new(task, &id, image);
             let size = image.map_or(0, |image| image.size);
-            ImageRow { container: t.container_name.clone(), image: t.image.clone(), id, size, docker }
+            ImageRow { container: task.container_name.clone(), image: task.image.clone(), id, size, docker }
         })
         .collect();
     if settings.quiet {
@@ -380,14 +408,20 @@ pub async fn images(settings: &Settings, args: Images) -> Result<Exit> {
         rows.retain(|row| seen.insert(row.id.clone()));
     }
     let is_compose = settings.dialect.is_compose();
-    let cells = |r: &ImageRow| {
-        let name =
-            if is_compose { vec![r.docker.repository.clone(), r.docker.tag.clone()] } else { vec![r.image.clone()] };
-        [vec![r.container.clone()], name, vec![short(&r.id, args.list.no_trunc), size(r.size)]].concat()
+    let cells = |row: &ImageRow| {
+        let name = if is_compose {
+            vec![row.docker.repository.clone(), row.docker.tag.clone()]
+        } else {
+            vec![row.image.clone()]
+        };
+        [vec![row.container.clone()], name, vec![short(&row.id, args.list.no_trunc), size(row.size)]].concat()
     };
     let name: &[&str] = if is_compose { &["REPOSITORY", "TAG"] } else { &["IMAGE"] };
     let titles = [&["CONTAINER"], name, &["IMAGE ID", "SIZE"]].concat();
-    let id = |r: &ImageRow| r.id.strip_prefix("sha256:").filter(|_| is_compose).unwrap_or(&r.id).to_owned();
+    let id = |row: &ImageRow| match row.id.strip_prefix("sha256:") {
+        Some(digits) if is_compose => digits.to_owned(),
+        _ => row.id.clone(),
+    };
     printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, id)?;
     Ok(Exit::Done)
 }
@@ -411,8 +445,8 @@ pub async fn volumes(settings: &Settings, args: Images) -> Result<Exit> {
     let view = client.call(&routes::STACK, [&stack], &()).await?;
     super::act::check_services(&view, &args.services)?;
     let here = client.call(&routes::NODE_VOLUMES, [], &()).await.unwrap_or_default();
-    let mut containers = view.tasks.iter().filter(|task| args.services.contains(&task.service));
-    let names: Vec<&str> = containers.by_ref().map(|task| task.container_name.as_str()).collect();
+    let tasks = view.tasks.iter().filter(|task| args.services.contains(&task.service));
+    let names: Vec<&str> = tasks.map(|task| task.container_name.as_str()).collect();
     let used = |volume: &&orch_api::control::VolumeView| {
         args.services.is_empty() || volume.users.iter().any(|user| names.contains(&user.as_str()))
     };

@@ -40,8 +40,9 @@ pub(crate) async fn load(settings: &Settings, services: &[String]) -> Result<(Lo
     }
     let sender = Sender { settings, client: &client, loaded: &loaded };
     for (bind, image) in sender.send_all(&binds, &[], services).await? {
-        let service = Arc::make_mut(&mut loaded.spec).services.get_mut(&bind.service);
-        service.into_iter().for_each(|service| mount_image(&mut service.volumes, &bind, &image));
+        if let Some(service) = Arc::make_mut(&mut loaded.spec).services.get_mut(&bind.service) {
+            mount_image(&mut service.volumes, &bind, &image);
+        }
     }
     Ok((loaded, client))
 }
@@ -73,12 +74,15 @@ pub(crate) async fn mounts(
 /// Warns of sent files that were edited since, for a command that keeps the containers. With a bind mount they would see the edit.
 pub(crate) async fn warn_of_edits(settings: &Settings, client: &Client, stack: &str, services: &[String]) {
     let mut deployed = client.call(&routes::STACK, [stack], &()).await.unwrap_or_default().services;
-    deployed.retain(|it| !it.sent_files.is_empty() && (services.is_empty() || services.contains(&it.name)));
-    let has_file = !deployed.is_empty() && stack_file::outline::of(settings).is_some();
-    let Some(loaded) = has_file.then(|| stack_file::load_images(settings, services).ok()).flatten() else { return };
+    deployed
+        .retain(|service| !service.sent_files.is_empty() && (services.is_empty() || services.contains(&service.name)));
+    if deployed.is_empty() || stack_file::outline::of(settings).is_none() {
+        return;
+    }
+    let Ok(loaded) = stack_file::load_images(settings, services) else { return };
     let mut edited = BTreeSet::new();
     for service in &deployed {
-        for mount in loaded.spec.services.get(&service.name).into_iter().flat_map(|it| &it.volumes) {
+        for mount in loaded.spec.services.get(&service.name).into_iter().flat_map(|spec| &spec.volumes) {
             if let (MountSource::Bind { path, .. }, Some(sent)) = (&mount.source, service.sent_files.get(&mount.target))
                 && pack(&loaded, path).is_ok_and(|(name, _)| name != *sent)
             {
@@ -99,17 +103,24 @@ fn local_binds(
     mounts: &[MountSpec],
     is_of_project: impl Fn(&str) -> bool,
 ) -> Vec<LocalBind> {
-    let has_content =
-        |path: &str| Path::new(path).is_file() || std::fs::read_dir(path).is_ok_and(|mut it| it.next().is_some());
-    let is_constrained = stack.services.get(service).is_some_and(|it| !it.deploy.placement.constraints.is_empty());
-    let local = |mount: &MountSpec| {
-        let MountSource::Bind { path, .. } = &mount.source else { return None };
-        let service = service.to_owned();
-        let target = mount.target.clone();
-        (is_of_project(path) && (has_content(path) || mount.read_only && !Path::new(path).exists()))
-            .then(|| LocalBind { service, path: path.clone(), target, is_constrained, was_sent: false })
+    let has_content = |path: &str| {
+        Path::new(path).is_file() || std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some())
     };
-    mounts.iter().filter_map(local).collect()
+    let is_constrained = stack.services.get(service).is_some_and(|spec| !spec.deploy.placement.constraints.is_empty());
+    let mut binds = Vec::new();
+    for mount in mounts {
+        let MountSource::Bind { path, .. } = &mount.source else { continue };
+        if is_of_project(path) && (has_content(path) || mount.read_only && !Path::new(path).exists()) {
+            binds.push(LocalBind {
+                service: service.to_owned(),
+                path: path.clone(),
+                target: mount.target.clone(),
+                is_constrained,
+                was_sent: false,
+            });
+        }
+    }
+    binds
 }
 
 fn mount_image(mounts: &mut [MountSpec], bind: &LocalBind, image: &str) {
@@ -122,24 +133,29 @@ fn mount_image(mounts: &mut [MountSpec], bind: &LocalBind, image: &str) {
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     Send,
-    /// It stays a bind mount, with this warning.
+    /// The mount stays a bind mount, with this warning.
     Keep(String),
-    /// Its containers have files that are gone here.
+    /// The service's containers have files that are gone here.
     Refuse,
 }
 
 /// `typed`: further mounts of the bind's service.
 fn decide(stack: &StackSpec, typed: &[MountSpec], bind: &LocalBind, exists: bool) -> Decision {
+    if !exists && bind.was_sent {
+        return Decision::Refuse;
+    }
+    if !exists {
+        return Decision::Keep("does not exist, so its containers may get an empty folder".to_owned());
+    }
     // Sent files would never show what a container writes to their path, or above or below it.
     let overlaps =
         |other: &String| Path::new(&bind.path).starts_with(other) || Path::new(other).starts_with(&bind.path);
-    let writes =
-        |it: &MountSpec| !it.read_only && matches!(&it.source, MountSource::Bind { path, .. } if overlaps(path));
+    let writes = |mount: &MountSpec| {
+        !mount.read_only && matches!(&mount.source, MountSource::Bind { path, .. } if overlaps(path))
+    };
     let of_file = stack.services.iter().map(|(name, service)| (name, &service.volumes[..]));
     let writer = [(&bind.service, typed)].into_iter().chain(of_file).find(|(_, mounts)| mounts.iter().any(writes));
     match writer {
-        _ if !exists && bind.was_sent => Decision::Refuse,
-        _ if !exists => Decision::Keep("does not exist, so its containers may get an empty folder".to_owned()),
         Some((writer, _)) => {
             let place = if *writer == bind.service { String::new() } else { format!(" in service {writer}") };
             Decision::Keep(format!(
@@ -202,7 +218,7 @@ impl Sender<'_> {
         }
         let is_remote = self.settings.remote.is_some();
         let mut lacking = match self.client.call(&routes::PLAN_BINDS, [&self.loaded.spec.name], &binds.to_vec()).await {
-            Err(ClientError::Refused(it)) if it.reason == Some(Reason::UnknownRoute) => {
+            Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::UnknownRoute) => {
                 if is_remote {
                     printer::message(
                         "warning: the host runs an older orch, to which no files of the project are sent; run `orch cluster upgrade`",
@@ -211,16 +227,18 @@ impl Sender<'_> {
                 return Ok(Vec::new());
             }
             // A stack that the client may not change is refused with the request itself.
-            Err(ClientError::Refused(it)) if it.code == ErrorCode::Forbidden => return Ok(Vec::new()),
+            Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::Forbidden => return Ok(Vec::new()),
             answer => answer?,
         };
         // A host gets no file that this command has not offered.
         lacking.retain(|bind| binds.contains(&LocalBind { was_sent: false, ..bind.clone() }));
         let is_kept =
-            |bind: &&LocalBind| lacking.iter().all(|it| it.path != bind.path) && Path::new(&bind.path).exists();
+            |bind: &&LocalBind| lacking.iter().all(|other| other.path != bind.path) && Path::new(&bind.path).exists();
         let kept = BTreeSet::from_iter(binds.iter().filter(is_kept).map(|bind| &bind.path));
-        for path in kept.into_iter().filter(|_| is_remote && !self.settings.quiet) {
-            printer::message(&format!("note: the hosts have their own {path}, so this machine's is not sent"));
+        if is_remote && !self.settings.quiet {
+            for path in kept {
+                printer::message(&format!("note: the hosts have their own {path}, so this machine's is not sent"));
+            }
         }
         Ok(lacking)
     }
@@ -269,7 +287,7 @@ mod tests {
             "db": {"image": "x", "volumes": ["/p/logs:/logs"]},
         }}));
         let decision = |typed: &[&str], path: &str, exists, was_sent| {
-            let typed = stack_file::mounts(&Vec::from_iter(typed.iter().map(|it| (*it).to_owned()))).unwrap();
+            let typed = stack_file::mounts(&Vec::from_iter(typed.iter().map(|text| (*text).to_owned()))).unwrap();
             let service = "web".to_owned();
             let path = path.to_owned();
             let target = String::new();

@@ -32,11 +32,15 @@ pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
 /// The name of the stack, if a command failed only because that has not been started, while the stack file defines it with all of these
 /// services. A stack that is named by `-p` must exist.
 pub fn not_started(error: &anyhow::Error, settings: &Settings, services: &[String]) -> Option<String> {
-    let missing = (settings.project_name.is_none() || !settings.files.is_empty() || settings.dialect.is_compose())
-        && is_missing(error);
-    let known = || stack_file::known_services(settings);
-    // Compose goes by the containers that it finds, and needs no file.
-    let named = || Some((settings.project_name.clone().filter(|_| settings.dialect.is_compose())?, services.to_vec()));
-    let (stack, known) = missing.then(|| known().or_else(named))??;
-    services.iter().all(|service| known.contains(service)).then_some(stack)
+    let is_compose = settings.dialect.is_compose();
+    let must_exist = settings.project_name.is_some() && settings.files.is_empty() && !is_compose;
+    if must_exist || !is_missing(error) {
+        return None;
+    }
+    match stack_file::known_services(settings) {
+        Some((stack, known)) if services.iter().all(|service| known.contains(service)) => Some(stack),
+        // Compose goes by the containers that it finds, and needs no file.
+        None if is_compose => settings.project_name.clone(),
+        _ => None,
+    }
 }

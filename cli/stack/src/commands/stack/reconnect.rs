@@ -26,7 +26,9 @@ impl Outage<'_> {
     /// Waits before the next attempt. `error`: why the stream has ended, if it says so.
     async fn pause(&mut self, error: Option<ClientError>) -> Result<()> {
         let since = *self.since.get_or_insert_with(Instant::now);
-        if let Some(error) = error.filter(|it| !it.is_unavailable() || since.elapsed() > AGENT_RESTART_TIMEOUT) {
+        if let Some(error) = error
+            && (!error.is_unavailable() || since.elapsed() > AGENT_RESTART_TIMEOUT)
+        {
             return Err(error.into());
         }
         tokio::time::sleep(AGENT_POLL_INTERVAL).await;
@@ -55,7 +57,7 @@ impl<'a> Request<'a> {
     /// As [`Watch::next`].
     ///
     /// # Errors
-    /// See there.
+    /// As [`Watch::next`].
     pub async fn next(&mut self) -> Result<RequestLine> {
         loop {
             match self.tracking.next().await {

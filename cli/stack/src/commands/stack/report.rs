@@ -69,7 +69,11 @@ async fn write_log(client: &Client, task: &TaskView, path: &Path) -> Result<()> 
 fn without_hook_arguments(line: &str) -> String {
     fn strip(value: &mut Value) {
         match value {
-            Value::Object(fields) => fields.values_mut().for_each(strip),
+            Value::Object(fields) => {
+                for field in fields.values_mut() {
+                    strip(field);
+                }
+            }
             Value::String(text) => {
                 let hook = ["pre_start", "post_start", "pre_stop"].iter().filter_map(|hook| text.find(hook)).min();
                 let start = hook.and_then(|hook| Some(hook + text[hook..].find('`')? + 1));

@@ -101,8 +101,6 @@ impl<'a> Watcher<'a> {
                 }
             }
         }
-        let mounts = BTreeMap::new();
-        let observed = ObservedStack::default();
         Ok(Self {
             settings,
             client,
@@ -111,9 +109,9 @@ impl<'a> Watcher<'a> {
             rules,
             changes,
             backlogs,
-            mounts,
+            mounts: BTreeMap::new(),
             volumes: BTreeMap::new(),
-            observed,
+            observed: ObservedStack::default(),
         })
     }
 
@@ -136,9 +134,13 @@ impl<'a> Watcher<'a> {
                 change = stack.next() => {
                     let steps = self.observed.fold(change?);
                     // The first message is the present state.
-                    steps.iter().filter(|_| !is_first).for_each(|step| progress.show(step));
-                    if std::mem::take(&mut is_first) {
+                    if is_first {
+                        is_first = false;
                         printer::message(&self.summary());
+                    } else {
+                        for step in &steps {
+                            progress.show(step);
+                        }
                     }
                     self.catch_up().await;
                 }
@@ -224,22 +226,28 @@ impl<'a> Watcher<'a> {
             let container = &task.status.container;
             if !self.mounts.contains_key(container) {
                 match mounts::read(self.client, &task, &mut self.volumes).await {
-                    Ok(mounts) => drop(self.mounts.insert(container.clone(), mounts)),
+                    Ok(mounts) => {
+                        self.mounts.insert(container.clone(), mounts);
+                    }
                     Err(error) if may_succeed_later(&error) => {}
                     Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
                 }
             }
-            containers.extend(self.mounts.get(container).map(|mounts| (mounts::of_run(mounts.clone(), &task), task)));
+            if let Some(mounts) = self.mounts.get(container) {
+                containers.push((mounts::of_run(mounts.clone(), &task), task));
+            }
         }
         let Some(backlog) = self.backlogs.get_mut(service) else { return 0 };
         // A container whose start has failed is not among them, and keeps its layer.
         backlog.retain(|mount| {
-            containers.iter().map(|(it, _)| it).chain(self.mounts.values()).any(|it| it.contains(mount))
+            containers.iter().map(|(mounts, _)| mounts).chain(self.mounts.values()).any(|mounts| mounts.contains(mount))
         });
         let taken: Vec<Pending> = containers.iter().map(|(mounts, _)| backlog.take(mounts)).collect();
         let copies = containers.iter().zip(&taken);
         let results = join_all(
-            copies.clone().map(|((_, task), it)| sync::copy(self.client, &task.status.container, it.files.clone())),
+            copies
+                .clone()
+                .map(|((_, task), taken)| sync::copy(self.client, &task.status.container, taken.files.clone())),
         );
         let mut count = 0;
         for (((mounts, task), taken), result) in copies.zip(results.await) {
@@ -313,7 +321,8 @@ impl Acts<'_> {
         let restarted: Vec<String> =
             work.iter().filter(|(_, work)| work.restart && !work.rebuild).map(|(service, _)| service.clone()).collect();
         // A restart would keep the files that were sent.
-        let (replaced, restarted): (Vec<_>, Vec<_>) = restarted.into_iter().partition(|it| self.has_sent_files(it));
+        let (replaced, restarted): (Vec<_>, Vec<_>) =
+            restarted.into_iter().partition(|service| self.has_sent_files(service));
         if !replaced.is_empty()
             && let Err(error) = self.recreate(&replaced).await
         {
@@ -330,14 +339,14 @@ impl Acts<'_> {
 
     fn has_sent_files(&self, service: &str) -> bool {
         let spec = self.loaded.spec.services.get(service);
-        spec.is_some_and(|it| it.further_images().any(|image| orch_spec::sent_files::is_image(image)))
+        spec.is_some_and(|spec| spec.further_images().any(|image| orch_spec::sent_files::is_image(image)))
     }
 
     /// Replaces containers, with the present files of the project.
     async fn recreate(&self, services: &[String]) -> Result<()> {
         // The stack's progress is shown already.
         let quiet = Settings { progress: Progress::Quiet, ..self.settings.clone() };
-        if !services.iter().any(|it| self.has_sent_files(it)) {
+        if !services.iter().any(|service| self.has_sent_files(service)) {
             return apply::recreate(&quiet, self.client, self.loaded, services).await;
         }
         let (loaded, _) = super::local_files::load(&quiet, services).await?;
@@ -384,7 +393,9 @@ impl Acts<'_> {
         match result.await {
             Ok((code, output)) => {
                 let print = if self.settings.dialect.keeps_streams() { printer::line } else { printer::message };
-                String::from_utf8_lossy(&output).lines().for_each(|line| print(&format!("{name}  {line}")));
+                for line in String::from_utf8_lossy(&output).lines() {
+                    print(&format!("{name}  {line}"));
+                }
                 let ended = if code == 0 { "done".to_owned() } else { format!("exited with {code}") };
                 printer::message(&format!("{name}  `{command}` {ended}"));
             }

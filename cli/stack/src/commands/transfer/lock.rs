@@ -23,9 +23,10 @@ pub async fn run(settings: &Settings, args: Lock) -> Result<Exit> {
     let mut asked = BTreeSet::new();
     each_image(&mut (*loaded.spec).clone(), &loaded.built_images(settings), |service, key, _| {
         let moves = args.update && chosen.as_ref().is_none_or(|all| all.contains(service));
-        match former.images.get(&key).filter(|_| !moves) {
-            Some(digest) => _ = next.images.insert(key, *digest),
-            None => _ = asked.insert(key),
+        if !moves && let Some(digest) = former.images.get(&key) {
+            next.images.insert(key, *digest);
+        } else {
+            asked.insert(key);
         }
     });
     let states = if asked.is_empty() {
@@ -33,7 +34,8 @@ pub async fn run(settings: &Settings, args: Lock) -> Result<Exit> {
     } else {
         outdated::states(&connect(settings)?, Vec::from_iter(asked)).await?
     };
-    let errors: Vec<String> = states.iter().filter(|it| it.registry.is_empty()).map(|it| it.error.clone()).collect();
+    let errors: Vec<String> =
+        states.iter().filter(|state| state.registry.is_empty()).map(|state| state.error.clone()).collect();
     if !errors.is_empty() {
         let failure =
             Failure::new(Exit::Failed, "cannot resolve all images; the lock file is unchanged").details(errors);
@@ -45,7 +47,15 @@ pub async fn run(settings: &Settings, args: Lock) -> Result<Exit> {
     if !settings.dry_run && (next != former || !path.exists()) {
         next.write(&path).with_context(|| format!("cannot write {}", path.display()))?;
     }
-    for name in former.images.keys().chain(next.images.keys()).filter(|_| !settings.quiet).collect::<BTreeSet<_>>() {
+    if !settings.quiet {
+        print_changes(&former, &next);
+    }
+    Ok(Exit::Done)
+}
+
+fn print_changes(former: &LockFile, next: &LockFile) {
+    let names: BTreeSet<&String> = former.images.keys().chain(next.images.keys()).collect();
+    for name in names {
         match (former.images.get(name), next.images.get(name)) {
             (None, Some(new)) => printer::line(&format!("added {name} {new}")),
             (Some(old), Some(new)) if old != new => printer::line(&format!("updated {name} {old} -> {new}")),
@@ -53,5 +63,4 @@ pub async fn run(settings: &Settings, args: Lock) -> Result<Exit> {
             _ => {}
         }
     }
-    Ok(Exit::Done)
 }

@@ -61,8 +61,8 @@ pub async fn run(settings: &Settings, args: Outdated) -> Result<Exit> {
         let digest = |digest: &str| if digest.is_empty() { "-".to_owned() } else { short(digest, args.list.no_trunc) };
         vec![state.image.clone(), state_text(state), digest(&state.here), digest(&state.registry)]
     };
-    printer::listing(&format, settings.quiet, &states, &["IMAGE", "STATE", "HERE", "REGISTRY"], cells, |s| {
-        s.image.clone()
+    printer::listing(&format, settings.quiet, &states, &["IMAGE", "STATE", "HERE", "REGISTRY"], cells, |state| {
+        state.image.clone()
     })?;
     Ok(Exit::Done)
 }
@@ -77,11 +77,14 @@ pub async fn states(client: &Client, images: Vec<String>) -> Result<Vec<TagState
 }
 
 fn state_text(state: &TagState) -> String {
-    match () {
-        () if !state.error.is_empty() => format!("unknown: {}", state.error),
-        () if state.here.is_empty() => "not pulled".to_owned(),
-        () if state.outdated => "outdated".to_owned(),
-        () => "up to date".to_owned(),
+    if !state.error.is_empty() {
+        format!("unknown: {}", state.error)
+    } else if state.here.is_empty() {
+        "not pulled".to_owned()
+    } else if state.outdated {
+        "outdated".to_owned()
+    } else {
+        "up to date".to_owned()
     }
 }
 

@@ -68,9 +68,10 @@ impl<'a> Images<'a> {
 
     /// Why this image must not be pulled.
     fn why_not_pulled(&self, name: &str) -> Option<&'static str> {
-        let pulled = self.needed.images.iter().any(|image| image.name == name);
-        let skipped = self.needed.skipped.iter().find(|skipped| skipped.image == name).filter(|_| !pulled);
-        skipped.map(|skipped| skipped.why)
+        if self.needed.images.iter().any(|image| image.name == name) {
+            return None;
+        }
+        self.needed.skipped.iter().find(|skipped| skipped.image == name).map(|skipped| skipped.why)
     }
 
     /// Pull requests for missing images.
@@ -78,23 +79,24 @@ impl<'a> Images<'a> {
     /// # Errors
     /// For the first image that must not be pulled.
     fn missing(&self, names: &[String]) -> Result<Vec<PullImage>, ErrorDetail> {
-        let pull = |name: &String| {
-            if let Some(why) = self.why_not_pulled(name) {
-                let detail = ErrorDetail::new(ErrorCode::ImageMissing, format!("image not found: {name}; {why}"));
-                let is_built = self.builds.as_ref().is_some_and(|builds| builds.builder(name).is_some());
-                return Err(detail.with_hint(if is_built {
-                    "omit `--no-build`, or run `orch build`".to_owned()
-                } else {
-                    format!("pull it with `orch image pull {name}`")
-                }));
-            }
-            let known = self.needed.images.iter().find(|image| image.name == *name).cloned();
-            Ok(PullImage {
-                when: PullWhen::Missing,
-                ..known.unwrap_or(PullImage { name: name.clone(), ..PullImage::default() })
-            })
-        };
-        names.iter().map(pull).collect()
+        names.iter().map(|name| self.pull_of_missing(name)).collect()
+    }
+
+    fn pull_of_missing(&self, name: &String) -> Result<PullImage, ErrorDetail> {
+        if let Some(why) = self.why_not_pulled(name) {
+            let detail = ErrorDetail::new(ErrorCode::ImageMissing, format!("image not found: {name}; {why}"));
+            let is_built = self.builds.as_ref().is_some_and(|builds| builds.builder(name).is_some());
+            return Err(detail.with_hint(if is_built {
+                "omit `--no-build`, or run `orch build`".to_owned()
+            } else {
+                format!("pull it with `orch image pull {name}`")
+            }));
+        }
+        let known = self.needed.images.iter().find(|image| image.name == *name).cloned();
+        Ok(PullImage {
+            when: PullWhen::Missing,
+            ..known.unwrap_or(PullImage { name: name.clone(), ..PullImage::default() })
+        })
     }
 
     /// Rejects a plan that needs images which must not be pulled.
@@ -153,22 +155,24 @@ impl<'a> Images<'a> {
 
     /// Builds and pulls the images that policies and options ask for, whether they are missing or not.
     async fn refresh(&self, settings: &Settings, client: &Client) -> Result<()> {
-        let names = self.needed.images.iter().filter(|it| it.when == PullWhen::Missing).map(|it| &it.name);
-        let names = names.chain(self.needed.skipped.iter().map(|it| &it.image));
+        let names = self.needed.images.iter().filter(|image| image.when == PullWhen::Missing).map(|image| &image.name);
+        let names = names.chain(self.needed.skipped.iter().map(|skipped| &skipped.image));
         let is_of_file = |name: &&String| self.builds.as_ref().is_some_and(|builds| builds.builder(name).is_some());
         upload::send_rebuilt(settings, client, names.filter(|name| !is_of_file(name)).cloned().collect()).await?;
         let mut first = self.builds.as_ref().map(StackBuilds::first).unwrap_or_default();
         if let Some(builds) = &self.builds {
             first.extend(builds.taken_back(settings, client).await);
         }
-        if let Some(builds) = self.builds.as_ref().filter(|_| !first.is_empty()) {
+        if !first.is_empty()
+            && let Some(builds) = &self.builds
+        {
             builds.build(settings, client, &first).await?;
         }
         let mut refreshed = self.images_to_refresh();
         refreshed.retain(|image| self.builder(&image.name).is_none_or(|service| !first.contains(&service)));
         if !refreshed.is_empty() {
             let mut outcome = self.needed.pull(settings, client, refreshed, self.quiet).await?;
-            // They are built if they are missing.
+            // An image that can be built needs no pull: it is built if it is missing.
             outcome.failed.retain(|failed| self.builder(&failed.image).is_none());
             outcome.check(settings)?;
         }

@@ -16,7 +16,7 @@ use orch_spec::model::{PullPolicy, ServiceSpec, StackSpec};
 
 use super::{Outcome, checked_name, local_image_names, transfer};
 use crate::progress::transfer::Direction;
-use crate::stack_file;
+use crate::stack_file::{self, Loaded};
 
 const MUST_BE_BUILT: &str = "its image must be built";
 
@@ -90,7 +90,9 @@ impl Needed {
         let outcome = pull(settings, client, images, quiet).await?;
         let done = outcome.done.iter().map(|event| (&event.image, "Pulled"));
         for (image, word) in done.chain(outcome.failed.iter().map(|failed| (&failed.image, "Error"))) {
-            services(image).iter().for_each(|(first, _)| say(settings, first, word));
+            if let Some((first, _)) = services(image) {
+                say(settings, first, word);
+            }
         }
         Ok(outcome)
     }
@@ -106,9 +108,7 @@ fn say(settings: &Settings, service: &str, word: &str) {
 /// A service whose image is not pulled.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Skipped {
-    /// The service.
     pub service: String,
-    /// Its image.
     pub image: String,
     /// Reason for the user.
     pub why: &'static str,
@@ -134,9 +134,11 @@ pub fn needed<'s>(
     let mut needed = Needed::default();
     let mut images: BTreeMap<(String, String), PullWhen> = BTreeMap::new();
     for (name, service) in services {
-        for image in service.further_images().filter(|_| typed != Some(PullPolicy::Never)) {
-            images.entry((image.clone(), String::new())).or_insert(PullWhen::Missing);
-            needed.further.insert(image.clone());
+        if typed != Some(PullPolicy::Never) {
+            for image in service.further_images() {
+                images.entry((image.clone(), String::new())).or_insert(PullWhen::Missing);
+                needed.further.insert(image.clone());
+            }
         }
         // Services with a provider have no image.
         if service.image.is_empty() {
@@ -207,18 +209,15 @@ pub async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> {
             say(settings, service, "Skipped - Image is already present locally");
         }
     }
-    for Skipped { service, why, .. } in needed.skipped.iter().filter(|_| !settings.quiet) {
-        match (settings.dialect.is_compose(), loaded.names_image(service)) {
-            (true, true) => say(settings, service, &format!("Skipped - {why}")),
-            (true, false) => say(settings, service, "Skipped - No image to be pulled"),
-            (false, _) => printer::message(&format!("service {service} is skipped: {why}")),
-        }
+    if !settings.quiet {
+        report_skipped(settings, &loaded, &needed.skipped);
     }
     let mut outcome = needed.pull(settings, &client, needed.images.clone(), false).await?;
-    let unpublished = needed.skipped.iter().filter(|it| it.why == MUST_BE_BUILT && loaded.names_image(&it.service));
+    let unpublished =
+        needed.skipped.iter().filter(|skipped| skipped.why == MUST_BE_BUILT && loaded.names_image(&skipped.service));
     let failed = outcome.failed.iter().filter(|failed| needed.buildable.contains(&failed.image));
     let failed = failed.filter_map(|failed| needed.services.get(&failed.image)).flatten();
-    let to_build: Vec<&str> = unpublished.map(|it| &it.service).chain(failed).map(String::as_str).collect();
+    let to_build: Vec<&str> = unpublished.map(|skipped| &skipped.service).chain(failed).map(String::as_str).collect();
     if settings.dialect.is_compose() && !to_build.is_empty() && !args.ignore_buildable && !settings.quiet {
         let command = format!("docker compose build {}", to_build.join(" "));
         printer::message(&format!(
@@ -234,6 +233,16 @@ pub async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> {
     outcome.failed = failed;
     outcome.check(settings)?;
     Ok(Exit::Done)
+}
+
+fn report_skipped(settings: &Settings, loaded: &Loaded, skipped: &[Skipped]) {
+    for Skipped { service, why, .. } in skipped {
+        match (settings.dialect.is_compose(), loaded.names_image(service)) {
+            (true, true) => say(settings, service, &format!("Skipped - {why}")),
+            (true, false) => say(settings, service, "Skipped - No image to be pulled"),
+            (false, _) => printer::message(&format!("service {service} is skipped: {why}")),
+        }
+    }
 }
 
 /// `image pull`.
@@ -252,7 +261,9 @@ pub async fn images(settings: &Settings, client: &Client, args: ImagePull) -> Re
     let platform = args.platform.unwrap_or_default();
     let image = |name: String| PullImage { name, platform: platform.clone(), when: PullWhen::Always };
     let outcome = pull(settings, client, names.into_iter().map(image).collect(), false).await?;
-    outcome.done.iter().for_each(|event| printer::line(&event.image));
+    for event in &outcome.done {
+        printer::line(&event.image);
+    }
     outcome.check(settings)?;
     Ok(Exit::Done)
 }

@@ -38,17 +38,15 @@ pub async fn stack(settings: &Settings, args: StackPush) -> Result<Exit> {
     let services = loaded.chosen(&args.services, args.include_deps)?;
     let mut images = BTreeSet::new();
     for (name, service) in
-        loaded.spec.services.iter().filter(|(name, _)| services.as_ref().is_none_or(|s| s.contains(*name)))
+        loaded.spec.services.iter().filter(|(name, _)| services.as_ref().is_none_or(|chosen| chosen.contains(*name)))
     {
-        let why = match () {
-            () if service.build.is_none() => "it has no `build` section",
-            () if !is_published(service) => {
-                "its `image` names no registry; use for example `registry.example/team/app`"
-            }
-            () => {
-                images.insert(service.image.clone());
-                continue;
-            }
+        let why = if service.build.is_none() {
+            "it has no `build` section"
+        } else if !is_published(service) {
+            "its `image` names no registry; use for example `registry.example/team/app`"
+        } else {
+            images.insert(service.image.clone());
+            continue;
         };
         if !settings.quiet {
             printer::message(&format!("service {name} is skipped: {why}"));
@@ -59,7 +57,9 @@ pub async fn stack(settings: &Settings, args: StackPush) -> Result<Exit> {
     }
     let mut outcome = push(settings, &connect(settings)?, images.into_iter().collect(), "").await?;
     if args.ignore_push_failures {
-        outcome.failed.drain(..).for_each(|failed| printer::message(&format!("warning: {}", failed.failure.message)));
+        for failed in outcome.failed.drain(..) {
+            printer::message(&format!("warning: {}", failed.failure.message));
+        }
     }
     outcome.check(settings)?;
     Ok(Exit::Done)

@@ -39,7 +39,7 @@ pub async fn run(settings: &Settings, args: &Config) -> Result<Exit> {
         check_folder(args.output.as_deref())?;
     }
     let loaded = stack_file::load_with(settings, &args.only, Skip::default(), false)?;
-    if let Some(path) = args.output.as_ref().filter(|it| loaded.has_file(it)) {
+    if let Some(path) = args.output.as_ref().filter(|path| loaded.has_file(path)) {
         return Err(Failure::usage(format!("{} is a file of the stack", path.display()))
             .hint("name another one")
             .into());

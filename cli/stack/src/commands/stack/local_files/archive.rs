@@ -17,11 +17,10 @@ const MAX_BYTES: u64 = 64_000_000;
 /// The same for files, folders and links.
 const MAX_ENTRIES: usize = 10_000;
 
-/// An archive.
 #[derive(Debug)]
 pub(super) struct Packed {
     pub(super) tar: Vec<u8>,
-    /// Of the files in it.
+    /// The size of the files in the archive.
     pub(super) bytes: u64,
 }
 
@@ -79,7 +78,7 @@ impl Packer {
         let metadata = path.symlink_metadata().map_err(failed)?;
         let length = if metadata.is_file() { metadata.len() } else { 0 };
         self.bytes = self.bytes.saturating_add(length);
-        self.entries = self.entries + 1;
+        self.entries += 1;
         if self.bytes > MAX_BYTES || self.entries > MAX_ENTRIES {
             return Err(Failure::new(
                 Exit::Failed,
@@ -101,10 +100,13 @@ impl Packer {
                 .map_err(failed)?;
             let entries = fs::read_dir(path).map_err(failed)?.take(MAX_ENTRIES).map(|entry| Ok(entry?.file_name()));
             let mut names = entries.collect::<io::Result<Vec<_>>>().map_err(failed)?;
-            // It changes with each command of git, and has the whole history.
+            // `.git` changes with each command of git, and has the whole history.
             names.retain(|entry| entry != ".git");
             names.sort();
-            names.iter().try_for_each(|entry| self.add(&path.join(entry), &name.join(entry)))
+            for entry in &names {
+                self.add(&path.join(entry), &name.join(entry))?;
+            }
+            Ok(())
         } else {
             // Sockets, pipes and devices mean nothing on another host.
             Ok(())
@@ -148,7 +150,7 @@ mod tests {
     }
 
     fn packed(project: &tempfile::TempDir, name: &str) -> Result<Vec<u8>, String> {
-        pack(&project.path().join(name), project.path()).map(|it| it.tar).map_err(|failure| failure.message)
+        pack(&project.path().join(name), project.path()).map(|packed| packed.tar).map_err(|failure| failure.message)
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) fn of_run(mut mounts: Vec<Mount>, task: &TaskView) -> Vec<Mount> {
     let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused | TaskState::Stopping);
     for (_, storage) in &mut mounts {
         if let Storage::Memory { started_at, .. } = storage {
-            *started_at = task.status.started_at.filter(|_| runs);
+            *started_at = if runs { task.status.started_at } else { None };
         }
     }
     mounts
@@ -54,7 +54,9 @@ async fn volume_identity(
     match client.send(routes::NODE_VOLUME.with([name], &()).on_node(&task.node)).await {
         // A share or a device keeps its data without the volume.
         Ok(volume) => Ok(match (volume.options.get("device"), volume.stamp) {
-            (Some(_), _) if volume.options.get("type").is_some_and(|it| it == "tmpfs") => task.status.container.clone(),
+            (Some(_), _) if volume.options.get("type").is_some_and(|kind| kind == "tmpfs") => {
+                task.status.container.clone()
+            }
             (Some(device), _) if device.contains(':') || device.starts_with("//") => device.clone(),
             (Some(device), _) => format!("{device} {}", task.node),
             (None, stamp) => {
