@@ -16,7 +16,8 @@ const PROBLEMS_SHOWN_MAX: usize = 20;
 /// Prints problems to stderr, errors first.
 pub(crate) fn print(problems: &[&Problem], files: &Files, settings: &Settings) {
     let renderer = if settings.color_stderr { Renderer::styled() } else { Renderer::plain() };
-    let (errors, warnings): (Vec<&Problem>, Vec<&Problem>) = problems.iter().copied().partition(|p| p.is_error());
+    let (errors, warnings): (Vec<&Problem>, Vec<&Problem>) =
+        problems.iter().copied().partition(|problem| problem.is_error());
     for problem in errors.iter().chain(&warnings).take(PROBLEMS_SHOWN_MAX) {
         printer::formatted_message(&render(problem, files, &renderer));
         printer::message("");
@@ -30,7 +31,8 @@ pub(crate) fn print(problems: &[&Problem], files: &Files, settings: &Settings) {
     }
     if !errors.is_empty() {
         let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
-        let mut touched: Vec<FileId> = errors.iter().filter_map(|p| p.labels.first()).map(|l| l.span.file).collect();
+        let mut touched: Vec<FileId> =
+            errors.iter().filter_map(|problem| problem.labels.first()).map(|label| label.span.file).collect();
         touched.sort();
         touched.dedup();
         printer::message(&format!("{} in {}", count(errors.len(), "error"), count(touched.len().max(1), "file")));
@@ -53,7 +55,7 @@ fn render(problem: &Problem, files: &Files, renderer: &Renderer) -> String {
         shown.push(label.span.file);
         let file = files.get(label.span.file);
         let mut snippet = Snippet::source(&*file.text).path(file.path.as_str());
-        for other in problem.labels.iter().filter(|l| l.span.file == label.span.file) {
+        for other in problem.labels.iter().filter(|other| other.span.file == label.span.file) {
             let kind = if first { AnnotationKind::Primary } else { AnnotationKind::Context };
             first = false;
             let annotation = kind.span(bytes(other.span.start, other.span.end, &file.text));

@@ -21,7 +21,7 @@ pub(crate) fn annotate_problems(errors: &[&Problem], files: &Files) {
 pub(crate) fn annotate(place: Option<(&str, Position)>, title: &str, message: &str) {
     let current = std::env::current_dir().unwrap_or_default();
     let workspace =
-        std::env::var_os("GITHUB_WORKSPACE").filter(|it| !it.is_empty()).map_or(current.clone(), PathBuf::from);
+        std::env::var_os("GITHUB_WORKSPACE").filter(|path| !path.is_empty()).map_or(current.clone(), PathBuf::from);
     let place = place.map(|(path, at)| (relative(&current.join(path), &workspace), at));
     printer::error_bytes(command(place, title, message).as_bytes());
 }
@@ -50,8 +50,8 @@ pub(crate) fn summarise(stack: &StackView, failures: &[(String, String)]) {
             None => stack
                 .tasks
                 .iter()
-                .find(|it| it.service == service.name)
-                .map(|it| orch_console::cells::state_name(it.status.state))
+                .find(|task| task.service == service.name)
+                .map(|task| orch_console::cells::state_name(task.status.state))
                 .unwrap_or_default(),
         };
         text += &format!(

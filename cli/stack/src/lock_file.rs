@@ -26,8 +26,11 @@ pub(crate) fn path(project: &str) -> PathBuf {
 
 /// The name of an entry; `None` for an image with a digest.
 fn key(image: &str) -> Option<String> {
-    let reference = Reference::parse(image).ok().filter(|it| it.digest().is_none() && Digest::parse(image).is_err());
-    reference.map(|it| it.canonical())
+    let reference = Reference::parse(image).ok()?;
+    if reference.digest().is_some() || Digest::parse(image).is_ok() {
+        return None;
+    }
+    Some(reference.canonical())
 }
 
 /// Calls `visit` with service, entry and place of each image that needs an entry. `built`: the images that the stack builds.
@@ -35,7 +38,7 @@ pub(crate) fn each_image(spec: &mut StackSpec, built: &[String], mut visit: impl
     let built: BTreeSet<String> = built.iter().filter_map(|image| key(image)).collect();
     for (name, service) in &mut spec.services {
         let is_free = service.pull_policy == Some(PullPolicy::Never) || service.auto_update() != Ok(None);
-        let free = key(&service.image).filter(|_| is_free);
+        let free = if is_free { key(&service.image) } else { None };
         let mounted = service.volumes.iter_mut().filter_map(|mount| match &mut mount.source {
             MountSource::Image { image, .. } => Some(image),
             _ => None,
@@ -50,8 +53,14 @@ pub(crate) fn each_image(spec: &mut StackSpec, built: &[String], mut visit: impl
     }
 }
 
+/// The first line of the YAML parser's message, without its advice to programmers.
+fn short_message(text: &str) -> String {
+    let line = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+    line.split(", set Duplicate").next().unwrap_or_default().to_owned()
+}
+
 impl LockFile {
-    /// `None` if there is none.
+    /// `None` if there is no lock file.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, Failure> {
         let mut text = String::new();
         let parsed = match std::fs::File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_string(&mut text)) {
@@ -65,24 +74,11 @@ impl LockFile {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let written = serde_saphyr::from_str::<Self>(text);
+        let written = serde_saphyr::from_str::<Self>(text).map_err(|error| short_message(&error.to_string()))?;
         let mut all = Self::default();
-        let first_line = |text: String| {
-            text.lines()
-                .next()
-                .unwrap_or_default()
-                .trim_start_matches("error: ")
-                .split(", set Duplicate")
-                .next()
-                .unwrap_or_default()
-                .to_owned()
-        };
-        for (name, digest) in written.map_err(|error| first_line(error.to_string()))?.images {
-            if all
-                .images
-                .insert(key(&name).ok_or_else(|| format!("{name:?} is no image with a tag"))?, digest)
-                .is_some()
-            {
+        for (name, digest) in written.images {
+            let key = key(&name).ok_or_else(|| format!("{name:?} is no image with a tag"))?;
+            if all.images.insert(key, digest).is_some() {
                 return Err(format!("{name} has two entries"));
             }
         }
@@ -90,9 +86,8 @@ impl LockFile {
     }
 
     fn text(&self) -> String {
-        let line = |(name, digest): (&String, &Digest)| match name.starts_with('[') {
-            true => format!("\n  \"{name}\": {digest}"),
-            false => format!("\n  {name}: {digest}"),
+        let line = |(name, digest): (&String, &Digest)| {
+            if name.starts_with('[') { format!("\n  \"{name}\": {digest}") } else { format!("\n  {name}: {digest}") }
         };
         let entries = if self.images.is_empty() { " {}".to_owned() } else { self.images.iter().map(line).collect() };
         format!("# Written by `orch lock`.\nimages:{entries}\n")
@@ -111,7 +106,9 @@ impl LockFile {
         let mut missing = BTreeSet::new();
         each_image(spec, built, |_, key, image| match self.images.get(&key) {
             Some(digest) => *image = format!("{image}@{digest}"),
-            None => drop(missing.insert(image.clone())),
+            None => {
+                missing.insert(image.clone());
+            }
         });
         missing
     }

@@ -43,7 +43,7 @@ impl ObservedStack {
     /// The rolling update of a service, if it is waited for.
     pub fn update(&self, service: &str) -> Option<&UpdateView> {
         let update = self.services.get(service)?.update.as_ref()?;
-        self.since.is_some_and(|since| update.begun >= since).then_some(update)
+        if update.begun >= self.since? { Some(update) } else { None }
     }
 
     /// The update of a service, if it is in progress.
@@ -72,7 +72,7 @@ impl ObservedStack {
     /// Whether a task was created by an update that is waited for.
     pub(crate) fn is_updated_to(&self, task: &TaskView) -> bool {
         let service = self.services.get(&task.service);
-        // Its `pre_start` steps run in services of their own.
+        // The `pre_start` steps of a service run in services of their own.
         let job = service.and_then(|service| service.job.as_ref()?.run.as_ref()).map(|run| &run.job);
         task.up_to_date && self.update(job.unwrap_or(&task.service)).is_some()
     }
@@ -88,7 +88,9 @@ impl ObservedStack {
         match change {
             StackChange::Stack { stack } => self.replace(*stack),
             StackChange::Update { service, update, .. } => {
-                self.services.entry(service).and_modify(|it| it.update = Some(*update));
+                if let Some(service) = self.services.get_mut(&service) {
+                    service.update = Some(*update);
+                }
                 Vec::new()
             }
             StackChange::Task { task, .. } => {
@@ -103,7 +105,7 @@ impl ObservedStack {
             StackChange::Network { network, .. } => {
                 let known = self.networks.get(&network.name).is_some_and(|old| old.removing == network.removing);
                 if known {
-                    // Only its endpoints changed.
+                    // Only the network's endpoints changed.
                     self.networks.insert(network.name.clone(), *network);
                     return Vec::new();
                 }
@@ -119,7 +121,7 @@ impl ObservedStack {
             StackChange::Volume { volume, .. } => {
                 let same = |old: &VolumeView| old.removing == volume.removing && old.error == volume.error;
                 if self.volumes.get(&volume.name).is_some_and(same) {
-                    // Only its users changed.
+                    // Only the volume's users changed.
                     self.volumes.insert(volume.name.clone(), *volume);
                     return Vec::new();
                 }
@@ -143,19 +145,19 @@ impl ObservedStack {
     }
 
     fn replace(&mut self, stack: StackView) -> Vec<Step> {
-        self.services = stack.services.into_iter().map(|s| (s.name.clone(), s)).collect();
+        self.services = stack.services.into_iter().map(|service| (service.name.clone(), service)).collect();
         // An update that is already in progress is waited for as well.
         let active = self
             .services
             .values()
-            .filter_map(|s| s.update.as_ref())
-            .filter(|u| matches!(u.state, UpdateState::Updating | UpdateState::RollingBack))
-            .map(|u| u.begun)
+            .filter_map(|service| service.update.as_ref())
+            .filter(|update| matches!(update.state, UpdateState::Updating | UpdateState::RollingBack))
+            .map(|update| update.begun)
             .min();
         self.since = self.since.map(|since| active.map_or(since, |begun| begun.min(since)));
-        self.networks = stack.networks.into_iter().map(|n| (n.name.clone(), n)).collect();
-        self.volumes = stack.volumes.into_iter().map(|v| (v.name.clone(), v)).collect();
-        self.tasks = stack.tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
+        self.networks = stack.networks.into_iter().map(|network| (network.name.clone(), network)).collect();
+        self.volumes = stack.volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect();
+        self.tasks = stack.tasks.into_iter().map(|task| (task.id.clone(), task)).collect();
         self.tasks.values().map(traced_step).collect()
     }
 }
@@ -201,64 +203,59 @@ fn done(resource: String, word: &str) -> Step {
 pub(crate) fn task_step(task: &TaskView) -> Step {
     let status = &task.status;
     let removing = task.desired == DesiredTask::Removed;
-    let mut phase = Phase::Other;
-    let mut in_phase = |its: Phase, word: String| {
-        phase = its;
-        word
-    };
-    let (word, settled, failed) = match status.state {
-        _ if !task.blocked.is_empty() => (format!("Error: {}", task.blocked), true, true),
-        // Its health no longer matters; it may still wait for services that depend on it.
+    let resource = format!("container {}", task.container_name);
+    let working = |word: &str| Step { resource: resource.clone(), word: word.to_owned(), ..Step::default() };
+    let delayed = |word: &str| Step { phase: Phase::Delayed, ..working(word) };
+    let settled = |word: &str| Step { settled: true, ..working(word) };
+    let failed = |word: &str| Step { failed: true, ..settled(word) };
+    if !task.blocked.is_empty() {
+        return failed(&format!("Error: {}", task.blocked));
+    }
+    if !removing && is_on_lost_node(task) {
+        return delayed(&format!("Waiting for {}", wait_reasons(task)));
+    }
+    match status.state {
+        // The health of such a task no longer matters; it may still wait for services that depend on it.
         TaskState::Starting | TaskState::Running | TaskState::Paused | TaskState::Restarting | TaskState::Failed
             if removing =>
         {
-            ("Removing".to_owned(), false, false)
+            working("Removing")
         }
-        _ if !removing && is_on_lost_node(task) => {
-            (in_phase(Phase::Delayed, format!("Waiting for {}", wait_reasons(task))), false, false)
-        }
-        TaskState::Running | TaskState::Paused if task.desired == DesiredTask::Stopped => {
-            ("Stopping".to_owned(), false, false)
-        }
+        TaskState::Running | TaskState::Paused if task.desired == DesiredTask::Stopped => working("Stopping"),
         TaskState::Pending => match task.waiting_on.first() {
-            Some(wait) => (in_phase(Phase::Delayed, format!("Waiting for {}", wait.text)), false, false),
-            None => ("Waiting".to_owned(), false, false),
+            Some(wait) => delayed(&format!("Waiting for {}", wait.text)),
+            None => working("Waiting"),
         },
-        TaskState::Preparing if !status.note.is_empty() => (sentence(&status.note), false, false),
-        TaskState::Assigned | TaskState::Preparing => ("Creating".to_owned(), false, false),
+        TaskState::Preparing if !status.note.is_empty() => working(&sentence(&status.note)),
+        TaskState::Assigned | TaskState::Preparing => working("Creating"),
         TaskState::Created => {
-            (in_phase(Phase::Created, "Created".to_owned()), task.desired == DesiredTask::Created, false)
+            Step { phase: Phase::Created, settled: task.desired == DesiredTask::Created, ..working("Created") }
         }
-        TaskState::Starting => (in_phase(Phase::Started, "Starting".to_owned()), false, false),
+        TaskState::Starting => Step { phase: Phase::Started, ..working("Starting") },
         TaskState::Running | TaskState::Paused if task.again => {
-            // It keeps running until other replicas of its service are available.
-            let held = task.waiting_on.iter().find(|wait| WaitKind::of(wait) == WaitKind::Sibling);
-            (
-                held.map_or("Restarting".to_owned(), |wait| {
-                    in_phase(Phase::Delayed, format!("Waiting for {}", wait.text))
-                }),
-                false,
-                false,
-            )
+            // The container keeps running until other replicas of its service are available.
+            match task.waiting_on.iter().find(|wait| WaitKind::of(wait) == WaitKind::Sibling) {
+                Some(wait) => delayed(&format!("Waiting for {}", wait.text)),
+                None => working("Restarting"),
+            }
         }
         TaskState::Running => match status.health {
-            // An update has not replaced it yet.
-            Health::None if !task.up_to_date => (writer::RUNNING.to_owned(), true, false),
-            Health::None => (in_phase(Phase::Started, writer::STARTED.to_owned()), true, false),
-            Health::Starting => (in_phase(Phase::Started, "Started, not healthy yet".to_owned()), false, false),
-            Health::Healthy => ("Healthy".to_owned(), true, false),
-            Health::Unhealthy => ("Unhealthy".to_owned(), true, true),
+            // An update has not replaced the task yet.
+            Health::None if !task.up_to_date => settled(writer::RUNNING),
+            Health::None => Step { phase: Phase::Started, ..settled(writer::STARTED) },
+            Health::Starting => Step { phase: Phase::Started, ..working("Started, not healthy yet") },
+            Health::Healthy => settled("Healthy"),
+            Health::Unhealthy => failed("Unhealthy"),
         },
-        TaskState::Paused => ("Paused".to_owned(), true, false),
-        TaskState::Restarting => (in_phase(Phase::Delayed, format!("Restarting ({})", code(task))), false, false),
-        TaskState::Stopping => (if removing { "Removing" } else { "Stopping" }.to_owned(), false, false),
-        TaskState::Exited if task.desired == DesiredTask::Stopped => ("Stopped".to_owned(), true, false),
-        TaskState::Exited if removing => ("Removing".to_owned(), false, false),
-        TaskState::Exited => (format!("Exited ({})", code(task)), true, code(task) != 0),
-        TaskState::Failed => (format!("Error: {}", status.error), true, true),
-        TaskState::Removed => ("Removed".to_owned(), true, false),
-    };
-    Step { resource: format!("container {}", task.container_name), word, settled, failed, phase }
+        TaskState::Paused => settled("Paused"),
+        TaskState::Restarting => delayed(&format!("Restarting ({})", code(task))),
+        TaskState::Stopping | TaskState::Exited if removing => working("Removing"),
+        TaskState::Stopping => working("Stopping"),
+        TaskState::Exited if task.desired == DesiredTask::Stopped => settled("Stopped"),
+        TaskState::Exited => Step { failed: code(task) != 0, ..settled(&format!("Exited ({})", code(task))) },
+        TaskState::Failed => failed(&format!("Error: {}", status.error)),
+        TaskState::Removed => settled("Removed"),
+    }
 }
 
 /// Capitalizes the first letter, as in the other states.

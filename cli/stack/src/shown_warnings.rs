@@ -52,7 +52,7 @@ pub(crate) fn are_new(file: &str, messages: Vec<String>) -> bool {
     let mut shown = Shown::read(&path);
     let are_new = shown.record(file, messages);
     if are_new {
-        // They are shown again next time if the folder is not writable.
+        // The messages are shown again next time if the folder is not writable.
         let _ = shown.write(&path);
     }
     are_new

@@ -25,9 +25,8 @@ use crate::{diagnostics, shown_warnings};
 
 /// A stack file without errors.
 pub struct Loaded {
-    /// The stack.
     pub spec: Arc<StackSpec>,
-    /// Absolute paths of its files.
+    /// Absolute paths of the stack's files.
     pub files: Vec<String>,
     /// Networks and volumes that no service uses are wanted too.
     pub all_resources: bool,
@@ -44,7 +43,7 @@ impl Loaded {
     pub(crate) fn canonical_json(&self, escaped: bool) -> String {
         let value = self.inner.tree.as_ref().map(|tree| orch_spec::output::to_json(tree, escaped));
         // Plain data: it always serialises.
-        value.and_then(|v| serde_json::to_string_pretty(&v).ok()).map(|text| text + "\n").unwrap_or_default()
+        value.and_then(|value| serde_json::to_string_pretty(&value).ok()).map(|text| text + "\n").unwrap_or_default()
     }
 
     /// Replaces image names in the printed model; `only` drops everything else.
@@ -75,15 +74,14 @@ impl Loaded {
     /// Problem: the host does not have a device of a service.
     pub(crate) fn missing_device(&self, service: &str, device: &NoDevice) -> Problem {
         let problem = Problem::error(code::NO_DEVICE, format!("service `{service}`: {}", device.message));
-        let span = self.device_request(service, device.place).map(|node| node.span);
-        span.into_iter().fold(problem, |problem, span| problem.at(span, "")).hint(&device.hint)
+        at_node(problem, self.device_request(service, device.place)).hint(&device.hint)
     }
 
     /// Problem: orch does not provide the runtime of a service.
     pub(crate) fn unknown_runtime(&self, service: &str, runtime: &UnknownRuntime) -> Problem {
         let problem = Problem::error(code::NOT_A_CHOICE, format!("service `{service}`: {runtime}"));
         let node = self.inner.tree.as_ref().and_then(|tree| tree.get("services")?.get(service)?.get("runtime"));
-        node.into_iter().fold(problem, |problem, node| problem.at(node.span, "")).hint(UnknownRuntime::HINT)
+        at_node(problem, node).hint(UnknownRuntime::HINT)
     }
 
     /// Problem: the host does not have the parent interface of a network.
@@ -91,8 +89,7 @@ impl Loaded {
         let text = format!("network `{network}`: this host has no interface `{parent}`");
         let path = ["networks", network, "driver_opts", "parent"];
         let node = self.inner.tree.as_ref().and_then(|tree| path.iter().try_fold(tree, |node, key| node.get(key)));
-        let problem = Problem::error(code::NO_PARENT, text);
-        let problem = node.into_iter().fold(problem, |problem, node| problem.at(node.span, ""));
+        let problem = at_node(Problem::error(code::NO_PARENT, text), node);
         match interfaces {
             [] => problem.hint("the host has only `lo`"),
             interfaces => {
@@ -107,7 +104,7 @@ impl Loaded {
         match place {
             DevicePlace::Devices(index) => service.get("devices")?.as_list()?.get(index),
             DevicePlace::Gpus(index) => {
-                service.get("gpus").and_then(|it| it.as_list()?.get(index)).or(service.get("runtime"))
+                service.get("gpus").and_then(|gpus| gpus.as_list()?.get(index)).or(service.get("runtime"))
             }
             DevicePlace::Reservations(index) => {
                 service.get("deploy")?.get("resources")?.get("reservations")?.get("devices")?.as_list()?.get(index)
@@ -219,13 +216,28 @@ impl Loaded {
             return Err(Failure::new(Exit::Failed, format!("no such service: {unknown}"))
                 .hint(format!("services of the file: {}", known.join(", "))));
         }
+        if names.is_empty() {
+            return Ok(None);
+        }
         let mut chosen: BTreeSet<String> = names.iter().cloned().collect();
         let mut queue = if with_dependencies { names.to_vec() } else { Vec::new() };
         while let Some(service) = queue.pop() {
-            let dependencies = services.get(&service).into_iter().flat_map(|spec| spec.depends_on.keys());
-            queue.extend(dependencies.filter(|name| chosen.insert((*name).clone())).cloned().collect::<Vec<_>>());
+            let Some(spec) = services.get(&service) else { continue };
+            for name in spec.depends_on.keys() {
+                if chosen.insert(name.clone()) {
+                    queue.push(name.clone());
+                }
+            }
         }
-        Ok(Some(chosen).filter(|_| !names.is_empty()))
+        Ok(Some(chosen))
+    }
+}
+
+/// Points a problem at a node of the file, if there is one.
+fn at_node(problem: Problem, node: Option<&Node>) -> Problem {
+    match node {
+        Some(node) => problem.at(node.span, ""),
+        None => problem,
     }
 }
 
@@ -255,7 +267,7 @@ impl Source for Disk {
     }
 
     fn is_file(&self, path: &str) -> bool {
-        std::fs::metadata(path).is_ok_and(|m| m.is_file())
+        std::fs::metadata(path).is_ok_and(|found| found.is_file())
     }
 }
 
@@ -273,7 +285,7 @@ fn request(settings: &Settings) -> Result<LoadRequest> {
     Ok(LoadRequest {
         files: settings.files.clone(),
         working_dir,
-        project_directory: settings.project_directory.as_ref().map(|d| d.to_string_lossy().into_owned()),
+        project_directory: settings.project_directory.as_ref().map(|folder| folder.to_string_lossy().into_owned()),
         project_name: settings.project_name.clone(),
         copy: settings.copy.clone(),
         hostname: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
@@ -336,7 +348,7 @@ pub(crate) fn with_snapshots(settings: &Settings) -> Result<Option<Loaded>> {
     let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
     let request = LoadRequest { read_contents: false, skip, ..request };
     let has_key = load_spec(&request, &Disk).tree.is_some_and(|tree| tree.get(orch_spec::snapshot::KEY).is_some());
-    has_key.then(|| load_request(settings, request, News::Only)).transpose()
+    if has_key { load_request(settings, request, News::Only).map(Some) } else { Ok(None) }
 }
 
 /// Which warnings about keys without an effect are printed.
@@ -355,7 +367,10 @@ fn load_request(settings: &Settings, request: LoadRequest, news: News) -> Result
             let platform = loaded.environment.get("DOCKER_DEFAULT_PLATFORM").filter(|platform| !platform.is_empty());
             for (name, service) in &mut spec.services {
                 orch_console::proxies::add_to(&mut service.environment);
-                let Some(platform) = platform.filter(|_| service.platform.is_none()) else { continue };
+                let Some(platform) = platform else { continue };
+                if service.platform.is_some() {
+                    continue;
+                }
                 if service
                     .build_spec()
                     .is_some_and(|build| !build.platforms.is_empty() && !build.platforms.contains(platform))
@@ -379,10 +394,11 @@ fn load_request(settings: &Settings, request: LoadRequest, news: News) -> Result
 }
 
 fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: News) {
-    let quiet = |p: &&Problem| p.is_error() || !settings.quiet;
+    let quiet = |problem: &&Problem| problem.is_error() || !settings.quiet;
     let mut problems: Vec<&Problem> = loaded.problems.iter().filter(quiet).collect();
-    let is_without_effect = |p: &&&Problem| !p.is_error() && p.code == code::NOT_CARRIED_OUT;
-    let messages: Vec<String> = problems.iter().filter(is_without_effect).map(|p| p.message.clone()).collect();
+    let is_without_effect = |problem: &&&Problem| !problem.is_error() && problem.code == code::NOT_CARRIED_OUT;
+    let messages: Vec<String> =
+        problems.iter().filter(is_without_effect).map(|problem| problem.message.clone()).collect();
     if news == News::Only
         && !messages.is_empty()
         && let Some(file) = loaded.stack_files.first()
@@ -393,7 +409,9 @@ fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: N
     if !problems.is_empty() {
         diagnostics::print(&problems, &loaded.files, settings);
     }
-    if settings.dialect.is_compose() && loaded.problems.iter().any(|it| it.is_error() && it.code == code::FIXED_NAME) {
+    if settings.dialect.is_compose()
+        && loaded.problems.iter().any(|problem| problem.is_error() && problem.code == code::FIXED_NAME)
+    {
         let services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
         let names = services.filter_map(|(_, service)| service.node.get("container_name")?.as_text());
         let mut seen = BTreeSet::new();
@@ -422,7 +440,7 @@ pub(crate) fn name_to_change(settings: &Settings) -> Result<String> {
 /// As [`name_to_change`], and what the stack is a copy of.
 ///
 /// # Errors
-/// See there.
+/// As [`name_to_change`].
 pub(crate) fn name_and_copy(settings: &Settings) -> Result<(String, Option<CopyOf>)> {
     find_name(settings, true)
 }
@@ -440,8 +458,11 @@ pub(crate) fn copy_of(settings: &Settings, original: &str) -> Result<Option<Copy
 }
 
 fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Option<CopyOf>)> {
-    let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|n| !n.is_empty());
-    if let Some(name) = settings.project_name.clone().or(from_environment.filter(|_| settings.files.is_empty())) {
+    let mut given = settings.project_name.clone();
+    if given.is_none() && settings.files.is_empty() {
+        given = std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|name| !name.is_empty());
+    }
+    if let Some(name) = given {
         if name.is_empty() {
             return Err(Failure::usage("the name after -p is empty").hint("`orch ls` lists the stacks").into());
         }
@@ -450,7 +471,7 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
     }
     let mut loaded = load_spec(&LoadRequest { read_contents: false, ..request(settings)? }, &Disk);
     if loaded.name.is_empty() {
-        for problem in loaded.problems.iter_mut().filter(|it| it.code == code::NO_STACK_FILE) {
+        for problem in loaded.problems.iter_mut().filter(|problem| problem.code == code::NO_STACK_FILE) {
             problem.hint = Some("this command needs no file: name the stack with `-p NAME`".to_owned());
         }
         print_problems(&loaded, settings, News::All);
@@ -461,11 +482,13 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
         let hint = "`orch -p NAME …` needs no file; `orch ls` lists the stacks";
         return Err(Failure::usage("cannot tell which stack is meant").hint(hint).into());
     }
-    for variable in loaded.unset_in_name.iter().filter(|_| must_be_certain) {
-        printer::message(&format!(
-            "warning: variable {variable} in `name` is not set: acting on stack {}",
-            loaded.name
-        ));
+    if must_be_certain {
+        for variable in &loaded.unset_in_name {
+            printer::message(&format!(
+                "warning: variable {variable} in `name` is not set: acting on stack {}",
+                loaded.name
+            ));
+        }
     }
     Ok((loaded.name, loaded.copy))
 }
@@ -492,7 +515,9 @@ pub fn volumes_of(settings: &Settings, stacks: &[String]) -> Vec<String> {
 pub(crate) fn included_folders(settings: &Settings, stack: &str) -> BTreeMap<String, String> {
     let Ok(mut request) = request(settings) else { return BTreeMap::new() };
     // With `-p` alone, the file of the current folder may be that of another project.
-    request.project_name.take_if(|_| settings.files.is_empty());
+    if settings.files.is_empty() {
+        request.project_name = None;
+    }
     let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
     let spec = load_spec(&LoadRequest { read_contents: false, skip, ..request }, &Disk).spec;
     spec.filter(|spec| spec.name == stack).map(|spec| spec.snapshot_policy().include).unwrap_or_default()
@@ -508,7 +533,7 @@ pub(crate) fn name_if_any(settings: &Settings) -> Result<Option<String>> {
     }
     let Ok(request) = request(settings) else { return Ok(None) };
     let loaded = load_spec(&LoadRequest { read_contents: false, ..request }, &Disk);
-    Ok((!loaded.name.is_empty()).then_some(loaded.name))
+    if loaded.name.is_empty() { Ok(None) } else { Ok(Some(loaded.name)) }
 }
 
 /// Builds a service from keys as in a stack file.
@@ -519,10 +544,10 @@ pub fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
     let mut keys = keys.clone();
     // Outside a stack, named volumes need no declaration: declare those that are used.
     let mut volumes = serde_json::Map::new();
-    for mount in keys.get("volumes").and_then(|v| v.as_array()).into_iter().flatten() {
+    for mount in keys.get("volumes").and_then(|value| value.as_array()).into_iter().flatten() {
         let short = mount.as_str().and_then(|text| text.split_once(':')).map(|(source, _)| source);
         let short = short.filter(|source| !source.starts_with(['.', '/', '~']));
-        let long = mount["source"].as_str().filter(|_| mount["type"] == "volume");
+        let long = if mount["type"] == "volume" { mount["source"].as_str() } else { None };
         if let Some(source) = short.or(long).filter(|source| !source.is_empty()) {
             volumes.insert(source.to_owned(), serde_json::json!({ "name": source }));
         }
@@ -533,8 +558,12 @@ pub fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
     }
     let document = serde_json::json!({"name": "container", "services": {"container": keys}, "volumes": volumes});
     let text = document.to_string();
-    let paths =
-        keys.get("env_file").and_then(|v| v.as_array()).into_iter().flatten().filter_map(|file| file["path"].as_str());
+    let paths = keys
+        .get("env_file")
+        .and_then(|value| value.as_array())
+        .into_iter()
+        .flatten()
+        .filter_map(|file| file["path"].as_str());
     let env_files = paths.map(|path| Ok(std::path::absolute(path)?.to_string_lossy().into_owned()));
     let folder = current_folder()?;
     let source = Memory { text, env_files: env_files.collect::<Result<_>>()? };
@@ -552,10 +581,11 @@ pub fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
             .iter()
             .fold(text.to_owned(), |text, words| text.replace(words, ""))
     };
-    for problem in loaded.problems.iter().filter(|p| !p.is_error()) {
+    for problem in loaded.problems.iter().filter(|problem| !problem.is_error()) {
         printer::message(&format!("warning: {}", plain(&problem.message)));
     }
-    let errors: Vec<String> = loaded.problems.iter().filter(|p| p.is_error()).map(|p| plain(&p.message)).collect();
+    let errors: Vec<String> =
+        loaded.problems.iter().filter(|problem| problem.is_error()).map(|problem| plain(&problem.message)).collect();
     if let Some(first) = errors.first() {
         return Err(Failure::usage(first.clone()).details(errors[1..].to_vec()).into());
     }

@@ -1,5 +1,5 @@
-//! The trace of `up` or `build`: a span for the command, and one for each service and build below it. It is sent as OTLP JSON when the
-//! command ends, if OpenTelemetry's variables name a collector. A failure is only a warning.
+//! The trace of `up` or `build`: a span for the command, and one for each service and build below it. The trace is sent as OTLP JSON
+//! when the command ends, if OpenTelemetry's variables name a collector. A failure is only a warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,9 +46,12 @@ fn exporter_setting(name: &str) -> Option<String> {
 pub fn begin(command: &'static str) {
     let is_off = variable("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
         || variable("OTEL_TRACES_EXPORTER").is_some_and(|list| !list.contains("otlp"));
+    if is_off {
+        return;
+    }
     let general =
         variable("OTEL_EXPORTER_OTLP_ENDPOINT").map(|base| format!("{}/v1/traces", base.trim_end_matches('/')));
-    let endpoint = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or(general).filter(|_| !is_off);
+    let endpoint = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or(general);
     *current() = endpoint.map(|endpoint| Trace { endpoint, command, start: Timestamp::now(), spans: BTreeMap::new() });
 }
 
@@ -95,8 +98,10 @@ async fn export(trace: &Trace, failed: bool) -> Result<()> {
     let body = json!({"resourceSpans": [{"resource": resource()?, "scopeSpans": [{"scope": scope, "spans": spans}]}]});
 
     let url = trace.endpoint.parse().context("read the endpoint")?;
-    let timeout =
-        exporter_setting("TIMEOUT").map_or(Ok(DEFAULT_TIMEOUT_MS), |ms| ms.parse()).context("read the timeout")?;
+    let timeout = match exporter_setting("TIMEOUT") {
+        Some(ms) => ms.parse().context("read the timeout")?,
+        None => DEFAULT_TIMEOUT_MS,
+    };
     let client = orch_https::client(&url, roots()?).timeout(Duration::from_millis(timeout)).build()?;
     let mut request = client.post(url).header("Content-Type", "application/json").body(body.to_string());
     for (name, value) in pairs("the list of headers", exporter_setting("HEADERS"))? {
@@ -141,5 +146,9 @@ fn parse_parent(text: &str) -> Option<(&str, &str, bool)> {
     let is_id = |id: &str, digits| {
         id.len() == digits && id.bytes().all(|digit| digit.is_ascii_hexdigit()) && id.contains(|digit| digit != '0')
     };
-    (is_id(trace, 32) && is_id(span, 16)).then_some((trace, span, u8::from_str_radix(flags, 16).ok()? & 1 == 1))
+    if !is_id(trace, 32) || !is_id(span, 16) {
+        return None;
+    }
+    let is_sampled = u8::from_str_radix(flags, 16).ok()? & 1 == 1;
+    Some((trace, span, is_sampled))
 }

@@ -11,8 +11,8 @@ pub(crate) mod updates;
 /// What has happened to a file or folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// It is new or differs.
+    /// The path is new, or differs.
     Written,
-    /// It is gone, with everything below it.
+    /// The path is gone, with everything below it.
     Removed,
 }

@@ -32,13 +32,12 @@ pub struct BuildOptions {
 pub struct Sources {
     /// The Dockerfile's text.
     pub dockerfile: String,
-    /// Its name in messages.
+    /// The Dockerfile's name in messages.
     pub dockerfile_name: String,
     /// The text of the ignore file.
     pub ignore: String,
-    /// Its name in messages.
+    /// The ignore file's name in messages.
     pub ignore_name: String,
-    /// The context.
     pub context: BuildContext,
     /// Further contexts.
     pub contexts: BTreeMap<String, BuildContext>,
@@ -64,7 +63,6 @@ fn platform(service: &ServiceSpec, build: &BuildSpec, options: &BuildOptions) ->
     service.platform.clone().unwrap_or_else(built)
 }
 
-/// The request.
 pub fn request(
     stack: &str,
     name: &str,

@@ -11,9 +11,7 @@ const LINES_AROUND: usize = 1;
 /// A Dockerfile as the messages show it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Dockerfile {
-    /// Its name in messages.
     pub name: String,
-    /// Its text.
     pub text: String,
 }
 

@@ -105,7 +105,8 @@ impl BuildState {
             BuildEvent::Step { index, state, millis } => {
                 let number = first + index;
                 let count = self.steps.len();
-                let step = self.steps.get(*index).filter(|_| self.states.get(*index) == Some(&None));
+                let is_first_event = self.states.get(*index) == Some(&None);
+                let step = if is_first_event { self.steps.get(*index) } else { None };
                 let title =
                     step.map(|step| format!("#{number} [{name} {}/{count}] {}", index + 1, printer::inert(&step.text)));
                 let end = match state {
@@ -147,9 +148,9 @@ impl BuildState {
 struct Build {
     state: BuildState,
     dockerfile: Dockerfile,
-    /// The step that has just begun. It gets a line in a log only if it lasts: most turn out to be cached.
+    /// The step that has just begun. A step gets a line in a log only if it lasts: most turn out to be cached.
     begun: Option<Step>,
-    /// The number that its first step has in a log in BuildKit's form.
+    /// The number that the build's first step has in a log in BuildKit's form.
     first_number: usize,
     /// The last lines of the steps that run.
     last_lines: BTreeMap<usize, VecDeque<String>>,
@@ -187,12 +188,11 @@ pub(crate) struct BuildProgress {
 }
 
 impl BuildProgress {
-    /// A writer for these settings.
     pub(crate) fn new(settings: &Settings) -> Self {
         let mode = settings.progress;
         let color = settings.color_stderr;
         let shows_output = settings.shows_output;
-        let numbered = (settings.dialect.is_compose() && mode == Progress::Plain).then_some(0);
+        let numbered = if settings.dialect.is_compose() && mode == Progress::Plain { Some(0) } else { None };
         Self { mode, color, shows_output, numbered, progress: ProgressWriter::of(settings), builds: BTreeMap::new() }
     }
 
@@ -213,8 +213,10 @@ impl BuildProgress {
         }
         if let BuildEvent::Output { index, text } = event {
             build.keep_output(*index, text);
-            // Its output proves that it runs.
-            build.begun.take().iter().for_each(|step| self.progress.show(step));
+            // Output proves that the step runs.
+            if let Some(step) = build.begun.take() {
+                self.progress.show(&step);
+            }
         }
         if let Some(count) = &mut self.numbered
             && !matches!(event, BuildEvent::Done { .. } | BuildEvent::Failed { .. } | BuildEvent::Pull(_))
@@ -223,13 +225,17 @@ impl BuildProgress {
                 build.first_number = *count + 1;
                 *count += steps.len();
             }
-            build.state.numbered_lines(name, build.first_number, event).iter().for_each(|line| printer::line(line));
+            for line in &build.state.numbered_lines(name, build.first_number, event) {
+                printer::line(line);
+            }
             build.state.fold(event);
             return;
         }
         match event {
             BuildEvent::Output { index, text } if self.shows_output => {
-                text.lines().for_each(|line| self.progress.message(&format!("{name}  {}  {line}", index + 1)));
+                for line in text.lines() {
+                    self.progress.message(&format!("{name}  {}  {line}", index + 1));
+                }
             }
             BuildEvent::Warning(problem) if matches!(self.mode, Progress::Tty | Progress::Plain) => {
                 // Without lines, nothing else would name the build.
@@ -272,7 +278,9 @@ impl BuildProgress {
     pub(crate) fn report(&mut self, name: &str, error: &ErrorDetail, problems: &[BuildProblem]) -> Failure {
         self.finish();
         let exit = error.exit_code.map_or(Exit::Failed, Exit::Code);
-        if let Some(build) = self.builds.get(name).filter(|_| !problems.is_empty()) {
+        if !problems.is_empty()
+            && let Some(build) = self.builds.get(name)
+        {
             for problem in problems {
                 printer::formatted_message(&build.dockerfile.render(Severity::Error, problem, self.color));
             }
@@ -283,7 +291,9 @@ impl BuildProgress {
             let failed = build.state.failed_step().and_then(|index| build.last_lines.get(&index));
             if let Some(lines) = failed.filter(|lines| !lines.is_empty()) {
                 printer::message("last output of the step:");
-                lines.iter().for_each(|line| printer::message(&format!("  {}", printer::inert_line(line))));
+                for line in lines {
+                    printer::message(&format!("  {}", printer::inert_line(line)));
+                }
             }
             if let Some((_, path)) = build.log.take().and_then(|log| log.keep().ok()) {
                 printer::message(&format!("whole output of the build: {}", path.display()));

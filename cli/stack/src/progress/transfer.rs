@@ -54,7 +54,6 @@ pub(crate) struct TransferLine {
 }
 
 impl Transfers {
-    /// No images yet.
     pub(crate) fn new(direction: Direction) -> Self {
         Self { direction, images: BTreeMap::new() }
     }
@@ -102,7 +101,7 @@ impl Transfers {
             failed: event.stage == Failed,
             ..Step::default()
         };
-        let plain = news.then(|| step(with_note(if entered { short } else { long.clone() })));
+        let plain = if news { Some(step(with_note(if entered { short } else { long.clone() }))) } else { None };
         TransferLine { drawn: step(with_note(long)), plain }
     }
 }
@@ -163,7 +162,6 @@ pub(crate) struct TransferProgress {
 }
 
 impl TransferProgress {
-    /// A writer for this output mode.
     pub(crate) fn new(direction: Direction, mode: Progress, settings: &Settings) -> Self {
         // Lines contain the remaining time instead of the elapsed one, and are cut to the width of the terminal.
         let progress =
@@ -177,12 +175,16 @@ impl TransferProgress {
         match self.mode {
             Progress::Quiet => {}
             Progress::Tty => self.progress.show(&line.drawn),
-            Progress::Plain => line.plain.iter().for_each(|step| self.progress.show(step)),
+            Progress::Plain => {
+                if let Some(step) = &line.plain {
+                    self.progress.show(step);
+                }
+            }
             Progress::Json => printer::formatted_message(&json(&line.drawn, event).to_string()),
         }
-        event.warnings.iter().for_each(|warning| {
-            self.progress.message(&printer::inert(&format!("warning: {}: {warning}", event.image)))
-        });
+        for warning in &event.warnings {
+            self.progress.message(&printer::inert(&format!("warning: {}: {warning}", event.image)));
+        }
     }
 
     /// Leaves the progress on the screen and stops redrawing it.

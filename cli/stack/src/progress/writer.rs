@@ -34,16 +34,16 @@ pub struct Step {
 pub enum Phase {
     /// A container exists, and has not been started.
     Created,
-    /// It starts, or has started.
+    /// A container starts, or has started.
     Started,
-    /// It waits for something, or for its restart.
+    /// A container waits for something, or for its restart.
     Delayed,
     #[default]
     Other,
 }
 
 impl Step {
-    /// Its line. The word may have the output of a health check or a hook.
+    /// The step as a line. The word may have the output of a health check or a hook.
     fn text(&self, dialect: Dialect) -> String {
         printer::inert(&dialect.progress_line(&self.resource, &self.word))
     }
@@ -71,19 +71,17 @@ pub(crate) struct ProgressWriter {
     template: &'static str,
     /// Resources that the command changes, if that is known. Other containers are not started by it.
     changed: Option<BTreeSet<String>>,
-    /// The state that a container passes before its start, by the plan and in Compose's words. It may be over before it is seen.
+    /// The state that a container passes before its start, by the plan and in Compose's words. That state may be over before it is seen.
     passed: BTreeMap<String, &'static str>,
     /// Other output scrolls by, so no line is redrawn.
     is_beside_logs: bool,
 }
 
 impl ProgressWriter {
-    /// A writer for these settings.
     pub(crate) fn of(settings: &Settings) -> Self {
         Self::new(settings.progress, settings.color_stderr, settings.dialect)
     }
 
-    /// A writer for this output mode.
     pub(crate) fn new(mode: Progress, color: bool, dialect: Dialect) -> Self {
         Self {
             mode,
@@ -112,13 +110,19 @@ impl ProgressWriter {
     /// For the progress of this plan.
     pub(crate) fn of_plan(self, plan: &PlanView) -> Self {
         let recreates = self.dialect.is_compose() && plan.operations.iter().any(|op| op.action == "recreate");
-        let passed = plan.operations.iter().filter(|_| recreates).filter_map(|op| match op.action.as_str() {
-            "recreate" => Some((op.resource.clone(), "Recreated")),
-            "restart" => Some((op.resource.clone(), "Stopped")),
-            _ => None,
-        });
+        let mut passed = BTreeMap::new();
+        if recreates {
+            for op in &plan.operations {
+                let word = match op.action.as_str() {
+                    "recreate" => "Recreated",
+                    "restart" => "Stopped",
+                    _ => continue,
+                };
+                passed.insert(op.resource.clone(), word);
+            }
+        }
         let changed = Some(plan.operations.iter().map(|op| op.resource.clone()).collect());
-        Self { changed, passed: passed.collect(), ..self }
+        Self { changed, passed, ..self }
     }
 
     /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.

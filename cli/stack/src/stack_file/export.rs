@@ -26,7 +26,7 @@ impl Loaded {
     /// Whether the stack was read from this file.
     pub(crate) fn has_file(&self, path: &Path) -> bool {
         let Ok(wanted) = path.canonicalize() else { return false };
-        self.inner.files.iter().any(|(_, file)| Path::new(&file.path).canonicalize().is_ok_and(|it| it == wanted))
+        self.inner.files.iter().any(|(_, file)| Path::new(&file.path).canonicalize().is_ok_and(|real| real == wanted))
     }
 
     /// The stack as objects of Kubernetes. Prints what is lost.
@@ -56,8 +56,10 @@ impl Loaded {
             return Err(Failure::reported(Exit::Usage));
         };
         // One at a time: of a long list, only the beginning is shown, and every loss must be named.
-        for warning in export.problems.iter().filter(|_| !settings.quiet) {
-            diagnostics::print(&[warning], files, settings);
+        if !settings.quiet {
+            for warning in &export.problems {
+                diagnostics::print(&[warning], files, settings);
+            }
         }
         Ok(objects)
     }

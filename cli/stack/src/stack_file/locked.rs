@@ -23,15 +23,22 @@ impl Loaded {
 
     /// The images that services build, also those of other profiles.
     pub(crate) fn built_images(&self, settings: &Settings) -> Vec<String> {
-        let all =
-            (!self.spec.inactive_services.is_empty()).then(|| outline::of(settings)).flatten().unwrap_or_default();
-        let own = self.spec.services.values().filter(|it| it.build.is_some()).map(|it| it.image.clone());
-        own.chain(all.services.into_values().filter(|it| it.is_built).filter_map(|it| it.image)).collect()
+        let all = if self.spec.inactive_services.is_empty() {
+            Default::default()
+        } else {
+            outline::of(settings).unwrap_or_default()
+        };
+        let own =
+            self.spec.services.values().filter(|service| service.build.is_some()).map(|service| service.image.clone());
+        own.chain(all.services.into_values().filter(|service| service.is_built).filter_map(|service| service.image))
+            .collect()
     }
 
     pub(super) fn locked(mut self, settings: &Settings) -> Result<Self> {
-        let Some(lock) = LockFile::read(&self.lock_path())?.or(settings.locked.then(LockFile::default)) else {
-            return Ok(self);
+        let lock = match LockFile::read(&self.lock_path())? {
+            Some(lock) => lock,
+            None if settings.locked => LockFile::default(),
+            None => return Ok(self),
         };
         let built = self.built_images(settings);
         let missing = Vec::from_iter(lock.apply(Arc::make_mut(&mut self.spec), &built));
@@ -39,11 +46,13 @@ impl Loaded {
             let text = format!("{} has no entry for {}", self.lock_path().display(), missing.join(", "));
             return Err(Failure::usage(text).hint("run `orch lock`").into());
         }
-        // For `config`.
-        for (name, service) in self.spec.services.iter().filter(|(_, it)| it.image.contains('@')) {
+        // `config` prints the tree, so the digests go there too.
+        for (name, service) in self.spec.services.iter().filter(|(_, service)| service.image.contains('@')) {
             let node =
                 self.inner.tree.as_mut().and_then(|tree| ["services", name, "image"].into_iter().try_fold(tree, child));
-            node.into_iter().for_each(|node| node.value = Value::Text(service.image.as_str().into()));
+            if let Some(node) = node {
+                node.value = Value::Text(service.image.as_str().into());
+            }
         }
         Ok(self)
     }

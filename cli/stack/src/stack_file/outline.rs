@@ -17,13 +17,13 @@ use super::{Disk, News, name_to_change, print_problems, request};
 /// What could be read of a stack file, with all profiles.
 struct Read {
     outline: Outline,
-    /// The name of its stack, if the file is valid and nothing overrides it.
+    /// The name of the file's stack, if the file is valid and nothing overrides it.
     stack: Option<String>,
     /// An error that may hide a service, a profile or a volume.
     malformed: Option<String>,
-    /// Its errors and unset variables.
+    /// The file's errors and unset variables.
     problems: Vec<String>,
-    /// It is valid, and no service has a profile.
+    /// The file is valid, and no service has a profile.
     is_without_profiles: bool,
 }
 
@@ -33,8 +33,11 @@ struct Read {
 /// When the file does not tell the name of the stack, or has profiles and errors.
 pub fn select(settings: &Settings, services: Services, removes_volumes: bool) -> Result<(String, Selection)> {
     let read = read(settings);
-    let stack = read.as_ref().and_then(|it| it.stack.clone()).map_or_else(|| name_to_change(settings), Ok)?;
-    let needs_profiles = services == Services::All && !read.as_ref().is_some_and(|it| it.is_without_profiles);
+    let stack = match read.as_ref().and_then(|read| read.stack.clone()) {
+        Some(stack) => stack,
+        None => name_to_change(settings)?,
+    };
+    let needs_profiles = services == Services::All && !read.as_ref().is_some_and(|read| read.is_without_profiles);
     let mut file = match read {
         None => FileView::None,
         Some(Read { malformed: Some(error), .. }) => FileView::Invalid(error),
@@ -49,7 +52,9 @@ pub fn select(settings: &Settings, services: Services, removes_volumes: bool) ->
             file = read_all(settings).map_or(FileView::None, |read| FileView::Valid(read.outline));
         }
         if let FileView::Valid(outline) = &mut file {
-            outline.services.iter_mut().for_each(|(name, it)| it.is_inactive = inactive.services.contains(name));
+            for (name, service) in &mut outline.services {
+                service.is_inactive = inactive.services.contains(name);
+            }
             outline.inactive_volumes = inactive.volumes;
             outline.error = None;
         }
@@ -68,7 +73,7 @@ pub fn exists(settings: &Settings) -> bool {
 }
 
 fn read(settings: &Settings) -> Option<Read> {
-    (settings.project_name.is_none() || !settings.files.is_empty()).then(|| read_all(settings))?
+    if settings.project_name.is_none() || !settings.files.is_empty() { read_all(settings) } else { None }
 }
 
 fn lenient(settings: &Settings) -> Option<LoadRequest> {
@@ -89,7 +94,9 @@ fn read_all(settings: &Settings) -> Option<Read> {
     let entries = |key| loaded.tree.iter().filter_map(move |tree| tree.get(key)?.as_map()).flatten();
     let text = |node: &orch_spec::node::Node, key| Some(node.get(key)?.as_text()?.to_owned());
     let volumes = match &loaded.spec {
-        Some(spec) => spec.volumes.values().filter(|it| !it.external).map(|it| it.name.clone()).collect(),
+        Some(spec) => {
+            spec.volumes.values().filter(|volume| !volume.external).map(|volume| volume.name.clone()).collect()
+        }
         None => {
             let own = entries("volumes").filter(|(_, volume)| volume.node.get("external").is_none());
             own.filter_map(|(_, volume)| text(&volume.node, "name")).collect()
@@ -105,7 +112,7 @@ fn read_all(settings: &Settings) -> Option<Read> {
     });
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
     let is_named = loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden;
-    let problems = loaded.problems.iter().filter(|it| it.is_error() || it.code == code::UNSET_VARIABLE);
+    let problems = loaded.problems.iter().filter(|problem| problem.is_error() || problem.code == code::UNSET_VARIABLE);
     Some(Read {
         outline: Outline {
             services: services.collect(),
@@ -113,22 +120,23 @@ fn read_all(settings: &Settings) -> Option<Read> {
             unused_volumes: unused.filter_map(|(_, volume)| text(&volume.node, "name")).collect(),
             inactive_volumes: BTreeSet::new(),
             files: loaded.stack_files.clone(),
-            error: loaded.problems.iter().find(|it| it.is_error()).map(|it| it.message.clone()),
+            error: loaded.problems.iter().find(|problem| problem.is_error()).map(|problem| problem.message.clone()),
         },
-        stack: is_named.then(|| loaded.name.clone()),
+        stack: if is_named { Some(loaded.name.clone()) } else { None },
         malformed: malformed(&loaded.problems),
-        problems: problems.map(|it| it.message.clone()).collect(),
+        problems: problems.map(|problem| problem.message.clone()).collect(),
         is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
     })
 }
 
 /// The first error other than a missing variable, which `down` does not need, or a wrong value.
 fn malformed(problems: &[Problem]) -> Option<String> {
-    let lacks_variable = problems.iter().any(|it| [code::UNSET_VARIABLE, code::REQUIRED_VARIABLE].contains(&it.code));
+    let lacks_variable =
+        problems.iter().any(|problem| [code::UNSET_VARIABLE, code::REQUIRED_VARIABLE].contains(&problem.code));
     let harmless =
         [code::REQUIRED_VARIABLE, code::BAD_VALUE, code::BAD_PORT, code::BAD_MOUNT, code::NOT_A_CHOICE, code::NO_IMAGE];
-    let mut errors = problems.iter().filter(|it| it.is_error() && !harmless.contains(&it.code));
-    errors.find(|it| !(it.code == code::WRONG_TYPE && lacks_variable)).map(|it| it.message.clone())
+    let mut errors = problems.iter().filter(|problem| problem.is_error() && !harmless.contains(&problem.code));
+    errors.find(|problem| !(problem.code == code::WRONG_TYPE && lacks_variable)).map(|problem| problem.message.clone())
 }
 
 /// The services whose profiles are off, and the keys of the volumes that they may mount.
@@ -140,13 +148,17 @@ struct Inactive {
 /// `None` = no service is off, or the stack is given by its name alone.
 fn inactive(settings: &Settings) -> Result<Option<Inactive>> {
     let is_by_name = settings.project_name.is_some() && settings.files.is_empty() && settings.profiles.is_empty();
-    let Some(request) = lenient(settings).filter(|_| !is_by_name) else { return Ok(None) };
+    if is_by_name {
+        return Ok(None);
+    }
+    let Some(request) = lenient(settings) else { return Ok(None) };
     let mut loaded = load_spec(&request, &Disk);
     let Some(active) = loaded.spec.take() else {
         // Compose acts on the whole project of `-p` when it finds no file.
         let has_no_file = loaded.problems.iter().any(|problem| problem.code == code::NO_STACK_FILE);
         let mut services = loaded.tree.iter().filter_map(|tree| tree.get("services")?.as_map()).flatten();
-        let has_profiles = !loaded.profiles.is_empty() || services.any(|(_, it)| it.node.get("profiles").is_some());
+        let has_profiles =
+            !loaded.profiles.is_empty() || services.any(|(_, service)| service.node.get("profiles").is_some());
         if !has_profiles && (settings.profiles.is_empty() || has_no_file && settings.dialect.is_compose()) {
             return Ok(None);
         }

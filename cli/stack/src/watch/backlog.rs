@@ -22,16 +22,16 @@ pub(crate) type Mount = (PathBuf, Storage);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Pending {
     pub files: Files,
-    /// It reads some of them only when it starts.
+    /// The container reads some of the files only when it starts.
     pub restart: bool,
 }
 
 /// The updates of one service.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// All of them, for a new storage.
+    /// All updates, for a new storage.
     history: Pending,
-    /// Those since the last copy into a mount, also for other paths.
+    /// The updates since the last copy into a mount, also for other paths.
     mounts: Vec<(Mount, Pending)>,
 }
 
@@ -45,13 +45,15 @@ impl Pending {
 impl Backlog {
     pub(crate) fn add(&mut self, new: &Pending) {
         self.history.add(new.clone());
-        self.mounts.iter_mut().for_each(|(_, pending)| pending.add(new.clone()));
+        for (_, pending) in &mut self.mounts {
+            pending.add(new.clone());
+        }
     }
 
     /// Takes the updates for a container. Another one with the same volume does not get them again.
     pub(crate) fn take(&mut self, mounts: &[Mount]) -> Pending {
         let mut taken = Pending::default();
-        for mount in mounts.iter().filter(|(_, it)| !matches!(it, Storage::Memory { started_at: None, .. })) {
+        for mount in mounts.iter().filter(|(_, storage)| !matches!(storage, Storage::Memory { started_at: None, .. })) {
             let Pending { mut files, restart } = std::mem::take(self.pending(mount));
             files.retain(|path, _| mount_of(mounts, path) == Some(mount));
             // A restart would empty a tmpfs again.
@@ -62,7 +64,9 @@ impl Backlog {
 
     /// Undoes [`Self::take`].
     pub(crate) fn put_back(&mut self, mounts: &[Mount], taken: &Pending) {
-        mounts.iter().for_each(|mount| self.pending(mount).add(taken.clone()));
+        for mount in mounts {
+            self.pending(mount).add(taken.clone());
+        }
     }
 
     /// Forgets the storages that have ended with their container or its run.

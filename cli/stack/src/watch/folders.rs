@@ -49,6 +49,7 @@ pub(crate) fn watch(rules: Arc<Vec<Rule>>) -> io::Result<(Vec<Changed>, mpsc::Un
         ),
         errno => errno.into(),
     })?;
+    let always_polls = std::env::var("ORCH_WATCH_POLL").is_ok_and(|value| orch_spec::load::is_true(&value));
     let mut folders = Folders {
         inotify,
         rules,
@@ -58,9 +59,7 @@ pub(crate) fn watch(rules: Arc<Vec<Rule>>) -> io::Result<(Vec<Changed>, mpsc::Un
         error: None,
         has_warned: false,
         shares: BTreeSet::new(),
-        next_poll: std::env::var("ORCH_WATCH_POLL")
-            .is_ok_and(|value| orch_spec::load::is_true(&value))
-            .then(Instant::now),
+        next_poll: if always_polls { Some(Instant::now()) } else { None },
     };
     folders.scan();
     if let Some(error) = folders.error.take() {
@@ -83,7 +82,7 @@ struct Folders {
     pending: BTreeMap<PathBuf, Pending>,
     /// The first folder that could not be watched.
     error: Option<io::Error>,
-    /// All others would have the same reason.
+    /// Only one folder gets a warning: all others would have the same reason.
     has_warned: bool,
     /// The paths of rules that have been on a shared folder.
     shares: BTreeSet<PathBuf>,
@@ -94,7 +93,7 @@ struct Folders {
 /// A path with events.
 struct Pending {
     due: Instant,
-    /// Its content was written.
+    /// The file's content was written.
     is_written: bool,
 }
 
@@ -134,7 +133,11 @@ impl Folders {
     fn read_events(&mut self) {
         loop {
             match self.inotify.read_events() {
-                Ok(events) => events.into_iter().for_each(|event| self.take(event)),
+                Ok(events) => {
+                    for event in events {
+                        self.take(event);
+                    }
+                }
                 Err(Errno::EINTR) => {}
                 Err(_) => return,
             }
@@ -143,8 +146,9 @@ impl Folders {
 
     fn take(&mut self, event: InotifyEvent) {
         if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-            let roots: Vec<PathBuf> = self.starts().into_iter().collect();
-            roots.into_iter().for_each(|root| self.add(root, QUIET_TIME, false));
+            for root in self.starts() {
+                self.add(root, QUIET_TIME, false);
+            }
             return;
         }
         if event.mask.contains(AddWatchFlags::IN_IGNORED) {
@@ -183,7 +187,7 @@ impl Folders {
         self.paths.retain(|watch, path| {
             let moved = path.starts_with(folder);
             if moved {
-                // It may be gone already.
+                // The watch may be gone already.
                 let _ = inotify.rm_watch(*watch);
             }
             !moved
@@ -199,7 +203,10 @@ impl Folders {
             let is_written = self.pending.remove(&path).is_some_and(|pending| pending.is_written);
             self.look(&path, is_written, &mut found);
         }
-        if let Some(error) = self.error.take().filter(|_| !std::mem::replace(&mut self.has_warned, true)) {
+        if let Some(error) = self.error.take()
+            && !self.has_warned
+        {
+            self.has_warned = true;
             orch_console::printer::message(&format!("warning: some folders are not watched: {error}"));
         }
         found
@@ -240,11 +247,12 @@ impl Folders {
         }
         // Watched before it is read, so that no name is missed.
         self.watch_folder(path);
-        let names: BTreeSet<PathBuf> = match path.read_dir().and_then(|all| all.map(|it| Ok(it?.path())).collect()) {
-            Ok(names) => names,
-            Err(error) if is_missing(&error) => BTreeSet::new(),
-            Err(error) => return self.keep_unread(path, &error),
-        };
+        let names: BTreeSet<PathBuf> =
+            match path.read_dir().and_then(|all| all.map(|entry| Ok(entry?.path())).collect()) {
+                Ok(names) => names,
+                Err(error) if is_missing(&error) => BTreeSet::new(),
+                Err(error) => return self.keep_unread(path, &error),
+            };
         if self.has_lost_share(path) {
             return self.keep_unread(path, &io::Error::other("the shared folder is not mounted"));
         }
@@ -280,10 +288,14 @@ impl Folders {
             | AddWatchFlags::IN_ONLYDIR
             | AddWatchFlags::IN_DONT_FOLLOW;
         match self.inotify.add_watch(path, events) {
-            Ok(watch) => drop(self.paths.insert(watch, path.to_owned())),
-            // It is gone again; its parent has an event for that.
+            Ok(watch) => {
+                self.paths.insert(watch, path.to_owned());
+            }
+            // The folder is gone again; its parent has an event for that.
             Err(Errno::ENOENT | Errno::ENOTDIR) => {}
-            Err(errno) => drop(self.error.get_or_insert_with(|| unwatched(path, errno))),
+            Err(errno) => {
+                self.error.get_or_insert_with(|| unwatched(path, errno));
+            }
         }
     }
 }

@@ -56,7 +56,6 @@ impl Patterns {
 /// One rule of a service.
 #[derive(Debug)]
 pub(crate) struct Rule {
-    /// The service.
     pub service: String,
     /// The rule of the stack file.
     pub watch: WatchRule,
@@ -83,15 +82,12 @@ impl Rule {
         if !watch.ignore.is_empty() {
             ignored.push(Patterns::new(&root, Ignore::from_patterns(&watch.ignore))?);
         }
-        let included = (!watch.include.is_empty()).then(|| Patterns::new(&root, Ignore::from_patterns(&watch.include)));
-        Ok(Self {
-            service: service.to_owned(),
-            root,
-            ignored,
-            included: included.transpose()?,
-            watch,
-            mounts: Vec::new(),
-        })
+        let included = if watch.include.is_empty() {
+            None
+        } else {
+            Some(Patterns::new(&root, Ignore::from_patterns(&watch.include))?)
+        };
+        Ok(Self { service: service.to_owned(), root, ignored, included, watch, mounts: Vec::new() })
     }
 
     /// Leaves the mounts of a service alone.
@@ -138,20 +134,18 @@ impl Rule {
     fn target(&self, path: &Path, is_folder: bool) -> Option<String> {
         let below = path.strip_prefix(&self.root).ok()?;
         let target = self.watch.target.trim_end_matches('/');
-        match below.as_os_str().is_empty() {
-            true if is_folder => None,
-            true => Some(target.to_owned()),
-            false => Some(format!("{target}/{}", below.to_string_lossy())),
+        if !below.as_os_str().is_empty() {
+            return Some(format!("{target}/{}", below.to_string_lossy()));
         }
+        if is_folder { None } else { Some(target.to_owned()) }
     }
 }
 
 /// A changed file or folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Changed {
-    /// Its absolute path.
+    /// The absolute path.
     pub path: PathBuf,
-    /// What has happened.
     pub change: Change,
     /// Whether it is, or was, a folder.
     pub is_folder: bool,
@@ -164,7 +158,7 @@ pub(crate) struct Work {
     pub rebuild: bool,
     /// Files to copy or to remove.
     pub files: Files,
-    /// Those that a process reads only when it starts.
+    /// A process reads some of the files only when it starts.
     pub restart: bool,
     /// Rules whose command is to be run, by index.
     pub commands: BTreeSet<usize>,
@@ -182,14 +176,16 @@ pub(crate) fn work(rules: &[Rule], changes: &[Changed]) -> BTreeMap<String, Work
                 // The folder that is synchronised stays when it is removed here, as during a switch of branches.
                 let Some(target) = rule.target(path, *is_folder) else { continue };
                 if !rule.reaches_mount(Path::new(&target), *change) {
-                    let source = (*change == Change::Written).then(|| path.clone());
+                    let source = if *change == Change::Written { Some(path.clone()) } else { None };
                     own.files.insert(target, Update { source, is_folder: *is_folder, has_changed_kind: false });
                 }
             }
             match rule.watch.action {
                 WatchAction::Rebuild => own.rebuild = counts,
                 WatchAction::Restart | WatchAction::SyncRestart => own.restart = counts,
-                WatchAction::SyncExec if counts => drop(own.commands.insert(index)),
+                WatchAction::SyncExec if counts => {
+                    own.commands.insert(index);
+                }
                 WatchAction::Sync | WatchAction::SyncExec => {}
             }
             if own != Work::default() {
@@ -212,13 +208,16 @@ impl Work {
 
 /// The bind mount that already shows the files of a rule in the container.
 pub(crate) fn mounted<'s>(service: &'s ServiceSpec, rule: &WatchRule) -> Option<&'s str> {
+    if !rule.action.syncs() {
+        return None;
+    }
     let found = service.volumes.iter().find(|mount| match &mount.source {
         MountSource::Bind { path, .. } => {
             Path::new(&rule.path).starts_with(path) && Path::new(&rule.target).starts_with(&mount.target)
         }
         _ => false,
     });
-    found.map(|mount| mount.target.as_str()).filter(|_| rule.action.syncs())
+    found.map(|mount| mount.target.as_str())
 }
 
 #[cfg(test)]
@@ -243,8 +242,12 @@ mod tests {
             for (target, file) in &work.files {
                 words.push(format!("{}{target}", if file.source.is_some() { '+' } else { '-' }));
             }
-            words.extend(work.rebuild.then(|| "rebuild".to_owned()));
-            words.extend(work.restart.then(|| "restart".to_owned()));
+            if work.rebuild {
+                words.push("rebuild".to_owned());
+            }
+            if work.restart {
+                words.push("restart".to_owned());
+            }
             words.extend(work.commands.iter().map(|index| format!("command {index}")));
         }
         words.join(" ")

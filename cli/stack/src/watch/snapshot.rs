@@ -11,7 +11,6 @@ use super::rules::Changed;
 pub(crate) struct Stamp {
     /// A folder; its other fields do not count.
     pub is_folder: bool,
-    /// Inode number.
     pub inode: u64,
     /// Size in bytes.
     pub size: u64,
@@ -19,7 +18,7 @@ pub(crate) struct Stamp {
     pub modified: i128,
     /// Type and permission bits.
     pub mode: u32,
-    /// It was read so soon after the last write that another write may have left the same time.
+    /// The stamp was read so soon after the last write that another write may have left the same time.
     pub is_fresh: bool,
 }
 

@@ -13,7 +13,7 @@ pub(crate) struct Update {
     pub source: Option<PathBuf>,
     /// Whether it is, or last was, a folder.
     pub is_folder: bool,
-    /// It was a folder at one time and not at another. A link there would misdirect the updates below it.
+    /// The path was a folder at one time and not at another. A link there would misdirect the updates below it.
     pub has_changed_kind: bool,
 }
 
