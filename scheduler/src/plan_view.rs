@@ -1,6 +1,7 @@
 //! A plan as the API shows it.
 
-use orch_api::control::{ApplyResponse, OperationView, PlanView};
+use orch_api::control::{ApplyResponse, OperationAction, OperationView, PlanView};
+use orch_core::plan::Verb;
 use orch_core::{Answer, Plan};
 
 pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
@@ -20,7 +21,7 @@ pub(crate) fn plan(plan: &Plan) -> PlanView {
         .into_iter()
         .map(|(id, op, depends_on)| OperationView {
             id,
-            action: op.verb.as_str().to_owned(),
+            action: action(op.verb),
             resource: format!("{} {}", op.kind.as_str(), op.name),
             cause: op.cause.clone(),
             service: op.service.clone(),
@@ -29,4 +30,18 @@ pub(crate) fn plan(plan: &Plan) -> PlanView {
         })
         .collect();
     PlanView { changes: operations.len(), operations, settings: plan.settings.clone() }
+}
+
+fn action(verb: Verb) -> OperationAction {
+    match verb {
+        Verb::Create => OperationAction::Create,
+        Verb::Recreate => OperationAction::Recreate,
+        Verb::Start => OperationAction::Start,
+        Verb::Stop => OperationAction::Stop,
+        Verb::Restart => OperationAction::Restart,
+        Verb::Pause => OperationAction::Pause,
+        Verb::Unpause => OperationAction::Unpause,
+        Verb::Kill => OperationAction::Kill,
+        Verb::Remove => OperationAction::Remove,
+    }
 }

@@ -5,6 +5,7 @@
 //! An error is an [`ErrorBody`](crate::error::ErrorBody) whose `code` decides the status.
 
 mod network;
+mod operation;
 mod state;
 mod volume;
 
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::JobView;
 pub use network::{AddressRequest, AddressResponse, NetworkConnect, NetworkCreate, NetworkView};
+pub use operation::OperationAction;
 pub use orch_spec::request::{Action, Goal, UpOptions};
 pub use state::{NodeState, UpdateState};
 pub use volume::{FailoverView, ReplicaView, VolumeCreate, VolumeMoveView, VolumeView};
@@ -102,8 +104,8 @@ pub struct PlanView {
 pub struct OperationView {
     /// Number within the plan, from 1.
     pub id: u32,
-    /// `create`, `recreate`, `start`, `stop`, `restart`, `pause`, `unpause`, `kill`, `remove`.
-    pub action: String,
+    /// What happens to the resource.
+    pub action: OperationAction,
     /// Kind and name: `container web-app-1`, `network web_default`, `volume web_data`.
     pub resource: String,
     /// The reason; empty if the action is clear without.

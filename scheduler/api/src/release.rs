@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::model::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
+use crate::word::words;
+
 /// The releases of a stack.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -34,8 +36,8 @@ pub struct ReleaseView {
     /// Why it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// `up`, `service-update`, `secret-update`, `auto-update`, `rollback` or `restore`.
-    pub origin: String,
+    /// The kind of request that has made it.
+    pub origin: ReleaseOriginView,
     /// RFC 3339.
     pub created_at: String,
     /// Who asked for it, as in events.
@@ -51,6 +53,21 @@ pub struct ReleaseView {
     pub returns_to: Option<u64>,
     /// The keys that it has changed, with their services and without their values.
     pub changes: Vec<String>,
+}
+
+words! {
+    /// The kind of request that has made a release.
+    ReleaseOriginView {
+        Up = "up",
+        ServiceUpdate = "service-update",
+        /// A new content of a secret or config.
+        SecretUpdate = "secret-update",
+        AutoUpdate = "auto-update",
+        /// A user's rollback, or the `failure_action` of an update.
+        Rollback = "rollback",
+        /// `snapshot restore` or `undo`.
+        Restore = "restore",
+    }
 }
 
 /// The result of a release.

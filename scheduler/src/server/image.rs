@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_api::control::{OperationView, PlanView};
+use orch_api::control::{OperationAction, OperationView, PlanView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_spec::model::ServiceSpec;
 
@@ -87,7 +87,7 @@ pub(super) fn plan_pulls(plan: &mut PlanView, missing: &[MissingImage]) {
     for (id, image) in (1..).zip(missing) {
         operations.push(OperationView {
             id,
-            action: "pull".to_owned(),
+            action: OperationAction::Pull,
             resource: format!("image {}", image.reference),
             cause: "no node has it".to_owned(),
             ..OperationView::default()

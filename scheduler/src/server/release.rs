@@ -4,7 +4,9 @@ use axum::Json;
 use axum::extract::{Path, State as Inject};
 use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::release::{ReleaseDetail, ReleaseList, ReleaseState, ReleaseView, RollbackRequest, UndoView};
+use orch_api::release::{
+    ReleaseDetail, ReleaseList, ReleaseOriginView, ReleaseState, ReleaseView, RollbackRequest, UndoView,
+};
 use orch_core::plan::Verb;
 use orch_core::{Command, Release, ReleaseOrigin, ReleaseResult, State, Undo};
 use orch_spec::snapshot::Cause;
@@ -26,12 +28,12 @@ fn view(state: &State, release: &Release) -> ReleaseView {
         ReleaseResult::Superseded => (ReleaseState::Superseded, None),
     };
     let origin = match release.origin {
-        ReleaseOrigin::Up => "up",
-        ReleaseOrigin::ServiceUpdate => "service-update",
-        ReleaseOrigin::SecretUpdate => "secret-update",
-        ReleaseOrigin::AutoUpdate => "auto-update",
-        ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction => "rollback",
-        ReleaseOrigin::Restore => "restore",
+        ReleaseOrigin::Up => ReleaseOriginView::Up,
+        ReleaseOrigin::ServiceUpdate => ReleaseOriginView::ServiceUpdate,
+        ReleaseOrigin::SecretUpdate => ReleaseOriginView::SecretUpdate,
+        ReleaseOrigin::AutoUpdate => ReleaseOriginView::AutoUpdate,
+        ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction => ReleaseOriginView::Rollback,
+        ReleaseOrigin::Restore => ReleaseOriginView::Restore,
     };
     let snapshot = release.snapshot.as_ref().and_then(|id| state.snapshots.get(id)).filter(|it| it.is_listed());
     ReleaseView {
@@ -39,7 +41,7 @@ fn view(state: &State, release: &Release) -> ReleaseView {
         index: release.index,
         result,
         error,
-        origin: origin.to_owned(),
+        origin,
         created_at: time(release.created_at),
         initiator: release.initiator.clone(),
         source: release.source.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State as Inject};
 use futures_util::future::BoxFuture;
-use orch_api::control::{ApplyResponse, IndexResponse, UpOptions};
+use orch_api::control::{ApplyResponse, IndexResponse, OperationAction, UpOptions};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::placement::{VolumeRemoval, VolumeRemoved};
 use orch_api::route::RawCall;
@@ -116,7 +116,9 @@ pub(super) async fn check(server: &Server, spec: &StackSpec, options: &UpOptions
 /// Says in an applied plan that only the records of these volumes are new.
 pub(super) fn mark_existing(response: &mut ApplyResponse, existing: &[String]) {
     let exists = |resource: &str| existing.iter().any(|name| resource.strip_prefix("volume ") == Some(name));
-    for operation in response.plan.operations.iter_mut().filter(|it| it.action == "create" && exists(&it.resource)) {
-        operation.action = "keep".to_owned();
+    for operation in
+        response.plan.operations.iter_mut().filter(|it| it.action == OperationAction::Create && exists(&it.resource))
+    {
+        operation.action = OperationAction::Keep;
     }
 }

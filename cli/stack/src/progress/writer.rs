@@ -7,7 +7,7 @@ use orch_console::dialect::Dialect;
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 
-use orch_api::control::PlanView;
+use orch_api::control::{OperationAction, PlanView};
 
 /// The state of a running container without a health check.
 pub(super) const STARTED: &str = "Started";
@@ -109,13 +109,14 @@ impl ProgressWriter {
 
     /// For the progress of this plan.
     pub(crate) fn of_plan(self, plan: &PlanView) -> Self {
-        let recreates = self.dialect.is_compose() && plan.operations.iter().any(|op| op.action == "recreate");
+        let recreates =
+            self.dialect.is_compose() && plan.operations.iter().any(|op| op.action == OperationAction::Recreate);
         let mut passed = BTreeMap::new();
         if recreates {
             for op in &plan.operations {
-                let word = match op.action.as_str() {
-                    "recreate" => "Recreated",
-                    "restart" => "Stopped",
+                let word = match op.action {
+                    OperationAction::Recreate => "Recreated",
+                    OperationAction::Restart => "Stopped",
                     _ => continue,
                 };
                 passed.insert(op.resource.clone(), word);
@@ -128,10 +129,10 @@ impl ProgressWriter {
     /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.
     pub(crate) fn show_begun(&mut self, plan: &PlanView) {
         for op in &plan.operations {
-            let (word, settled) = match op.action.as_str() {
-                "create" if !op.resource.starts_with("container ") => ("Created", true),
-                "keep" => ("Exists", true),
-                "restart" => ("Restarting", false),
+            let (word, settled) = match op.action {
+                OperationAction::Create if !op.resource.starts_with("container ") => ("Created", true),
+                OperationAction::Keep => ("Exists", true),
+                OperationAction::Restart => ("Restarting", false),
                 _ => continue,
             };
             self.show(&Step {
@@ -146,7 +147,7 @@ impl ProgressWriter {
 
     /// Prints the removals of containers that were over before the stack was watched.
     pub(crate) fn show_removed(&mut self, plan: &PlanView) {
-        for op in plan.operations.iter().filter(|op| op.action == "remove" && !op.task.is_empty()) {
+        for op in plan.operations.iter().filter(|op| op.action == OperationAction::Remove && !op.task.is_empty()) {
             if !self.last.contains_key(&op.resource) {
                 let resource = op.resource.clone();
                 let word = "Removed".to_owned();

@@ -9,7 +9,7 @@ pub(super) use self::volume::Remote;
 pub(super) use self::watch::Watch;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
-use crate::control::{ApplyRequest, TakeoverRequest};
+use crate::control::{ApplyRequest, OperationAction, TakeoverRequest};
 use crate::error::{ErrorCode, ErrorDetail, Reason};
 use crate::{host_paths, routes};
 
@@ -46,7 +46,7 @@ impl Client {
             return Ok(());
         }
         let plan = self.call(&routes::PLAN_STACK, [&spec.name], request).await?.plan;
-        let replaced = plan.operations.iter().filter(|operation| operation.action == "recreate");
+        let replaced = plan.operations.iter().filter(|operation| operation.action == OperationAction::Recreate);
         Ok(host_paths::check(spec, &missing, replaced.map(|operation| &operation.service))?)
     }
 }

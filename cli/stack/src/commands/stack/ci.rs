@@ -9,7 +9,7 @@ use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::UpOptions;
+use orch_api::control::{OperationAction, UpOptions};
 use orch_api::error::{ErrorCode, Reason};
 use orch_api::routes;
 use orch_api::snapshot::RenewRequest;
@@ -78,7 +78,7 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     let response = apply_with_data(settings, &client, &request, &images, &data).await?;
-    if !response.plan.operations.iter().any(|operation| operation.action == "create")
+    if !response.plan.operations.iter().any(|operation| operation.action == OperationAction::Create)
         && !loaded.spec.services.is_empty()
     {
         // Another `ci` was faster.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, ApplyResponse, StackSummary, StackView};
+use orch_api::control::{ApplyRequest, ApplyResponse, OperationAction, StackSummary, StackView};
 use orch_api::error::ErrorCode;
 use orch_api::routes;
 use orch_api::snapshot::{SnapshotAction, SnapshotQuery, WorkResult};
@@ -116,7 +116,7 @@ pub(super) async fn take_snapshot(
         planned => planned?,
     };
     // Without its images the request is refused, and sent again after the pull.
-    if plan.operations.iter().any(|operation| operation.action == "pull") && !settings.dry_run {
+    if plan.operations.iter().any(|operation| operation.action == OperationAction::Pull) && !settings.dry_run {
         return Ok(());
     }
     let is_needed = match needs_snapshot {

@@ -8,7 +8,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, Goal, PlanView, ScaleRequest, UpOptions};
 use orch_api::error::ErrorCode;
 use orch_api::query::ClusterEventQuery;
-use orch_api::release::{ReleaseState, ReleaseView};
+use orch_api::release::{ReleaseOriginView, ReleaseState, ReleaseView};
 use orch_api::routes;
 use orch_console::args::{Create, Plan, Scale, Up, UpCommon};
 use orch_console::connect::connect;
@@ -243,7 +243,7 @@ async fn await_rollback(
         releases = way_back::releases(client, stack).await.releases;
     }
     let (Some(back), Some(own)) =
-        (releases.first().filter(|it| it.index >= index && it.origin == "rollback"), releases.get(1))
+        (releases.first().filter(|it| it.index >= index && it.origin == ReleaseOriginView::Rollback), releases.get(1))
     else {
         printer::message(
             "warning: nothing is rolled back; `orch release ls` shows the releases, `orch events` the reason",

@@ -2,7 +2,7 @@
 
 use orch_api::client::{Client, ClientError};
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
-use orch_api::release::{ReleaseList, ReleaseState, UndoView};
+use orch_api::release::{ReleaseList, ReleaseOriginView, ReleaseState, UndoView};
 use orch_api::routes;
 use orch_console::cells::{ago, milliseconds};
 
@@ -28,7 +28,8 @@ pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<Str
     let ReleaseList { releases, rollback, undo, .. } = releases(client, stack).await;
     let own =
         releases.iter().find(|it| it.index <= index || index == 0).filter(|it| it.result != ReleaseState::Ready)?;
-    let is_rollback = own.returns_to.is_some() && own.returns_to == rollback && own.origin == "rollback";
+    let is_rollback =
+        own.returns_to.is_some() && own.returns_to == rollback && own.origin == ReleaseOriginView::Rollback;
     let has_failed = own.result == ReleaseState::Failed;
     if let Some(undo) = undo.as_ref().filter(|it| is_rollback && has_failed && it.release == rollback) {
         return Some(format!(

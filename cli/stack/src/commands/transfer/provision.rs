@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::PlanView;
+use orch_api::control::{OperationAction, PlanView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen};
 use orch_console::settings::Settings;
@@ -104,16 +104,16 @@ impl<'a> Images<'a> {
     /// # Errors
     /// For the first such image.
     pub(crate) fn check_plan(&self, plan: &PlanView) -> Result<(), ErrorDetail> {
-        let pulls = plan.operations.iter().filter(|operation| operation.action == "pull");
+        let pulls = plan.operations.iter().filter(|operation| operation.action == OperationAction::Pull);
         let names = pulls.filter_map(|operation| Some(operation.resource.strip_prefix("image ")?.to_owned()));
         self.missing(&names.filter(|name| self.builder(name).is_none()).collect::<Vec<_>>()).map(drop)
     }
 
     /// Names the images that will be built: the server knows only that they are missing.
     pub(crate) fn name_builds(&self, plan: &mut PlanView) {
-        for operation in plan.operations.iter_mut().filter(|operation| operation.action == "pull") {
+        for operation in plan.operations.iter_mut().filter(|operation| operation.action == OperationAction::Pull) {
             if operation.resource.strip_prefix("image ").is_some_and(|image| self.builder(image).is_some()) {
-                operation.action = "build".to_owned();
+                operation.action = OperationAction::Build;
             }
         }
     }
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn missing_images_are_pulled_unless_their_policy_forbids_it() {
         let plan = |image: &str| {
-            let action = "pull".to_owned();
+            let action = OperationAction::Pull;
             let resource = format!("image {image}");
             PlanView {
                 operations: vec![OperationView { action, resource, ..OperationView::default() }],

@@ -8,7 +8,9 @@ use orch_spec::task::TaskState;
 use super::Watch;
 use crate::change::{ChangeResponse, RequestLine};
 use crate::client::{Client, ClientError};
-use crate::control::{ActRequest, ApplyResponse, DownRequest, OperationView, StackView, TaskView, VolumeView};
+use crate::control::{
+    ActRequest, ApplyResponse, DownRequest, OperationAction, OperationView, StackView, TaskView, VolumeView,
+};
 use crate::error::{ErrorCode, ErrorDetail, Reason};
 use crate::query::VolumeRemovalQuery;
 use crate::request::Expectation;
@@ -70,7 +72,6 @@ pub(in crate::request) async fn change(
                 Action::Unpause => task.status.state == TaskState::Paused,
                 Action::Remove => options.stop || !runs(task),
             };
-            let word = format!("{action:?}").to_lowercase();
             let changed = tasks.iter().filter(|task| !task.one_off).filter(applies);
             let request = ActRequest {
                 services: selected.services.iter().filter(|_| !selected.is_whole).cloned().collect(),
@@ -84,7 +85,7 @@ pub(in crate::request) async fn change(
                 implicit: change.selection.services == Services::All,
             };
             Some(if dry_run {
-                planned(changed.map(|task| OperationView { action: word.clone(), ..container_removal(task) }))
+                planned(changed.map(|task| OperationView { action: (*action).into(), ..container_removal(task) }))
             } else if selected.services.is_empty() && ids.is_empty() {
                 ApplyResponse::default()
             } else {
@@ -147,7 +148,7 @@ fn check_task(task: &TaskView, action: Action, runs: bool, is_forced: bool) -> R
 }
 
 fn removal(resource: String, task: &str) -> OperationView {
-    OperationView { action: "remove".to_owned(), resource, task: task.to_owned(), ..OperationView::default() }
+    OperationView { action: OperationAction::Remove, resource, task: task.to_owned(), ..OperationView::default() }
 }
 
 fn container_removal(task: &TaskView) -> OperationView {

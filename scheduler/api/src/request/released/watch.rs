@@ -9,7 +9,7 @@ use orch_spec::task::{DesiredTask, Health, TaskState};
 use crate::change::{RequestEnd, RequestLine};
 use crate::client::{Client, ClientError, Lines};
 use crate::clock::now_ms;
-use crate::control::{ServiceView, StackChange, TaskView, UpdateState};
+use crate::control::{OperationAction, ServiceView, StackChange, TaskView, UpdateState};
 use crate::request::{Expectation, ended_early};
 use crate::routes;
 
@@ -143,7 +143,8 @@ impl Watch {
             (Stopped | Created, Running) if expected.goal == Goal::Stopped => Some((&task.service, "started")),
             _ => None,
         });
-        let started = expected.applied.plan.operations.iter().filter(|it| starts && it.action != "remove");
+        let started =
+            expected.applied.plan.operations.iter().filter(|it| starts && it.action != OperationAction::Remove);
         let mut started =
             started.map(|it| &it.service).filter(|name| !name.is_empty() && self.includes(expected, name));
         let mut removed = || started.find(|name| !tasks.iter().any(|task| task.service == **name));
