@@ -59,12 +59,17 @@ fn check(shared: &Arc<Shared>, run: &Run, ready: &Ready) -> io::Result<bool> {
         Ready::Http { port, path } => wait_for_servers(shared, run, |servers| {
             let server = servers.iter().find(|server| port.is_none_or(|port| server.port() == port));
             // Django and Rails answer only for the names that they are given.
-            let routes = || spec(shared, run).and_then(|it| it.routes().ok()).unwrap_or_default();
-            let site = || routes().into_iter().find(|it| it.redirect.is_none()).map(|it| it.host.replace('*', "ready"));
+            let site = || site_name(&*spec(shared, run)?);
             let responds = |host: &str| server.is_some_and(|server| responds(*server, host, path).unwrap_or(false));
             responds("localhost") || server.is_some() && site().is_some_and(|host| responds(&host))
         }),
     }
+}
+
+/// A name by which requests reach the service. Invalid routes date from a version without `x-ingress`, and are not served.
+fn site_name(spec: &ServiceSpec) -> Option<String> {
+    let route = spec.routes().ok()?.into_iter().find(|it| it.redirect.is_none())?;
+    Some(route.host.replace('*', "ready"))
 }
 
 fn spec(shared: &Shared, run: &Run) -> Option<Arc<ServiceSpec>> {

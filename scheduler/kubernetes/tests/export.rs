@@ -148,17 +148,10 @@ fn accounts_are_read_only_from_images_whose_users_have_names() {
 
 #[test]
 fn every_extension_of_orch_is_judged() {
-    let (mut queue, mut found) = (vec![testdata().join("../../spec/src")], 0);
-    while let Some(path) = queue.pop() {
-        queue.extend(path.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()));
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let constants = text.lines().filter(|line| line.starts_with("pub const ") && line.contains("KEY"));
-        for key in constants.flat_map(|line| line.split('"')).filter(|text| text.starts_with("x-")) {
-            assert!(JUDGED_EXTENSIONS.contains(&key), "{}: judge `{key}` in extension.rs", path.display());
-            found += 1;
-        }
+    for key in orch_spec::extension::OWN_KEYS {
+        assert!(JUDGED_EXTENSIONS.contains(&key.name), "judge `{}` in extension.rs", key.name);
     }
-    assert!(found >= JUDGED_EXTENSIONS.len(), "the keys have moved");
+    assert_eq!(JUDGED_EXTENSIONS.len(), orch_spec::extension::OWN_KEYS.len(), "a key is missing in the table");
 }
 
 /// What the kubelet makes of a text if every variable is set.

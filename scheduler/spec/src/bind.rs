@@ -174,7 +174,7 @@ pub(super) fn data_map(node: &Node) -> DataMap {
 }
 
 /// The `x-*` keys.
-pub(super) fn extensions(node: &Node) -> DataMap {
+pub(super) fn extensions<T: FromIterator<(String, Data)>>(node: &Node) -> T {
     node.entries()
         .filter(|(key, _)| key.starts_with("x-") && &***key != CONTENT_KEY)
         .map(|(key, entry)| (key.to_string(), data(&entry.node)))

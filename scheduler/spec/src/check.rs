@@ -7,6 +7,7 @@
 pub(crate) mod short;
 
 use crate::code;
+use crate::extension;
 use crate::node::{Entry, Map, Node, Value, VariableOrigin, float_text};
 use crate::problem::{Problem, Report};
 use crate::schema::{Kind, Parse, Short, Table, Unique};
@@ -505,6 +506,8 @@ impl<'a> Check<'a> {
         }
         if let Some(home) = misplaced(key, &self.path) {
             problem = problem.hint(home);
+        } else if let Some(own) = extension::resembled_by(key, None).first() {
+            problem = problem.hint(format!("orch's key `{}` belongs {}", own.name, own.places_text()));
         }
         self.report.add(problem);
     }

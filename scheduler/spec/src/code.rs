@@ -88,7 +88,7 @@ codes! {
     NO_PARENT = 224, "The host has no interface of the name that a network has as `parent`. `ip link` lists the interfaces; `eth0.20` is VLAN 20 on `eth0`.";
     NOT_IN_A_COPY = 225, "A copy of a stack (`--copy`) runs beside its original. With the host's network, or with addresses on a LAN, both would use the same ports or addresses.";
     NOT_FOR_KUBERNETES = 226, "The stack cannot be exported to Kubernetes as it is: Kubernetes does not allow a name, or a service would not run or would lose a protection. docs/kubernetes.md lists the cases.";
-    NOT_CARRIED_OUT = 301, "The Compose specification has this key, and orch reads and checks it, but does not support it.";
+    NOT_CARRIED_OUT = 301, "The Compose specification has this key, and orch reads and checks it, but does not support it. Or one of orch's own `x-` keys has no effect, for example because it is mistyped or stands in the wrong place.";
     OBSOLETE = 302, "The key is obsolete and ignored.";
     BOOLEAN_WORD = 303, "YAML 1.2 knows only `true` and `false`.";
     EXTERNAL_EXTRAS = 304, "An `external` resource is created outside the stack, so its other settings have no effect.";

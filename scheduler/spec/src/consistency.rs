@@ -1,16 +1,12 @@
 //! Checks that need more than one value: keys that exclude each other, names that must exist, settings with two places,
 //! cycles.
 
-use crate::bind;
 use crate::check::{Check, Step};
 use crate::code;
-use crate::job;
-use crate::lease;
+use crate::key_check;
 use crate::node::{Node, Value};
 use crate::normalize::implied;
 use crate::problem::{Problem, Report};
-use crate::ready;
-use crate::schedule;
 use crate::schema::{Kind, STACK, Support};
 use crate::span::Span;
 use crate::suggest::suggest;
@@ -181,22 +177,10 @@ impl<'a> Consistency<'a> {
             self.image(name, service, entry.key);
             self.build(name, service);
             self.network(name, service);
-            crate::egress::check(self.report, stack, name, service);
-            crate::misplaced::check(self.report, name, service);
+            key_check::check_service(self.report, stack, name, service);
             self.references(name, service);
             self.depends_on(name, service);
             self.healthcheck(name, service);
-            if let Some(node) = service.get(ready::KEY)
-                && let Some(problem) = ready::problem(name, node, &bind::data(node))
-            {
-                self.report.add(problem);
-            }
-            let of_schedule = schedule::problem(name, service, bind::data);
-            job::problems(name, service, bind::data)
-                .into_iter()
-                .chain(of_schedule)
-                .chain(lease::problems(name, service, bind::data))
-                .for_each(|problem| self.report.add(problem));
             self.twins(name, service);
             self.fixed_name(name, service);
             self.watch(name, service);

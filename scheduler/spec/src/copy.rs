@@ -64,10 +64,10 @@ pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf) {
     let stack = copy.stack();
     let (containers, images) = (container_names(tree, copy), image_names(tree, copy));
     if let Some(included) = tree.get_mut(crate::snapshot::KEY).and_then(|policy| remove(policy, "include")) {
-        crate::snapshot::replace_included(tree, &included);
+        crate::key_check::replace_included(tree, &included);
     }
     let written = written_volumes(tree);
-    crate::ingress::file::rewrite_for_copy(tree, &copy.original, &copy.name);
+    crate::key_check::rewrite_routes_for_copy(tree, &copy.original, &copy.name);
     if let Some(snapshots) = tree.get_mut(crate::snapshot::KEY) {
         remove(snapshots, "schedule");
         remove(snapshots, "verify");

@@ -1,6 +1,5 @@
 //! `x-ingress`: the host names and paths by which requests reach a service.
 
-pub(crate) mod file;
 mod forward_auth;
 mod headers;
 pub mod host;
@@ -14,15 +13,15 @@ use serde::{Deserialize, Serialize};
 
 pub use self::forward_auth::ForwardAuth;
 pub use self::users::{Password, User, users};
-use crate::model::{Data, NetworkMode, Protocol, ServiceSpec};
 use crate::suggest::suggest;
+use crate::value::Data;
 
 /// The key of a service.
-pub const KEY: &str = crate::model::LIVE_KEYS[0];
+pub const KEY: &str = "x-ingress";
 /// The port of a route if neither the file nor the image names one.
 const DEFAULT_PORT: u16 = 80;
 /// Routes of one service. Every node gets all routes and their certificates with each assignment.
-const MAX_ROUTES: usize = 1000;
+pub(crate) const MAX_ROUTES: usize = 1000;
 /// Far more than the prefix of an application needs.
 const MAX_PATH_BYTES: usize = 1024;
 const KEYS: [&str; 13] = [
@@ -107,15 +106,15 @@ pub enum Tls {
 }
 
 /// A mistake in a route.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{KEY}`: {text}")]
 pub struct Mistake {
-    /// The key of the route that has it; empty for the whole route.
-    key: String,
-    text: String,
+    /// The route's key with the mistake; empty for the whole route.
+    pub(crate) key: String,
+    pub(crate) text: String,
 }
 
-fn mistake(key: &str, text: impl Into<String>) -> Mistake {
+pub(crate) fn mistake(key: &str, text: impl Into<String>) -> Mistake {
     Mistake { key: key.to_owned(), text: text.into() }
 }
 
@@ -180,46 +179,68 @@ fn text(value: &Data) -> String {
     }
 }
 
+/// Reads each route of the key's value, and one more than [`MAX_ROUTES`] at most.
+pub(crate) fn parse(value: &Data) -> Vec<Result<Route, Mistake>> {
+    items(value).iter().take(MAX_ROUTES + 1).map(Route::parse).collect()
+}
+
 impl Route {
-    /// `ports`: the TCP ports that the service names elsewhere.
-    fn parse(value: &Data, ports: &BTreeSet<u16>) -> Result<Self, Mistake> {
+    /// The route as it is written: without the port that [`Self::with_default_port`] adds.
+    fn parse(value: &Data) -> Result<Self, Mistake> {
         let mut route = Self { path: "/".to_owned(), ..Self::default() };
         match value {
             Data::Text(name) => route.host = host::parse(name).map_err(|why| mistake("", why))?,
             Data::Map(map) => {
-                map.iter().try_for_each(|(key, it)| route.set(key, it).map_err(|why| mistake(key, why)))?
+                for (key, value) in map {
+                    route.set(key, value).map_err(|why| mistake(key, why))?;
+                }
             }
             _ => {
-                return Err(mistake(
-                    "",
-                    "write a host name, a route such as `{host: NAME, path: /api}`, or a list of both",
-                ));
+                let forms = "write a host name, a route such as `{host: NAME, path: /api}`, or a list of both";
+                return Err(mistake("", forms));
             }
         }
-        if route.host.is_empty() {
+        route.check_host()?;
+        route.check_redirect(value)?;
+        Ok(route)
+    }
+
+    fn check_host(&self) -> Result<(), Mistake> {
+        if self.host.is_empty() {
             return Err(mistake("", "`host` is missing"));
         }
-        if route.tls == Tls::Auto && !host::is_local(&route.host) && !host::is_public(&route.host) {
+        if self.tls == Tls::Auto && !host::is_local(&self.host) && !host::is_public(&self.host) {
             let text = format!(
                 "{} gets no certificate by ACME; write `tls: {{certificate: SECRET, key: SECRET}}` or `tls: none`",
-                route.host
+                self.host
             );
             return Err(mistake("host", text));
         }
-        if let Some(target) = &route.redirect {
-            if *target == route.host || target.starts_with('*') {
-                return Err(mistake("redirect", "`redirect` names one other host"));
-            }
-            let unused = ["port", "protocol", "strip_path", "sticky", "compress"]
-                .into_iter()
-                .find(|key| value.get(key).is_some());
-            return unused.map_or(Ok(route), |key| Err(mistake(key, format!("`{key}` has no effect with `redirect`"))));
+        Ok(())
+    }
+
+    fn check_redirect(&self, written: &Data) -> Result<(), Mistake> {
+        let Some(target) = &self.redirect else { return Ok(()) };
+        if *target == self.host || target.starts_with('*') {
+            return Err(mistake("redirect", "`redirect` names one other host"));
         }
-        if route.port.is_none() && ports.len() > 1 {
+        for key in ["port", "protocol", "strip_path", "sticky", "compress"] {
+            if written.get(key).is_some() {
+                return Err(mistake(key, format!("`{key}` has no effect with `redirect`")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a route that needs a port and names none the one TCP port that the service names elsewhere.
+    pub(crate) fn with_default_port(self, ports: &BTreeSet<u16>) -> Result<Self, Mistake> {
+        if self.redirect.is_some() || self.port.is_some() {
+            return Ok(self);
+        }
+        if ports.len() > 1 {
             return Err(mistake("", "the service has several ports; choose one with `{host: NAME, port: PORT}`"));
         }
-        route.port = route.port.or(ports.first().copied());
-        Ok(route)
+        Ok(Self { port: ports.first().copied(), ..self })
     }
 
     fn set(&mut self, key: &str, value: &Data) -> Result<(), String> {
@@ -234,7 +255,10 @@ impl Route {
             ("sticky", _) => self.sticky = flag()?,
             ("compress", _) => self.compress = flag()?,
             ("port", number) => self.port = Some(port(number)?),
-            ("protocol", "http" | "h2c" | "https") => (self.h2c, self.https) = (word == "h2c", word == "https"),
+            ("protocol", "http" | "h2c" | "https") => {
+                self.h2c = word == "h2c";
+                self.https = word == "https";
+            }
             ("protocol", _) => return Err("`protocol` is `http`, `https`, or `h2c` for gRPC".to_owned()),
             ("tls", "auto") => self.tls = Tls::Auto,
             ("tls", "none") => self.tls = Tls::None,
@@ -257,18 +281,18 @@ impl Route {
         Ok(())
     }
 
-    /// The keys of the secrets that it needs.
+    /// The keys of the secrets that the route needs.
     pub fn secrets(&self) -> impl Iterator<Item = &String> {
         let own = if let Tls::Own { certificate, key } = &self.tls { Some([certificate, key]) } else { None };
         own.into_iter().flatten().chain(&self.basic_auth)
     }
 
-    /// Whether it refuses some clients.
+    /// Whether the route refuses some clients.
     pub fn is_restricted(&self) -> bool {
         self.restrictions() != Restrictions::default()
     }
 
-    /// Which clients it refuses.
+    /// Which clients the route refuses.
     pub fn restrictions(&self) -> Restrictions<'_> {
         // Without `..`, so that a new key must be judged here.
         let Self {
@@ -290,10 +314,11 @@ impl Route {
         Restrictions { allow: allow.as_deref(), basic_auth: basic_auth.as_ref(), forward_auth: forward_auth.as_ref() }
     }
 
-    /// Replaces its restrictions.
+    /// Replaces the restrictions.
     pub fn restrict(&mut self, Restrictions { allow, basic_auth, forward_auth }: Restrictions<'_>) {
-        (self.allow, self.basic_auth, self.forward_auth) =
-            (allow.map(Vec::from), basic_auth.cloned(), forward_auth.cloned());
+        self.allow = allow.map(Vec::from);
+        self.basic_auth = basic_auth.cloned();
+        self.forward_auth = forward_auth.cloned();
     }
 
     /// Whether its host and path, or its wildcard and prefix, match the requests of another route.
@@ -303,13 +328,13 @@ impl Route {
             && rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
     }
 
-    /// Whether it has a key that 0.2.0 lacks.
+    /// Whether the route has a key that 0.2.0 lacks.
     pub fn has_newer_keys(&self) -> bool {
         self.forward_auth.is_some() || self.https || self.sticky || self.compress || !self.headers.is_empty()
     }
 
     /// The route as a file has it.
-    fn to_data(&self) -> Data {
+    pub(crate) fn to_data(&self) -> Data {
         let text = |value: &dyn ToString| Data::Text(value.to_string());
         let tls = match &self.tls {
             Tls::Auto => None,
@@ -337,73 +362,22 @@ impl Route {
         Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
     }
 
-    /// Host and path, which identify it.
+    /// Host and path, which identify the route.
     pub fn place(&self) -> (&str, &str) {
         (&self.host, &self.path)
-    }
-}
-
-impl ServiceSpec {
-    /// Its routes.
-    ///
-    /// # Errors
-    /// The first mistake.
-    pub fn routes(&self) -> Result<Vec<Route>, Mistake> {
-        self.each_route().collect()
-    }
-
-    /// Replaces its routes.
-    pub fn set_routes(&mut self, routes: &[Route]) {
-        self.extensions.insert(KEY.to_owned(), Data::List(routes.iter().map(Route::to_data).collect()));
-    }
-
-    /// Writes the ports of the routes of `present` into them, if a change of `ports` has left no single port for them to follow.
-    pub fn keep_routed_ports(&mut self, present: &Self) {
-        let is_open = self.tcp_ports().len() != 1 && present.tcp_ports().len() == 1;
-        if is_open && self.extensions.get(KEY).is_some_and(|it| present.extensions.get(KEY) == Some(it)) {
-            present.routes().iter().for_each(|routes| self.set_routes(routes));
-        }
-    }
-
-    fn each_route(&self) -> impl Iterator<Item = Result<Route, Mistake>> {
-        let values = self.extensions.get(KEY).map_or(&[][..], items);
-        let ports = if values.is_empty() { BTreeSet::new() } else { self.tcp_ports() };
-        values.iter().take(MAX_ROUTES + 1).enumerate().map(move |(index, value)| match () {
-            () if index == MAX_ROUTES => Err(mistake("", format!("a service has at most {MAX_ROUTES} routes"))),
-            () if !matches!(self.network_mode, NetworkMode::Stack | NetworkMode::Host) => {
-                Err(mistake("", "of the values of `network_mode`, only `host` can have routes"))
-            }
-            () if self.deploy.mode.is_job() => Err(mistake("", "a job has no routes")),
-            () => Route::parse(value, &ports),
-        })
-    }
-
-    /// The TCP ports of its containers in `ports` and `expose`; of a range, the first and the last.
-    pub fn tcp_ports(&self) -> BTreeSet<u16> {
-        let published = self.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
-        let exposed = self.expose.iter().filter(|port| port.protocol == Protocol::Tcp);
-        published.chain(exposed.flat_map(|port| [port.start, port.end])).collect()
-    }
-
-    /// The keys of the secrets that orch uses for it: those of its routes and of its automatic updates.
-    pub fn unmounted_secrets(&self) -> Vec<String> {
-        let login = self.auto_update().ok().flatten().and_then(|it| it.login);
-        self.each_route()
-            .flatten()
-            .flat_map(|route| route.secrets().cloned().collect::<Vec<_>>())
-            .chain(login)
-            .collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::ServiceSpec;
 
     #[test]
     fn routes_are_read_as_they_were_set() {
         let plain = Route { host: "a.test".into(), path: "/a".into(), ..Route::default() };
-        let (tls, allow) = (Tls::Own { certificate: "c".into(), key: "k".into() }, Some(vec![subnet("::1").unwrap()]));
+        let tls = Tls::Own { certificate: "c".into(), key: "k".into() };
+        let allow = Some(vec![subnet("::1").unwrap()]);
         let routes = [
             Route { redirect: Some("b.test".into()), tls: Tls::None, ..plain.clone() },
             Route {

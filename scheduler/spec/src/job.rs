@@ -1,9 +1,6 @@
 //! `x-job`: settings of a job for which the Compose specification has no key.
 
-use crate::code;
-use crate::model::{Data, Duration, ServiceSpec};
-use crate::node::Node;
-use crate::problem::Problem;
+use crate::value::{Data, Duration};
 
 /// The key of a service.
 pub const KEY: &str = "x-job";
@@ -12,7 +9,7 @@ const KEPT_RUNS: u32 = 5;
 /// Each kept run is a part of the replicated state.
 const MAX_KEPT_RUNS: u32 = 100;
 
-/// The settings.
+/// The value of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobSettings {
     /// Tasks that may run at the same time; `None` = all.
@@ -30,8 +27,21 @@ impl Default for JobSettings {
 }
 
 impl JobSettings {
+    /// The valid settings in a value, and its first mistake.
+    pub(crate) fn parse(value: &Data) -> (Self, Option<String>) {
+        let mut settings = Self::default();
+        let Data::Map(map) = value else { return (settings, Some(format!("`{KEY}` is no mapping"))) };
+        let mut mistake = None;
+        for (key, value) in map {
+            if let Err(possible) = settings.set(key, value) {
+                mistake.get_or_insert(format!("`{KEY}.{key}` is not valid: {possible}"));
+            }
+        }
+        (settings, mistake)
+    }
+
     /// Reads one setting.
-    fn set(&mut self, key: &str, value: &Data) -> Result<(), &'static str> {
+    pub(crate) fn set(&mut self, key: &str, value: &Data) -> Result<(), &'static str> {
         match key {
             "max_concurrent" => {
                 const POSSIBLE: &str = "write the number of tasks that may run at the same time, at least 1";
@@ -54,47 +64,6 @@ impl JobSettings {
         }
         Ok(())
     }
-}
-
-impl ServiceSpec {
-    /// The settings of the service's job.
-    #[must_use]
-    pub fn job_settings(&self) -> JobSettings {
-        let mut settings = JobSettings::default();
-        if let Some(Data::Map(map)) = self.extensions.get(KEY) {
-            for (key, value) in map {
-                // The loader has reported a wrong value.
-                let _ = settings.set(key, value);
-            }
-        }
-        settings
-    }
-}
-
-/// Whether the service of a file is a job.
-pub(crate) fn is_job(service: &Node) -> bool {
-    let mode = service.get("deploy").and_then(|deploy| deploy.get("mode")).and_then(Node::as_text);
-    matches!(mode, Some("replicated-job" | "global-job"))
-}
-
-/// What is wrong with the key of a service.
-pub(crate) fn problems(name: &str, service: &Node, data: impl Fn(&Node) -> Data) -> Vec<Problem> {
-    let Some(node) = service.get(KEY) else { return Vec::new() };
-    let error = |text: &str, span, hint: &str| {
-        Problem::error(code::BAD_VALUE, format!("service `{name}`: {text}")).at(span, "").hint(hint)
-    };
-    if node.as_map().is_none() {
-        return vec![error(&format!("`{KEY}` is no mapping"), node.span, "write `x-job: {max_concurrent: 2}`")];
-    }
-    if !is_job(service) {
-        let text = format!("`{KEY}` needs a job");
-        return vec![error(&text, service.key_span(KEY), "add `deploy: {mode: replicated-job}`")];
-    }
-    let wrong = node.entries().filter_map(|(key, entry)| {
-        let possible = JobSettings::default().set(key, &data(&entry.node)).err()?;
-        Some(error(&format!("`{KEY}.{key}` is not valid"), entry.key, possible))
-    });
-    wrong.collect()
 }
 
 #[cfg(test)]

@@ -1,9 +1,6 @@
 //! `x-stop-after-disconnect`: tasks that never run twice, because they stop when their node has no contact to the managers.
 
-use crate::code;
-use crate::model::{Data, Duration, ServiceSpec};
-use crate::node::Node;
-use crate::problem::Problem;
+use crate::value::{Data, Duration};
 
 /// The key below `deploy`.
 pub const KEY: &str = "x-stop-after-disconnect";
@@ -17,7 +14,7 @@ const MAX: Duration = Duration::from_secs(3600);
 const POSSIBLE: &str = "write a time from `5s` to `1h`, or `true` for 10 seconds";
 
 /// The time in a value; `None` = the key has no effect.
-fn parse(value: &Data) -> Result<Option<Duration>, &'static str> {
+pub(crate) fn parse(value: &Data) -> Result<Option<Duration>, &'static str> {
     match value {
         Data::Bool(false) => Ok(None),
         Data::Bool(true) => Ok(Some(DEFAULT)),
@@ -29,37 +26,6 @@ fn parse(value: &Data) -> Result<Option<Duration>, &'static str> {
         }
         _ => Err(POSSIBLE),
     }
-}
-
-impl ServiceSpec {
-    /// How long a task of the service runs on a node without contact to the managers, milliseconds; `None` = it is not stopped.
-    #[must_use]
-    pub fn lease_ms(&self) -> Option<u64> {
-        // The loader has reported a wrong value.
-        let time = parse(self.deploy.extensions.get(KEY)?).ok().flatten()?;
-        u64::try_from(time.as_millis()).ok()
-    }
-}
-
-/// What is wrong with the key of a service.
-pub(crate) fn problems(name: &str, service: &Node, data: impl Fn(&Node) -> Data) -> Vec<Problem> {
-    let Some(deploy) = service.get("deploy") else { return Vec::new() };
-    let Some(node) = deploy.get(KEY) else { return Vec::new() };
-    let error = |text: &str, span, hint: &str| {
-        Problem::error(code::BAD_VALUE, format!("service `{name}`: {text}")).at(span, "").hint(hint)
-    };
-    match parse(&data(node)) {
-        Err(possible) => return vec![error(&format!("`{KEY}` is not valid"), node.span, possible)],
-        Ok(None) => return Vec::new(),
-        Ok(Some(_)) => {}
-    }
-    let starts_first = ["update_config", "rollback_config"].into_iter().filter_map(|config| {
-        let order = deploy.get(config)?.get("order")?;
-        let text =
-            format!("`{config}.order: start-first` runs the old and the new task together, which `{KEY}` excludes");
-        (order.as_text() == Some("start-first")).then(|| error(&text, order.span, "write `order: stop-first`"))
-    });
-    starts_first.collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@
 //! The way of a file: [`yaml`](self) events → a tree of [`node::Node`]s that know their places → interpolation → merging
 //! by the tables of `schema` → checking and canonical form by the same tables → normalisation → checks across services →
 //! the typed model.
+//!
+//! orch's own `x-` keys: a module for each has its value, [`extension`] the table of all, `key_check` their mistakes in a file.
 
 #![forbid(unsafe_code)]
 
@@ -22,6 +24,7 @@ mod dotenv;
 mod effect;
 pub mod egress;
 mod environment;
+pub mod extension;
 mod impossible;
 mod interpolate;
 pub mod trust;
@@ -32,12 +35,12 @@ pub mod ingress;
 pub mod job;
 #[cfg(test)]
 mod json_schema;
+mod key_check;
 pub mod lan;
 pub mod lease;
 pub mod load;
 pub mod log_driver;
 mod merge;
-mod misplaced;
 pub mod model;
 pub mod name;
 pub mod network_option;
@@ -65,6 +68,7 @@ mod suggest;
 pub use suggest::suggest;
 pub mod swarm;
 pub mod task;
+mod value;
 mod words;
 mod yaml;
 

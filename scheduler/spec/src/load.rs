@@ -20,17 +20,18 @@ use read::shown_path;
 
 use crate::check::Check;
 use crate::code;
+use crate::consistency::Inactive;
 use crate::copy::{self, CopyOf};
 use crate::environment::Environment;
 use crate::interpolate::{Interpolation, keep_variables};
 use crate::merge::{apply_marks, merge, strip_marks};
 use crate::model::{ServiceSpec, StackSpec};
-use crate::node::{Node, Value};
+use crate::node::{Node, Value, VariableOrigin};
 use crate::paths::Base;
 use crate::problem::{Problem, Report};
 use crate::schema::{Merge, STACK};
 use crate::span::{FileId, Files, Span};
-use crate::{bind, consistency, effect, impossible, lan, normalize, replicate, snapshot};
+use crate::{bind, consistency, effect, impossible, key_check, lan, normalize};
 use std::collections::BTreeMap;
 
 /// A stack file larger than this is a mistake: the largest known ones are below 100 KiB.
@@ -231,118 +232,144 @@ struct Scope {
 
 impl<'a> Loader<'a> {
     fn new(request: &'a LoadRequest, source: &'a dyn Source) -> Self {
-        let (files, report, extended, bases) = Default::default();
         Self {
             request,
             source,
-            files,
-            report,
-            extended,
+            files: Files::default(),
+            report: Report::default(),
+            extended: BTreeMap::new(),
             scopes: 0,
             extended_nodes: 0,
             expanded: 0,
             unread_copy: None,
-            bases,
+            bases: BTreeMap::new(),
         }
     }
 
     fn run(&mut self) -> Option<(Option<StackSpec>, Node, discover::Project)> {
         let mut project = self.discover()?;
         let has_environment = !self.report.has_errors();
-        let mut parsed = Vec::new();
-        let mut complete = true;
-        for path in &project.files {
-            match self.parse_file(path, None) {
-                Some(documents) => parsed.push((path.clone(), documents)),
-                None => complete = false,
-            }
-        }
-        self.name(&mut project, &parsed, has_environment, complete);
+        let parsed = self.parse_files(&project.files);
+        let is_complete = parsed.len() == project.files.len();
+        self.name(&mut project, &parsed, has_environment, is_complete);
         self.name_copy(&mut project);
-        let name = project.name.clone();
-        let mut scope = Scope {
+        project.environment.set("COMPOSE_PROJECT_NAME", &project.name, VariableOrigin::Process);
+        let scope = Scope {
             id: 0,
             folder: project.folder.clone(),
             environment: project.environment.clone(),
             chain: project.files.clone(),
         };
-        scope.environment.set("COMPOSE_PROJECT_NAME", &name, crate::node::VariableOrigin::Process);
-        project.environment = scope.environment.clone();
-        let empty = parsed
-            .iter()
-            .flat_map(|(_, documents)| documents)
-            .all(|document| document.is_null() || document.as_map().is_some_and(|map| map.is_empty()));
+        let is_empty = parsed.iter().flat_map(|(_, documents)| documents).all(is_blank);
         let mut tree = self.model(parsed, &scope)?;
-        if empty && complete {
+        if is_empty && is_complete {
             self.report.add(
                 Problem::error(code::EMPTY_FILE, "empty compose file: there is nothing in it")
                     .at(tree.span, "")
                     .hint("a stack file begins with `services:` and names at least one"),
             );
         }
-        let span = tree.span;
-        tree.put("name", Node::text(name.as_str(), span));
-        self.finish_model(&mut tree, &scope);
-        if !self.request.skip.normalization {
-            normalize::normalize(&mut tree, &name);
-        }
-        if !self.request.skip.interpolation {
-            snapshot::check(&mut self.report, &mut tree, &scope.folder);
-        }
-        project.profiles = select::profiles(&tree);
-        let inactive = self.apply_profiles(&mut tree, &project);
-        // After the profiles: what a service that is off does to a volume or the host's network does not count.
-        if let Some(copy) = &project.copy {
-            copy::rewrite(&mut self.report, &mut tree, copy);
-        }
-        if !self.request.skip.interpolation {
-            replicate::apply(&mut self.report, &mut tree);
-        }
+        let inactive = self.resolve_stack(&mut tree, &mut project, &scope);
         let is_selected = self.selection(&tree, &inactive);
-        if !self.request.skip.consistency && complete {
-            let (report, is_selected) = (&mut self.report, &is_selected);
-            let mut check = consistency::Consistency { report, stack: &tree, inactive: &inactive, is_selected };
-            check.run();
+        if !self.request.skip.consistency && is_complete {
+            let report = &mut self.report;
+            consistency::Consistency { report, stack: &tree, inactive: &inactive, is_selected: &is_selected }.run();
         }
         select::drop_optional(&mut tree, &inactive);
         self.select(&mut tree);
-        consistency::warn_unsupported(&mut self.report, &tree);
-        effect::warn(&mut self.report, &tree, self.source.is_file("/sys/fs/selinux/enforce"));
-        lan::warn(&mut self.report, &tree);
-        if !self.request.skip.consistency {
-            impossible::refuse(&mut self.report, &tree, &is_selected, self.request.read_contents);
-            lan::refuse(&mut self.report, &tree);
-        }
+        self.check_effects(&tree, &is_selected);
         if !self.request.skip.env_files {
             self.resolve_env_files(&mut tree, &scope, &is_selected);
         }
-        if !complete || self.report.has_errors() {
+        if !is_complete || self.report.has_errors() {
             return Some((None, tree, project));
         }
+        let spec = self.bind(&mut tree, &project, &inactive, &is_selected);
+        Some((Some(spec), tree, project))
+    }
+
+    /// The documents of each file that is YAML.
+    fn parse_files(&mut self, paths: &[String]) -> Vec<(String, Vec<Node>)> {
+        let mut parsed = Vec::new();
+        for path in paths {
+            if let Some(documents) = self.parse_file(path, None) {
+                parsed.push((path.clone(), documents));
+            }
+        }
+        parsed
+    }
+
+    /// Gives the merged stack its name, defaults and paths, and applies the profiles and the copy. Returns the services that are off.
+    fn resolve_stack(
+        &mut self,
+        tree: &mut Node,
+        project: &mut discover::Project,
+        scope: &Scope,
+    ) -> BTreeMap<String, Inactive> {
+        tree.put("name", Node::text(project.name.as_str(), tree.span));
+        self.finish_model(tree, scope);
+        if !self.request.skip.normalization {
+            normalize::normalize(tree, &project.name);
+        }
+        if !self.request.skip.interpolation {
+            key_check::resolve_snapshots(&mut self.report, tree, &scope.folder);
+        }
+        project.profiles = select::profiles(tree);
+        let inactive = self.apply_profiles(tree, project);
+        key_check::warn_below_top(&mut self.report, tree);
+        // After the profiles: what a service that is off does to a volume or the host's network does not count.
+        if let Some(copy) = &project.copy {
+            copy::rewrite(&mut self.report, tree, copy);
+        }
+        if !self.request.skip.interpolation {
+            key_check::resolve_replication(&mut self.report, tree);
+        }
+        inactive
+    }
+
+    /// Warns of keys without an effect, and refuses those that no host can carry out.
+    fn check_effects(&mut self, tree: &Node, is_selected: &impl Fn(&str) -> bool) {
+        consistency::warn_unsupported(&mut self.report, tree);
+        effect::warn(&mut self.report, tree, self.source.is_file("/sys/fs/selinux/enforce"));
+        lan::warn(&mut self.report, tree);
+        if !self.request.skip.consistency {
+            impossible::refuse(&mut self.report, tree, is_selected, self.request.read_contents);
+            lan::refuse(&mut self.report, tree);
+        }
+    }
+
+    /// Makes the typed model, and leaves in the tree only what the model has.
+    fn bind(
+        &mut self,
+        tree: &mut Node,
+        project: &discover::Project,
+        inactive: &BTreeMap<String, Inactive>,
+        is_selected: &impl Fn(&str) -> bool,
+    ) -> StackSpec {
         let mut binder = bind::Binder {
             report: &mut self.report,
             source: self.source,
-            environment: &scope.environment,
+            environment: &project.environment,
             read_contents: self.request.read_contents,
         };
-        let mut spec = binder.stack(&tree, &name, &is_selected, self.request.all_resources);
+        let mut spec = binder.stack(tree, &project.name, is_selected, self.request.all_resources);
         for name in inactive.keys() {
             self.bases.extend(spec.services.remove_entry(name));
-            tree.get_mut("services").and_then(Node::as_map_mut).map(|services| services.shift_remove(name.as_str()));
+            if let Some(services) = tree.get_mut("services").and_then(Node::as_map_mut) {
+                services.shift_remove(name.as_str());
+            }
         }
         if !self.request.skip.consistency && !self.request.skip.interpolation {
-            crate::ingress::file::check(&mut self.report, &tree, &spec);
-            crate::auto_update::check(&mut self.report, &tree, &spec);
-            crate::idle::check(&mut self.report, &tree, &spec);
+            key_check::check_live_keys(&mut self.report, tree, &spec);
         }
         spec.copy.clone_from(&project.copy);
         spec.inactive_services = inactive.keys().cloned().collect();
         // A volume whose name is a variable is used as well.
         if !self.request.all_resources && !self.request.skip.interpolation {
             select::prune(&mut spec);
-            select::prune_tree(&mut tree, &spec);
+            select::prune_tree(tree, &spec);
         }
-        Some((Some(spec), tree, project))
+        spec
     }
 
     /// All documents of all files merged and checked.
@@ -373,6 +400,7 @@ impl<'a> Loader<'a> {
                 }
                 self.apply_extends(&mut document, &path, scope);
                 strip_marks(&mut document);
+                key_check::warn_at_top(&mut self.report, &document);
                 let mut check = Check::new(&mut self.report, &self.files);
                 check.partial = true;
                 let mut merged = match stack.take() {
@@ -436,4 +464,8 @@ impl<'a> Loader<'a> {
         normalize::resolve_environment(tree, &scope.environment);
         environment::resolve_contents(tree, &scope.environment);
     }
+}
+
+fn is_blank(document: &Node) -> bool {
+    document.is_null() || document.as_map().is_some_and(|map| map.is_empty())
 }

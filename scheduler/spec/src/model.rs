@@ -12,13 +12,15 @@ mod develop;
 mod device_choice;
 mod digest;
 mod mount;
+mod mount_paths;
 mod network;
+mod own_keys;
 mod runtime;
 mod service;
 pub mod sparse;
-mod value;
 mod view;
 
+pub use crate::value::{ByteSize, ContentBytes, Data, DataMap, Duration, NanoCpus, Ratio, ValueError};
 pub use build::BuildSpec;
 pub use deploy::property_name;
 pub use deploy::{
@@ -39,8 +41,8 @@ pub use service::{
     Dependency, DependencyCondition, DeviceSpec, ExposeSpec, GrantSpec, HealthTest, Healthcheck, HookSpec, LinkSpec,
     LoggingSpec, NamespaceMode, PullPolicy, SeccompProfile, SecurityOptions, ServiceSpec, Ulimit,
 };
-pub use value::{ByteSize, ContentBytes, Data, DataMap, Duration, NanoCpus, Ratio, ValueError};
 
+use crate::extension::{Extensions, StackKeys};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -65,8 +67,8 @@ pub struct StackSpec {
     /// Services that the file has but no active profile turns on; `down` and `ps` may want to know them.
     pub inactive_services: Vec<String>,
     /// Top-level `x-*` keys.
-    pub extensions: DataMap,
-    /// What it is a copy of; `None` = it is an original.
+    pub extensions: Extensions<StackKeys>,
+    /// What the stack is a copy of; `None` = it is an original.
     pub copy: Option<CopyOf>,
 }
 

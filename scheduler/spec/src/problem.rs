@@ -78,20 +78,29 @@ impl Problem {
     }
 }
 
-/// Further problems are only counted.
+/// Further problems are dropped.
 pub const MAX_PROBLEMS: usize = 200;
 
 /// Where the stages of a load put the problems they find.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) problems: Vec<Problem>,
+    /// The places of the values whose anchors an alias uses.
+    pub(crate) aliased: BTreeSet<Span>,
     unset_variables: BTreeSet<String>,
 }
 
 impl Report {
     pub(crate) fn add(&mut self, problem: Problem) {
         // A service reached over two includes would report everything twice.
-        if self.problems.len() < MAX_PROBLEMS && !self.problems.contains(&problem) {
+        if self.problems.contains(&problem) {
+            return;
+        }
+        // Warnings must not crowd out the only error: the file would load.
+        if self.problems.len() == MAX_PROBLEMS && problem.is_error() && !self.has_errors() {
+            self.problems.pop();
+        }
+        if self.problems.len() < MAX_PROBLEMS {
             self.problems.push(problem);
         }
     }

@@ -5,10 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::code;
-use crate::model::{Data, Protocol, ServiceSpec};
-use crate::node::Node;
-use crate::problem::Problem;
+use crate::value::Data;
 
 /// The key of a service.
 pub const KEY: &str = "x-ready";
@@ -17,77 +14,74 @@ pub const KEY: &str = "x-ready";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ready {
-    /// It listens on all of these ports, for others than itself; on any port when there are none.
+    /// The container listens on all of these ports, for others than itself; on any port when there are none.
     Tcp(Vec<u16>),
-    /// It serves a page.
+    /// The container serves a page.
     Http {
         /// The port; `None` = the first one that opens.
         port: Option<u16>,
         /// Begins with a slash.
         path: String,
     },
-    /// A line of its log contains this.
+    /// A line of the container's log contains this.
     Log(String),
-    /// It listens on the ports that its routes have at the moment. No file says this: it is the default with `x-ingress`.
+    /// The container listens on the ports that its routes have at the moment. No file says this: it is the default with `x-ingress`.
     Routes,
 }
 
 impl Ready {
-    /// Reads the key's value. `ports`: those that the service names elsewhere.
-    ///
-    /// # Errors
-    /// What it may be, for anything else.
-    pub fn parse(value: &Data, ports: &[u16]) -> Result<Self, &'static str> {
+    /// The condition as it is written: without the ports that [`Self::with_default_ports`] adds.
+    pub(crate) fn parse(value: &Data) -> Result<Self, &'static str> {
         const POSSIBLE: &str =
             "write `tcp`, `tcp: 5432`, `http: /path`, `http: 8080/path` or `log: a text of the line`";
-        let port = |value: &Data| match value {
-            Data::Int(number) => u16::try_from(*number).ok().filter(|port| *port > 0),
-            Data::Text(text) => text.parse().ok().filter(|port| *port > 0),
-            _ => None,
-        };
-        let map = match value {
-            Data::Text(word) if word == "tcp" => return Ok(Self::Tcp(ports.to_vec())),
-            Data::Map(map) if map.len() == 1 => map,
+        let (kind, argument) = match value {
+            Data::Text(word) if word == "tcp" => return Ok(Self::Tcp(Vec::new())),
+            Data::Map(map) if map.len() == 1 => map.first_key_value().ok_or(POSSIBLE)?,
             _ => return Err(POSSIBLE),
         };
-        let read = match map.iter().next() {
-            Some((key, Data::List(list))) if key == "tcp" && !list.is_empty() => {
+        let condition = match (kind.as_str(), argument) {
+            ("tcp", Data::List(list)) if !list.is_empty() => {
                 list.iter().map(port).collect::<Option<_>>().map(Self::Tcp)
             }
-            Some((key, value)) if key == "tcp" => port(value).map(|port| Self::Tcp(vec![port])),
-            Some((key, Data::Text(text))) if key == "http" => text.split_once('/').and_then(|(before, path)| {
-                let port = match before.trim_start_matches(':') {
-                    "" => ports.first().copied(),
-                    number => Some(number.parse().ok().filter(|port| *port > 0)?),
-                };
-                // One line of a request.
-                let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic());
-                is_plain.then(|| Self::Http { port, path: format!("/{path}") })
-            }),
-            Some((key, Data::Text(text))) if key == "log" && !text.is_empty() => Some(Self::Log(text.clone())),
+            ("tcp", one) => port(one).map(|port| Self::Tcp(vec![port])),
+            ("http", Data::Text(text)) => page(text),
+            ("log", Data::Text(text)) if !text.is_empty() => Some(Self::Log(text.clone())),
             _ => None,
         };
-        read.ok_or(POSSIBLE)
+        condition.ok_or(POSSIBLE)
+    }
+
+    /// Gives a condition that names no port those that the service names elsewhere.
+    pub(crate) fn with_default_ports(self, ports: &[u16]) -> Self {
+        match self {
+            Self::Tcp(own) if own.is_empty() => Self::Tcp(ports.to_vec()),
+            Self::Http { port: None, path } => Self::Http { port: ports.first().copied(), path },
+            complete => complete,
+        }
     }
 }
 
-impl ServiceSpec {
-    /// The readiness condition of the service, if its file has one.
-    #[must_use]
-    pub fn ready(&self) -> Option<Ready> {
-        let published = self.ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
-        let exposed = self.expose.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.start);
-        let mut ports: Vec<u16> = published.chain(exposed).collect();
-        ports.dedup();
-        Ready::parse(self.extensions.get(KEY)?, &ports).ok()
-    }
+fn port(value: &Data) -> Option<u16> {
+    let number = match value {
+        Data::Int(number) => u16::try_from(*number).ok(),
+        Data::Text(text) => text.parse().ok(),
+        _ => None,
+    };
+    number.filter(|port| *port > 0)
 }
 
-/// What is wrong with the key of a service.
-pub(crate) fn problem(name: &str, node: &Node, value: &Data) -> Option<Problem> {
-    let possible = Ready::parse(value, &[]).err()?;
-    let text = format!("service `{name}`: orch does not know this kind of `{KEY}`");
-    Some(Problem::error(code::BAD_VALUE, text).at(node.span, "").hint(possible))
+/// Reads `[PORT]/PATH`.
+fn page(text: &str) -> Option<Ready> {
+    let (before, path) = text.split_once('/')?;
+    let port = match before.trim_start_matches(':') {
+        "" => None,
+        number => Some(number.parse().ok().filter(|port| *port > 0)?),
+    };
+    // The path becomes a part of the request line.
+    if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return None;
+    }
+    Some(Ready::Http { port, path: format!("/{path}") })
 }
 
 #[cfg(test)]
@@ -98,7 +92,7 @@ mod tests {
     fn valid_conditions_are_parsed_and_others_refused() {
         let one = |key: &str, value: Data| Data::Map([(key.to_owned(), value)].into());
         let text = |text: &str| Data::Text(text.to_owned());
-        let read = |value: &Data| Ready::parse(value, &[8080, 5000]).ok();
+        let read = |value: &Data| Ready::parse(value).ok().map(|it| it.with_default_ports(&[8080, 5000]));
         let http = |port, path: &str| Some(Ready::Http { port: Some(port), path: path.to_owned() });
         assert_eq!(read(&text("tcp")), Some(Ready::Tcp(vec![8080, 5000])));
         assert_eq!(read(&one("tcp", Data::Int(5432))), Some(Ready::Tcp(vec![5432])));

@@ -3,17 +3,11 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::code;
 use crate::cron::{self, Cron};
-use crate::model::{Data, ServiceSpec};
-use crate::node::Node;
-use crate::problem::Problem;
+use crate::value::Data;
 
 /// The key of a service.
 pub const KEY: &str = "x-schedule";
-
-const EXAMPLE: &str =
-    "write `x-schedule: \"0 2 * * *\"` or `x-schedule: {cron: \"0 2 * * *\", time_zone: Europe/Berlin}`";
 
 /// What happens at a scheduled time while an earlier run is in progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +22,11 @@ pub enum Overlap {
 }
 
 impl Overlap {
+    /// The `overlap` in the value of the key, even if the rest is not valid: managers must agree on it, whichever time zones they know.
+    pub(crate) fn of_schedule(value: &Data) -> Self {
+        value.get("overlap").and_then(Data::as_text).and_then(Self::parse).unwrap_or_default()
+    }
+
     fn parse(word: &str) -> Option<Self> {
         [Self::Skip, Self::Allow, Self::Replace].into_iter().find(|one| one.as_str() == word)
     }
@@ -58,7 +57,9 @@ pub struct Schedule {
 
 impl Schedule {
     pub(crate) fn parse(value: &Data) -> Result<Self, String> {
-        let (mut text, mut time_zone, mut overlap) = (None, "UTC", Overlap::default());
+        let mut text = None;
+        let mut time_zone = "UTC";
+        let mut overlap = Overlap::default();
         match value {
             Data::Text(cron) => text = Some(cron),
             Data::Map(map) => {
@@ -105,42 +106,6 @@ impl Schedule {
     pub fn last(&self, from: u64, now: u64) -> Option<u64> {
         std::iter::successors(self.next(from), |time| self.next(*time)).take_while(|time| *time <= now).last()
     }
-}
-
-impl ServiceSpec {
-    /// Whether the service is a job that runs at scheduled times only. It does not depend on the time zones that this version knows.
-    #[must_use]
-    pub fn is_scheduled(&self) -> bool {
-        self.deploy.mode.is_job() && self.extensions.contains_key(KEY)
-    }
-
-    /// What happens when a run of the job begins while an earlier one is in progress.
-    #[must_use]
-    pub fn overlap(&self) -> Overlap {
-        match self.extensions.get(KEY).and_then(|value| value.get("overlap")) {
-            Some(Data::Text(word)) => Overlap::parse(word).unwrap_or_default(),
-            _ => Overlap::default(),
-        }
-    }
-
-    /// The schedule of the service's job; `None` = it has none.
-    #[must_use]
-    pub fn schedule(&self) -> Option<Schedule> {
-        // The loader has reported a wrong one.
-        self.extensions.get(KEY).filter(|_| self.deploy.mode.is_job()).and_then(|value| Schedule::parse(value).ok())
-    }
-}
-
-/// What is wrong with the key of a service.
-pub(crate) fn problem(name: &str, service: &Node, data: impl Fn(&Node) -> Data) -> Option<Problem> {
-    let node = service.get(KEY)?;
-    let error = |text: String, span| Problem::error(code::BAD_VALUE, format!("service `{name}`: {text}")).at(span, "");
-    if !crate::job::is_job(service) {
-        let text = format!("`{KEY}` needs a job");
-        return Some(error(text, service.key_span(KEY)).hint("add `deploy: {mode: replicated-job}`"));
-    }
-    let why = Schedule::parse(&data(node)).err()?;
-    Some(error(format!("`{KEY}` is not valid: {why}"), node.span).hint(EXAMPLE))
 }
 
 #[cfg(test)]

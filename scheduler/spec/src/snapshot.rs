@@ -1,21 +1,18 @@
 //! Snapshots of a stack's data: their names and causes, and the keys `x-snapshots` and `x-snapshot`.
 
-mod mounts;
+pub(crate) mod included;
 mod retention;
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 
 use jiff::Timestamp;
-pub use mounts::move_included;
-pub(crate) use mounts::replace_included;
 pub use retention::Keep;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::model::{Data, Duration, StackSpec, VolumeSpec};
-use crate::node::{Node, Value};
-use crate::problem::{Problem, Report};
 use crate::schedule::Schedule;
-use crate::{bind, code};
+use crate::value::Data;
 
 /// The key at the top of a stack file.
 pub const KEY: &str = "x-snapshots";
@@ -43,16 +40,16 @@ pub enum Cause {
     Manual,
     /// `up --snapshot`.
     Up,
-    /// It has the data that a restore has replaced.
+    /// A restore has replaced its data.
     Restore,
     /// The schedule of `x-snapshots`.
     Schedule,
-    /// It has the data of a node that a failover has left.
+    /// A failover has left its data on the former node.
     Failover,
 }
 
 impl Cause {
-    /// Its name in answers.
+    /// The word in answers.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Manual => "manual",
@@ -81,7 +78,7 @@ pub fn time_text(time: u64) -> String {
 /// Checks the name of a snapshot.
 ///
 /// # Errors
-/// Why it is not valid.
+/// Why the name is not valid.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_plain = |letter: u8| letter.is_ascii_lowercase() || letter.is_ascii_digit() || b".-_".contains(&letter);
     if name == NOW {
@@ -106,7 +103,7 @@ pub enum When {
 
 impl When {
     fn parse(value: &Data) -> Result<Self, String> {
-        match milliseconds(value) {
+        match value.as_milliseconds() {
             Some(ms) if ms < MIN_INTERVAL_MS => Err("the shortest interval is `5s`".to_owned()),
             Some(ms) => Ok(Self::Every(ms)),
             None if value.get("overlap").is_some() => Err("`overlap` is a key of jobs".to_owned()),
@@ -150,23 +147,9 @@ pub struct Policy {
     pub exclude: Vec<String>,
 }
 
-/// A time in milliseconds.
-pub(crate) fn milliseconds(value: &Data) -> Option<u64> {
-    let Data::Text(text) = value else { return None };
-    u64::try_from(text.parse::<Duration>().ok()?.as_millis()).ok()
-}
-
 impl Policy {
-    /// Reads the value of the key, without the mistakes that the loader has reported.
-    pub fn new(value: &Data) -> Self {
-        let mut policy = Self::default();
-        if let Data::Map(map) = value {
-            map.iter().for_each(|(key, value)| drop(policy.set(key, value)));
-        }
-        policy
-    }
-
-    fn set(&mut self, key: &str, value: &Data) -> Result<(), String> {
+    /// Reads one setting.
+    pub(crate) fn set(&mut self, key: &str, value: &Data) -> Result<(), String> {
         let text = || match value {
             Data::Text(text) if !text.is_empty() => Ok(Some(text.clone())),
             // What an unset variable leaves.
@@ -174,20 +157,20 @@ impl Policy {
             _ => Err("it must be a text".to_owned()),
         };
         match key {
-            "before_up" => self.before_up = boolean(value).ok_or("write `true` or `false`")?,
+            "before_up" => self.before_up = value.as_flag().ok_or("write `true` or `false`")?,
             "schedule" | "verify" if text() == Ok(None) => {}
             "schedule" => self.schedule = Some(When::parse(value)?),
             "verify" => self.verify = Some(When::parse(value)?),
             "keep" => self.keep = Keep::parse(value)?,
             "max_pause" => {
-                let time = milliseconds(value).filter(|ms| (1..=MAX_PAUSE_MS).contains(ms));
+                let time = value.as_milliseconds().filter(|ms| (1..=MAX_PAUSE_MS).contains(ms));
                 self.max_pause_ms = Some(time.ok_or("write a time up to `1h`, such as `10s`")?);
             }
             "repo" => self.repo = text()?,
             "passphrase" => self.passphrase = text()?,
             "credentials" => self.credentials = text()?,
-            "include" => self.include = mounts::folders(value).ok_or("write a list of bind mounts and volumes")?,
-            "exclude" => self.exclude = texts(value).ok_or("write a list of paths")?,
+            "include" => self.include = included::parse(value).ok_or("write a list of bind mounts and volumes")?,
+            "exclude" => self.exclude = value.as_texts().ok_or("write a list of paths")?,
             _ => {
                 let keys = "`before_up`, `schedule`, `keep`, `max_pause`, `include`, `verify`, `repo`, `passphrase` and `credentials`";
                 return Err(format!("the keys are {keys}"));
@@ -196,24 +179,109 @@ impl Policy {
         Ok(())
     }
 
-    /// The keys of the secrets that it names.
+    /// The keys of the secrets that the policy names.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
         self.passphrase.iter().chain(&self.credentials).map(String::as_str)
     }
 }
 
-fn texts(value: &Data) -> Option<Vec<String>> {
-    let Data::List(items) = value else { return None };
-    items.iter().map(|item| if let Data::Text(text) = item { Some(text.clone()) } else { None }).collect()
+/// An `x-snapshots` as it is stored and sent, with the [`Policy`] that it means. Two are equal if they are written alike.
+#[derive(Clone)]
+pub struct StoredPolicy {
+    written: Data,
+    policy: Arc<Policy>,
+    mistake: Option<String>,
 }
 
-/// A variable makes a text of it.
-fn boolean(value: &Data) -> Option<bool> {
-    match value {
-        Data::Bool(value) => Some(*value),
-        Data::Text(text) => text.parse().ok(),
-        _ => None,
+impl StoredPolicy {
+    /// Leaves out the settings that are not valid, and keeps the first mistake.
+    pub(crate) fn new(written: Data) -> Self {
+        let mut policy = Policy::default();
+        let mut mistake = None;
+        match &written {
+            Data::Null => {}
+            Data::Map(map) => {
+                for (key, value) in map {
+                    if let Err(why) = policy.set(key, value) {
+                        mistake.get_or_insert(format!("`{KEY}.{key}` is not valid: {why}"));
+                    }
+                }
+            }
+            _ => mistake = Some(format!("`{KEY}` must be a mapping")),
+        }
+        Self { written, policy: Arc::new(policy), mistake }
     }
+
+    /// The value of the key.
+    pub fn to_data(&self) -> Data {
+        self.written.clone()
+    }
+
+    pub(crate) fn mistake(&self) -> Option<&str> {
+        self.mistake.as_deref()
+    }
+
+    /// Gives the included folders these paths, by key. Returns the former and the new path of each that has changed.
+    pub fn move_included(&mut self, paths: &BTreeMap<String, String>) -> Vec<(String, String)> {
+        let mut include = self.include.clone();
+        let mut moves = Vec::new();
+        for (key, path) in &mut include {
+            if let Some(new) = paths.get(key)
+                && new.starts_with('/')
+                && new != path
+            {
+                moves.push((path.clone(), new.clone()));
+                path.clone_from(new);
+            }
+        }
+        if !moves.is_empty()
+            && let Data::Map(mut written) = self.to_data()
+        {
+            let include = include.into_iter().map(|(key, path)| (key, Data::Text(path)));
+            written.insert("include".to_owned(), Data::Map(include.collect()));
+            *self = Self::new(Data::Map(written));
+        }
+        moves
+    }
+}
+
+impl std::ops::Deref for StoredPolicy {
+    type Target = Policy;
+
+    fn deref(&self) -> &Policy {
+        &self.policy
+    }
+}
+
+impl PartialEq for StoredPolicy {
+    fn eq(&self, other: &Self) -> bool {
+        self.written == other.written
+    }
+}
+
+impl Eq for StoredPolicy {}
+
+impl fmt::Debug for StoredPolicy {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.written.fmt(out)
+    }
+}
+
+impl Serialize for StoredPolicy {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.written.serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for StoredPolicy {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Data::deserialize(from).map(Self::new)
+    }
+}
+
+/// Reads the `x-snapshot` of a volume: whether snapshots have the volume.
+pub(crate) fn parse_volume_key(value: &Data) -> Result<bool, &'static str> {
+    value.as_flag().ok_or("`x-snapshot` is `true` or `false`")
 }
 
 /// Whether a repository is a folder, and not at a server.
@@ -224,79 +292,6 @@ pub fn is_folder(repo: &str) -> bool {
 /// Whether two texts name one repository.
 pub fn same_repo(one: &str, other: &str) -> bool {
     std::path::Path::new(one) == std::path::Path::new(other)
-}
-
-impl StackSpec {
-    /// Its `x-snapshots`.
-    pub fn snapshot_policy(&self) -> Policy {
-        self.extensions.get(KEY).map(Policy::new).unwrap_or_default()
-    }
-}
-
-impl VolumeSpec {
-    /// The folder of the host that it stands for, with `o: bind`.
-    pub fn bound_folder(options: &BTreeMap<String, String>) -> Option<&String> {
-        options.get("device").filter(|_| options.get("o").is_some_and(|it| mounts::is_bind(it)))
-    }
-
-    /// Whether snapshots leave it out.
-    pub fn is_excluded(&self) -> bool {
-        self.extensions.get(VOLUME_KEY).and_then(boolean) == Some(false)
-    }
-}
-
-/// Checks both keys, and makes the folder of the repository absolute.
-pub(crate) fn check(report: &mut Report, tree: &mut Node, folder: &str) {
-    let error = |text: String, node: &Node| Problem::error(code::BAD_VALUE, text).at(node.span, "");
-    for (key, entry) in tree.get("volumes").into_iter().flat_map(Node::entries) {
-        for (wrong, right) in [(KEY, VOLUME_KEY), ("x-replicas", "x-replicate"), ("x-replica", "x-replicate")] {
-            let Some(node) = entry.node.get(wrong) else { continue };
-            let text = format!("volume `{key}`: `{wrong}` has no effect; orch's key is `{right}`");
-            report.add(Problem::warning(code::NOT_CARRIED_OUT, text).at(node.span, ""));
-        }
-        if let Some(node) = entry.node.get(VOLUME_KEY).filter(|node| boolean(&bind::data(node)).is_none()) {
-            report.add(error(format!("volume `{key}`: `{VOLUME_KEY}` is `true` or `false`"), node));
-        }
-    }
-    mounts::list_excluded(report, tree, folder);
-    mounts::resolve_included(report, tree, folder);
-    let Some(node) = tree.some(KEY) else { return };
-    if node.as_map().is_none() {
-        return report
-            .add(error(format!("`{KEY}` must be a mapping"), node).hint("write `x-snapshots: {schedule: 1h}`"));
-    }
-    let mut policy = Policy::default();
-    for (key, entry) in node.entries() {
-        if let Err(why) = policy.set(key, &bind::data(&entry.node)) {
-            report.add(error(format!("`{KEY}.{key}` is not valid: {why}"), &entry.node));
-        }
-    }
-    for (key, secret) in [("passphrase", &policy.passphrase), ("credentials", &policy.credentials)] {
-        let is_unknown = |secret: &&String| tree.get("secrets").and_then(|all| all.get(secret)).is_none();
-        if let Some(at) = secret.as_ref().filter(is_unknown).and(node.get(key)) {
-            // The value may be the passphrase itself.
-            report.add(error(format!("`{KEY}.{key}` must be the name of a secret of this file"), at));
-        }
-    }
-    if let Some(at) =
-        node.get("verify").filter(|_| policy.verify.is_some() && (policy.schedule.is_none() || policy.repo.is_none()))
-    {
-        let text = format!("`{KEY}.verify` has no effect without `schedule` and `repo`");
-        report.add(Problem::warning(code::NOT_CARRIED_OUT, text).at(at.span, ""));
-    }
-    let Some((repo, at)) = policy.repo.as_ref().zip(node.get("repo")) else { return };
-    let needs =
-        |key: &str| error(format!("`{KEY}`: a schedule with this `repo` needs `{key}`, the name of a secret"), at);
-    if !is_folder(repo) && !repo.starts_with("s3:") {
-        report.add(error(format!("`{KEY}.repo` is a folder or `s3:https://HOST/BUCKET/PREFIX`"), at));
-    } else if policy.schedule.is_some() && policy.passphrase.is_none() {
-        report.add(needs("passphrase"));
-    } else if policy.schedule.is_some() && !is_folder(repo) && policy.credentials.is_none() {
-        report.add(needs("credentials"));
-    }
-    if let Some(at) = tree.get_mut(KEY).and_then(|node| node.get_mut("repo")).filter(|_| is_folder(repo)) {
-        at.value = Value::Text(crate::paths::join(folder, repo).into());
-    }
 }
 
 #[cfg(test)]

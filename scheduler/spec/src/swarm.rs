@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
 
-use crate::model::ServiceSpec;
-
 /// The label of a stack's objects, with the stack's name.
 pub const NAMESPACE: &str = "com.docker.stack.namespace";
 /// The label of containers whose service a client of Swarm has created: [`ALONE`] or [`IN_STACK`]. Nodes need it, and know no more.
@@ -49,14 +47,6 @@ pub fn own_network_key(service: &str) -> String {
 /// Whether this is the key of such a network.
 pub fn is_own_network_key(key: &str) -> bool {
     key.ends_with(OWN_NETWORK_SUFFIX)
-}
-
-impl ServiceSpec {
-    /// Removes what describes the service, and not its containers.
-    pub fn drop_service_labels(&mut self) {
-        self.deploy.labels.clear();
-        self.extensions.remove(KEY);
-    }
 }
 
 #[cfg(test)]

@@ -237,7 +237,8 @@ impl Builder<'_> {
                     .at(span, "refers to a mapping or list that is not finished here"),
             ));
         };
-        let (nodes, text, height) = (anchor.nodes, anchor.text, anchor.height);
+        let Anchor { nodes, text, height, .. } = *anchor;
+        self.report.aliased.insert(node.span);
         self.charge(nodes.max(1), text, span)?;
         if self.stack.len() + height > MAX_DEPTH {
             return Err(self.too_deep(span));

@@ -5,7 +5,6 @@ use orch_api::host_paths;
 use orch_core::plan::Verb;
 use orch_core::{ApplyStack, Command, PutService};
 use orch_spec::model::{MountSource, StackSpec};
-use orch_spec::snapshot::Policy;
 
 use super::Server;
 use crate::request;
@@ -85,7 +84,7 @@ pub(super) async fn check_former_paths(
 /// Refuses to exchange an included folder for an empty one, as a checkout at another path would after a restore.
 fn check_included_folders(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
     let included = command.spec.snapshot_policy().include;
-    let former = |state: &orch_core::State| Some(Policy::new(&state.settings_of(&command.spec.name)?.policy?).include);
+    let former = |state: &orch_core::State| Some(state.settings_of(&command.spec.name)?.policy?.include.clone());
     let former = if included.is_empty() { None } else { server.control.read(former) }.unwrap_or_default();
     // A checkout has files such as `.gitkeep`.
     let has_data = |path: &str| {

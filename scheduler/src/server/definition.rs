@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State as Inject};
 use orch_api::control::{ApplyResponse, UpOptions};
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::service::{ServiceDefinition, ServiceDetail, ServicePut};
 use orch_core::{Command, PutService, State};
 use orch_spec::model::{StackSpec, VolumeSpec};
@@ -66,6 +67,10 @@ pub(super) async fn put(
     if resolves_image || source.is_none_or(|it| it.image != spec.image) {
         let mut found = image::ids(&server, [(service.as_str(), &spec)].into_iter()).await?;
         image_id = found.remove(&spec.image).unwrap_or_default();
+    }
+    if !is_rollback {
+        spec.check_own_keys()
+            .map_err(|why| ErrorDetail::new(ErrorCode::Invalid, format!("service {service}: {why}")))?;
     }
     let command = PutService {
         stack,

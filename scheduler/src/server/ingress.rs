@@ -48,8 +48,9 @@ async fn require_support(control: &Control) -> Result<(), ErrorDetail> {
     super::rules::require(control, State::serves_routes, "neither `x-ingress`, `x-idle` nor `x-auto-update`").await
 }
 
-/// Refuses keys that a manager would ignore, and secrets that orch could not use.
+/// Refuses `x-` keys with a mistake, those that a manager would ignore, and secrets that orch could not use.
 pub(super) async fn check(control: &Control, spec: &StackSpec) -> Result<(), ErrorDetail> {
+    spec.check_own_keys().map_err(invalid)?;
     let content = |key: &String| {
         let secret = spec.secrets.get(key)?;
         secret
@@ -65,7 +66,7 @@ pub(super) async fn check(control: &Control, spec: &StackSpec) -> Result<(), Err
         if let Some(secret) = service.auto_update().ok().flatten().and_then(|it| content(&it.login?)) {
             crate::stored_login::read(&secret.0).map_err(|why| invalid(format!("service {name}: {why}")))?;
         }
-        for route in service.routes().unwrap_or_default() {
+        for route in service.routes().map_err(|why| invalid(format!("service {name}: {why}")))? {
             let wrong = |key: &str, why: String| invalid(format!("service {name}: `{key}` of {}: {why}", route.host));
             if let Tls::Own { certificate, key } = &route.tls
                 && let Some((chain, key)) = content(certificate).zip(content(key))

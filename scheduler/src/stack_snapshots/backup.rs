@@ -12,7 +12,7 @@ use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob
 use orch_api::snapshot::{RepositoryAccess, WorkResult};
 use orch_core::{CopiedFiles, DataCommand, KnownBackup, SnapshotPart, StackData, StackSnapshot};
 use orch_spec::id::NodeId;
-use orch_spec::snapshot::{Cause, LATEST, Policy, same_repo};
+use orch_spec::snapshot::{Cause, LATEST, same_repo};
 use tokio::sync::RwLock;
 
 use super::job::{Job, shared_lock};
@@ -64,7 +64,7 @@ impl Data {
 
     /// The repository of a stack's `x-snapshots`, with the keys in its secrets; `None` = it names no repository, or no passphrase.
     pub(crate) fn own_repository<'r>(&'r self, job: &'r Job, settings: &StackData) -> Option<Repository<'r>> {
-        let (repo, [passphrase, credentials]) = (Policy::new(settings.policy.as_ref()?).repo?, settings.keys());
+        let (repo, [passphrase, credentials]) = (settings.repo()?.clone(), settings.keys());
         let passphrase = Some(RepositoryAccess::passphrase_in(passphrase?)).filter(|it| !it.is_empty())?;
         let credentials = RepositoryAccess::credentials_in(credentials.unwrap_or_default());
         Some(self.repository(job, RepositoryAccess { repo, passphrase, credentials }, settings.has_bound_repo))

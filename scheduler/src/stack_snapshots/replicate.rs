@@ -74,11 +74,7 @@ impl Data {
     async fn update_replica(&self, job: &Job, group: &ReplicaGroup) -> Result<u64, ErrorDetail> {
         let ReplicaGroup { stack, volumes, from, to, .. } = group;
         let (present, policy) = self.read(|state| {
-            let policy = state
-                .stacks
-                .get(stack)
-                .and_then(|stack| stack.data.policy.as_ref())
-                .map(orch_spec::snapshot::Policy::new);
+            let policy = state.stacks.get(stack).and_then(|stack| stack.data.policy.as_deref().cloned());
             (state.replica_id(group).map(str::to_owned), policy.unwrap_or_default())
         });
         let id = present.unwrap_or_else(|| job.id.clone());

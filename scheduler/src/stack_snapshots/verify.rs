@@ -17,7 +17,7 @@ use orch_core::{
 use orch_spec::copy::{CopyOf, HostPath, seal};
 use orch_spec::model::{Constraint, ConstraintOperator, MountSource, ServiceSpec, StackSpec};
 use orch_spec::request::RequestResult;
-use orch_spec::snapshot::{LATEST, Policy, same_repo};
+use orch_spec::snapshot::{LATEST, same_repo};
 use orch_spec::task::{Health, TaskState};
 
 use super::job::Job;
@@ -151,7 +151,7 @@ impl Data {
         (repo, name): (&str, &str),
         error: Option<String>,
     ) -> Result<(), ErrorDetail> {
-        let own = self.read(|state| Policy::new(state.stacks.get(stack)?.data.policy.as_ref()?).repo);
+        let own = self.read(|state| state.stacks.get(stack)?.data.repo().cloned());
         if own.is_some_and(|own| repo.is_empty() || same_repo(repo, &own)) {
             self.propose(DataCommand::Verified { stack: stack.to_owned(), chosen: Some(name.to_owned()), error })
                 .await?;

@@ -59,7 +59,7 @@ impl Bound {
         if state.keeps_stack_data() {
             // A copy shares the snapshots of its original.
             spec.copy.iter().try_for_each(|copy| self.require_stack(&copy.original))?;
-            match present.filter(|it| it.data.policy.as_ref() == spec.extensions.get(orch_spec::snapshot::KEY)) {
+            match present.filter(|it| it.data.policy.as_ref() == spec.stored_policy()) {
                 Some(_) => self.check_policy_secrets(state, spec)?,
                 None => self.check_policy(state, spec)?,
             }
@@ -159,9 +159,7 @@ impl Bound {
             let is_same = |data: &crate::StackData| {
                 data.secrets.get(key).map(|it| &it.name) == spec.secrets.get(key).map(|it| &it.name)
             };
-            present.is_some_and(|data| {
-                is_same(data) && data.policy.as_ref() == spec.extensions.get(orch_spec::snapshot::KEY)
-            })
+            present.is_some_and(|data| is_same(data) && data.policy.as_ref() == spec.stored_policy())
         };
         let mut external = policy.secrets().filter(|key| !is_unchanged(key)).filter_map(|key| spec.secrets.get(key));
         external.find(|secret| secret.external).map_or(Ok(()), |secret| Err(self.object("secret", &secret.name)))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::StackSpec;
-use orch_spec::snapshot::{self, Policy, When};
+use orch_spec::snapshot::{self, When};
 use orch_spec::task::{TaskState, TaskStatus};
 
 use super::Verb;
@@ -194,11 +194,11 @@ pub(super) fn record_settings(
 }
 
 fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Result<(), Refusal> {
-    let (value, policy) = (spec.extensions.get(snapshot::KEY).cloned(), spec.snapshot_policy());
+    let (value, policy) = (spec.stored_policy().cloned(), spec.snapshot_policy());
     let data = &mut draft.stack.data;
-    let former = data.policy.as_ref().map(Policy::new).unwrap_or_default();
+    let former = data.policy.as_deref().cloned().unwrap_or_default();
     let paused = draft.state.paused_schedules.get(&spec.name);
-    let paused = paused.filter(|it| Policy::new(&it.policy).schedule == policy.schedule);
+    let paused = paused.filter(|it| it.policy.schedule == policy.schedule);
     if former.schedule != policy.schedule {
         // An interval begins with a snapshot. Times of a cron expression before the change are not made up for.
         let start = if matches!(policy.schedule, Some(When::At(_))) { draft.moment.now_ms } else { 0 };

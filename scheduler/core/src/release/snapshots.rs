@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::snapshot::{Cause, Policy};
+use orch_spec::snapshot::Cause;
 
 use super::Occasion;
 use crate::log::command::{ApplyStack, Command, Entry};
@@ -21,7 +21,7 @@ impl Releases {
 }
 
 fn has_before_up(data: &StackData) -> bool {
-    data.policy.as_ref().is_some_and(|policy| Policy::new(policy).before_up)
+    data.policy.as_ref().is_some_and(|policy| policy.before_up)
 }
 
 impl State {

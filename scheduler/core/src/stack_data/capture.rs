@@ -173,7 +173,7 @@ impl State {
         let starts_again = |name: &str| self.starts_again(stack, name, release?);
         let mut content = SnapshotContent { files: stack.files.clone(), ..SnapshotContent::default() };
         let mut spec = StackSpec { name: stack.name.clone(), copy: stack.data.copy.clone(), ..StackSpec::default() };
-        spec.extensions.extend(stack.data.policy.clone().map(|policy| (snapshot::KEY.to_owned(), policy)));
+        spec.extensions.extend(stack.data.policy.as_ref().map(|policy| (snapshot::KEY.to_owned(), policy.to_data())));
         spec.secrets.clone_from(&stack.data.secrets);
         let folders = self.folder_parts(stack);
         let has_folder = |folder: Option<String>| folders.iter().any(|part| Some(&part.name) == folder.as_ref());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
-use orch_spec::snapshot::{Cause, Policy, move_included};
+use orch_spec::snapshot::Cause;
 
 use crate::error::DataFault;
 use crate::plan::Records;
@@ -24,7 +24,7 @@ impl State {
     /// The folders that a stack includes, by key.
     pub(crate) fn included(&self, stack: &Stack) -> BTreeMap<String, String> {
         let policy = stack.data.policy.as_ref().filter(|_| self.records_backups() && stack.data.copy.is_none());
-        policy.map(|policy| Policy::new(policy).include).unwrap_or_default()
+        policy.map(|policy| policy.include.clone()).unwrap_or_default()
     }
 
     /// The folder at a path on each node, as a stack has last found it.
@@ -99,7 +99,7 @@ impl State {
     /// A stack that exists does not follow the file: a restore from a second checkout would leave its data behind, out of reach of `undo`.
     pub(crate) fn present_folders(&self, stack: &str, of_file: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let policy = self.settings_of(stack).and_then(|it| it.policy);
-        let mut folders = policy.map(|it| Policy::new(&it).include).unwrap_or_default();
+        let mut folders = policy.map(|it| it.include.clone()).unwrap_or_default();
         if !self.stacks.contains_key(stack) {
             folders.extend(of_file.clone());
         }
@@ -116,7 +116,7 @@ impl State {
         let Some(Stack { name, data, .. }) = &mut records.stack else { return Vec::new() };
         let present = self.present_folders(name, of_file);
         if let Some(policy) = &mut data.policy {
-            move_included(policy, &present);
+            policy.move_included(&present);
         }
         let warning = |(key, named): (&String, &String)| {
             let own = present.get(key).filter(|own| *own != named)?;

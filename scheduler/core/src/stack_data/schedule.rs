@@ -27,12 +27,17 @@ const MAX_RETRY_DELAY_MS: u64 = 15 * 60_000;
 impl StackData {
     /// Its `x-snapshots`, if that has a schedule. The data of a stack with a time to live is not worth a backup.
     pub fn scheduled(&self) -> Option<Policy> {
-        self.policy.as_ref().map(Policy::new).filter(|policy| policy.schedule.is_some() && self.expires_at.is_none())
+        self.policy.as_deref().filter(|policy| policy.schedule.is_some() && self.expires_at.is_none()).cloned()
+    }
+
+    /// The repository that its `x-snapshots` names.
+    pub fn repo(&self) -> Option<&String> {
+        self.policy.as_ref()?.repo.as_ref()
     }
 
     /// The contents of the secrets with the passphrase and the credentials of its repository.
     pub fn keys(&self) -> [Option<&[u8]>; 2] {
-        let policy = self.policy.as_ref().map(Policy::new).unwrap_or_default();
+        let policy = self.policy.as_deref().cloned().unwrap_or_default();
         [policy.passphrase, policy.credentials].map(|key| Some(&*self.secrets.get(&key?)?.content.as_ref()?.0))
     }
 }
@@ -169,7 +174,7 @@ impl State {
     /// Returns a warning for each of those stacks.
     pub fn hold_schedules(&mut self, is_elsewhere: bool) -> Vec<String> {
         for paused in self.paused_schedules.values_mut().filter(|_| is_elsewhere) {
-            paused.hold = Policy::new(&paused.policy).repo.map(|_| ScheduleHold::Everything);
+            paused.hold = paused.policy.repo.as_ref().map(|_| ScheduleHold::Everything);
         }
         let held = self.stacks.values_mut().filter_map(|stack| {
             stack.data.hold = hold(&stack.data, is_elsewhere).max(stack.data.hold);
@@ -219,7 +224,7 @@ impl State {
         let remembered = || {
             let StackSnapshot { content, repository, has_bound_repo, .. } = self.newest_snapshot(stack)?;
             Some(StackData {
-                policy: content.spec.extensions.get(orch_spec::snapshot::KEY).cloned(),
+                policy: content.spec.stored_policy().cloned(),
                 secrets: content.spec.secrets.clone(),
                 repository: repository.clone(),
                 has_bound_repo: *has_bound_repo,

@@ -181,7 +181,7 @@ impl State {
 
     /// Records the newest backup of a stack in a repository.
     pub(super) fn record_backup(&mut self, stack: &str, repo: &str, backup: Option<&KnownBackup>) {
-        let own = self.settings_of(stack).and_then(|data| Policy::new(data.policy.as_ref()?).repo).unwrap_or_default();
+        let own = self.settings_of(stack).and_then(|data| data.repo().cloned()).unwrap_or_default();
         let known = &mut self.stack_backups.entry(stack.to_owned()).or_default().newest;
         known.retain(|its, _| !same_repo(its, repo));
         known.extend(backup.map(|backup| (repo.to_owned(), backup.clone())));
@@ -202,7 +202,7 @@ impl State {
         let (stack, (repo, backup)) = all
             .filter(|(_, (_, it))| it.data.get(name).is_some_and(|its| its.is_none() || its.as_deref() == origin))
             .max_by_key(|(_, (_, it))| it.created_at)?;
-        let own = self.settings_of(stack).and_then(|data| Policy::new(data.policy.as_ref()?).repo);
+        let own = self.settings_of(stack).and_then(|data| data.repo().cloned());
         let option =
             if own.is_some_and(|own| same_repo(&own, repo)) { String::new() } else { format!(" --repo {repo}") };
         let age = now_ms.map(|now| format!(", {} ago", age(backup, now))).unwrap_or_default();

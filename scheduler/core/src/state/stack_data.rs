@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use orch_spec::copy::CopyOf;
 use orch_spec::id::NodeId;
-use orch_spec::model::{Data, FileObjectSpec, StackSpec};
-use orch_spec::snapshot::Cause;
+use orch_spec::model::{FileObjectSpec, StackSpec};
+use orch_spec::snapshot::{Cause, StoredPolicy};
 use serde::{Deserialize, Serialize};
 
 use super::network::CopiedFiles;
@@ -26,7 +26,7 @@ pub struct StackData {
     /// Full names of the volumes that snapshots leave out.
     pub excluded: BTreeSet<String>,
     /// Its `x-snapshots`.
-    pub policy: Option<Data>,
+    pub policy: Option<StoredPolicy>,
     /// The secrets that this names, by key.
     pub secrets: BTreeMap<String, FileObjectSpec>,
     /// The schedule has run, or is not due, up to this time; milliseconds since the epoch.
@@ -117,7 +117,7 @@ impl StackData {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PausedSchedule {
     /// [`StackData::policy`].
-    pub policy: Data,
+    pub policy: StoredPolicy,
     /// [`StackData::scheduled_until`].
     pub until: u64,
     /// [`StackData::snapshot_error`].

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{DEFAULT_PORT, MAX_PATH_BYTES, headers, items, port, text, unknown_key};
-use crate::model::Data;
+use crate::value::Data;
 
 const KEYS: [&str; 5] = ["service", "stack", "port", "path", "headers"];
 const FORMS: &str = "write `SERVICE:PORT/PATH`, or `{service: NAME, port: PORT, path: PATH}`";

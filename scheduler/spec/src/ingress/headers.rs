@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::text;
-use crate::model::Data;
+use crate::value::Data;
 
 /// Of all names and values of a route. Servers in front often take no larger head.
 const MAX_BYTES: usize = 16 << 10;

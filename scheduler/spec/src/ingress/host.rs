@@ -54,7 +54,7 @@ pub fn wildcard(host: &str) -> Option<String> {
 }
 
 /// The name in a copy of its stack. Like the ports of a copy, it is not served to other machines.
-pub(super) fn in_copy(host: &str, copy: &str) -> String {
+pub(crate) fn in_copy(host: &str, copy: &str) -> String {
     let own =
         host.strip_suffix(LOCALHOST).filter(|_| is_localhost(host)).map_or_else(|| format!("{host}."), str::to_owned);
     format!("{own}{}.{LOCALHOST}", copy.trim_end_matches('-'))

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::service::{ServiceSpec, Ulimit};
-use super::value::{ByteSize, Data};
 use super::view::{View, scalar};
+use crate::value::{ByteSize, Data};
 
 /// How the image of a service is built.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Replicas, placement, resources, updates and restarts.
 
-use super::value::{ByteSize, DataMap, Duration, NanoCpus, Ratio};
+use crate::extension::{DeployKeys, Extensions};
+use crate::value::{ByteSize, Duration, NanoCpus, Ratio};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ pub struct DeploySpec {
     /// How a rollback rolls.
     pub rollback_config: Option<UpdateConfig>,
     /// `x-*` keys.
-    pub extensions: DataMap,
+    pub extensions: Extensions<DeployKeys>,
 }
 
 /// How many tasks and where.

@@ -3,7 +3,8 @@
 use super::deploy::{BlkioConfig, DeviceRequest, RestartCondition, RestartPolicy};
 use super::mount::MountSource;
 use super::service::{HealthTest, Healthcheck, HookSpec, ServiceSpec};
-use super::value::{ByteSize, Duration, NanoCpus};
+use crate::extension::Extensions;
+use crate::value::{ByteSize, Duration, NanoCpus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -86,7 +87,7 @@ impl ServiceSpec {
             healthcheck: Some(Healthcheck { test: HealthTest::Disabled, ..Healthcheck::default() }),
             stdin_open: false,
             tty: false,
-            extensions: BTreeMap::default(),
+            extensions: Extensions::default(),
             ..self.clone()
         };
         spec.environment.extend(step.environment.clone());

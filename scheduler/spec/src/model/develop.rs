@@ -1,8 +1,8 @@
 //! The rules of `develop.watch`, typed. The spec keeps `develop` as data, because only commands on the developer's host read it.
 
 use super::service::{HookSpec, ServiceSpec};
-use super::value::Data;
 use super::view::{View, hook};
+use crate::value::Data;
 
 /// What happens when a watched file has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! The canonical digest of a service: the same text exactly when its containers need not be recreated.
 
 use super::{ServiceSpec, StackSpec};
+use crate::{auto_update, idle, ingress};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -10,7 +11,7 @@ use std::fmt;
 const DIGEST_VERSION: &[u8] = b"orch-service-digest-1\n";
 
 /// The extensions of a service whose change takes effect without new containers.
-pub const LIVE_KEYS: [&str; 3] = ["x-ingress", "x-idle", "x-auto-update"];
+pub const LIVE_KEYS: [&str; 3] = [ingress::KEY, idle::KEY, auto_update::KEY];
 
 /// `sha256` in lower-case hexadecimal of what makes a service's containers what they are.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -94,10 +95,16 @@ fn prune_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {
             map.retain(|_, value| !value.is_null());
-            map.values_mut().for_each(prune_nulls);
+            for value in map.values_mut() {
+                prune_nulls(value);
+            }
             map.sort_keys();
         }
-        Value::Array(list) => list.iter_mut().for_each(prune_nulls),
+        Value::Array(list) => {
+            for item in list {
+                prune_nulls(item);
+            }
+        }
         _ => {}
     }
 }

@@ -1,6 +1,7 @@
 //! Mounts, volumes, and the file objects: secrets and configs.
 
-use super::value::{ByteSize, ContentBytes, DataMap};
+use crate::extension::{Extensions, VolumeKeys};
+use crate::value::{ByteSize, ContentBytes, DataMap};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -109,7 +110,7 @@ pub struct VolumeSpec {
     /// Labels.
     pub labels: BTreeMap<String, String>,
     /// `x-*` keys.
-    pub extensions: DataMap,
+    pub extensions: Extensions<VolumeKeys>,
 }
 
 /// One secret or config of the stack, its content read by the client.

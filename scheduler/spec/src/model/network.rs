@@ -1,6 +1,6 @@
 //! Networks, attachments and published ports.
 
-use super::value::DataMap;
+use crate::value::DataMap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -5,8 +5,9 @@ mod encoding;
 use super::deploy::{BlkioConfig, DeploySpec, DeviceRequest, RestartPolicy};
 use super::mount::{MountSpec, TmpfsSpec, VolumesFrom};
 use super::network::{NetworkAttachment, NetworkMode, PortSpec, Protocol};
-use super::value::{ByteSize, Data, DataMap, Duration, NanoCpus, ValueError};
+use crate::extension::{Extensions, ServiceKeys};
 use crate::port;
+use crate::value::{ByteSize, Data, DataMap, Duration, NanoCpus, ValueError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -205,7 +206,7 @@ pub struct ServiceSpec {
     /// Windows credentials, as data.
     pub credential_spec: Option<Data>,
     /// The service's `x-*` keys.
-    pub extensions: DataMap,
+    pub extensions: Extensions<ServiceKeys>,
 }
 
 /// When an image is fetched.

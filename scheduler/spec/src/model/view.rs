@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::service::HookSpec;
-use super::value::Data;
+use crate::value::Data;
 
 /// A value, or none.
 #[derive(Clone, Copy)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::Data;
+use crate::value::Data;
 
 /// Snapshots that stay unless `keep` says otherwise.
 const DEFAULT_LAST: usize = 10;

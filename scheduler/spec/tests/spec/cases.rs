@@ -3,6 +3,7 @@
 //! They lie beside the checkout in `shared/cases/compose`; without them the tests are listed as skipped.
 //! Figures are ratchets: raise them when the loader gets better, never lower them.
 
+use orch_spec::extension::OWN_KEYS;
 use orch_spec::load::{LoadRequest, Loaded, ReadError, Skip, Source, load};
 use orch_spec::output::to_json;
 use orch_spec::render::render_plain;
@@ -363,6 +364,8 @@ fn published_compose_files_load_as_their_authors_expect() {
         let request = request(&root, &row);
         let loaded = load(&request, &Disk::plain());
         let show = || format!("{} [{}]: {}", row.path, row.setup_text, messages(&loaded));
+        let names_own_key = |text: &str| OWN_KEYS.iter().any(|key| text.contains(key.name));
+        assert!(!loaded.problems.iter().any(|it| names_own_key(&it.message)), "a user's key is suspect: {}", show());
         match row.status.as_str() {
             "valid" | "needs-env" => {
                 valid.count(!loaded.has_errors(), show);

@@ -2,5 +2,6 @@
 
 mod cases;
 mod limits;
+mod own_keys;
 mod reading;
 mod snapshots;

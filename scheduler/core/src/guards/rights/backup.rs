@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_spec::model::ServiceSpec;
-use orch_spec::snapshot::{self, Policy};
+use orch_spec::snapshot;
 
 use super::present_revisions;
 use crate::error::Refusal;
@@ -15,7 +15,7 @@ use crate::state::{Initiator, StackData, StackSnapshot, State};
 impl State {
     /// Records whether a bound client has chosen the repository, if a plan changes that of its stack.
     pub(crate) fn record_who_chose_repo(&self, records: &mut Records, is_bound: bool) {
-        let repo = |data: &StackData| Policy::new(data.policy.as_ref()?).repo;
+        let repo = |data: &StackData| data.repo().cloned();
         if let Some(stack) = records.stack.as_mut().filter(|_| self.follows(rules::BOUND_REPOSITORIES))
             && repo(&stack.data) != self.stacks.get(&stack.name).and_then(|present| repo(&present.data))
         {

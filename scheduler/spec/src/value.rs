@@ -311,6 +311,27 @@ impl Data {
             _ => None,
         }
     }
+
+    /// A boolean, also as the text that a variable makes of it.
+    pub(crate) fn as_flag(&self) -> Option<bool> {
+        match self {
+            Self::Bool(flag) => Some(*flag),
+            Self::Text(text) => text.parse().ok(),
+            _ => None,
+        }
+    }
+
+    /// A time such as `1m30s`, in milliseconds.
+    pub(crate) fn as_milliseconds(&self) -> Option<u64> {
+        let time: Duration = self.as_text()?.parse().ok()?;
+        u64::try_from(time.as_millis()).ok()
+    }
+
+    /// The items when this is a list of texts.
+    pub(crate) fn as_texts(&self) -> Option<Vec<String>> {
+        let Self::List(items) = self else { return None };
+        items.iter().map(|item| item.as_text().map(str::to_owned)).collect()
+    }
 }
 
 /// Free-form data by name.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{KEY, Route, host, users};
 use crate::code;
+use crate::ingress::{KEY, Route, host, users};
 use crate::lan::is_lan_driver;
 use crate::model::{NetworkMode, NetworkSpec, ServiceSpec, StackSpec};
 use crate::node::{Node, Value};
@@ -12,8 +12,9 @@ use crate::problem::{Problem, Report};
 const NEEDS_NETWORK: &str = "needs a network with IPv4 that is not `internal`, macvlan or ipvlan";
 
 /// Reports the mistakes in the routes of all services.
-pub(crate) fn check(report: &mut Report, tree: &Node, spec: &StackSpec) {
-    let (mut places, mut sources) = (BTreeMap::new(), BTreeMap::new());
+pub(super) fn check(report: &mut Report, tree: &Node, spec: &StackSpec) {
+    let mut places = BTreeMap::new();
+    let mut sources = BTreeMap::new();
     for (name, service) in &spec.services {
         let Some(all) = tree.get("services").and_then(|it| it.get(name)?.get(KEY)) else { continue };
         for (node, route) in all.as_list().unwrap_or(std::slice::from_ref(all)).iter().zip(service.each_route()) {
@@ -104,7 +105,7 @@ fn routes(tree: &mut Node) -> impl Iterator<Item = &mut Node> {
 }
 
 /// Gives all routes the names of a copy.
-pub(crate) fn rewrite_for_copy(tree: &mut Node, original: &str, copy: &str) {
+pub(crate) fn rewrite_routes_for_copy(tree: &mut Node, original: &str, copy: &str) {
     let name = |node: &Node| host::parse(node.as_text()?).ok();
     let own: BTreeSet<String> = routes(tree).filter_map(|route| name(route.get("host").unwrap_or(route))).collect();
     let rename = |node: &mut Node| {
@@ -115,7 +116,9 @@ pub(crate) fn rewrite_for_copy(tree: &mut Node, original: &str, copy: &str) {
     for route in routes(tree) {
         rename(route);
         for key in ["host", "redirect"] {
-            route.get_mut(key).into_iter().for_each(rename);
+            if let Some(host) = route.get_mut(key) {
+                rename(host);
+            }
         }
         if let Some(auth) = route.get_mut("forward_auth").and_then(Node::as_map_mut) {
             auth.retain(|key, entry| &**key != "stack" || entry.node.as_text() != Some(original));

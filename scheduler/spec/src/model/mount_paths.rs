@@ -1,0 +1,61 @@
+//! The paths of the host in a stack's mounts, and their moves to other folders.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::{MountSource, ServiceSpec, StackSpec, VolumeSpec};
+use crate::paths;
+use crate::snapshot::{self, included};
+
+impl VolumeSpec {
+    /// The folder of the host that a volume with these options stands for, with `o: bind`.
+    pub fn bound_folder(options: &BTreeMap<String, String>) -> Option<&String> {
+        if included::is_bind(options.get("o")?) { options.get("device") } else { None }
+    }
+}
+
+impl StackSpec {
+    /// Gives the included folders of `x-snapshots` these paths, by key, and moves the mounts of those folders and of the paths in them.
+    pub fn move_included(&mut self, paths: &BTreeMap<String, String>) {
+        let mut moves = Vec::new();
+        if let Some(mut policy) = self.stored_policy().cloned() {
+            moves = policy.move_included(paths);
+            self.extensions.insert(snapshot::KEY.to_owned(), policy.to_data());
+        }
+        self.move_mounts(&moves);
+    }
+
+    /// Moves the mounts of each first folder, and of the paths in it, to the second.
+    pub fn move_mounts(&mut self, moves: &[(String, String)]) {
+        for service in self.services.values_mut() {
+            service.move_binds(moves);
+        }
+        for volume in self.volumes.values_mut() {
+            if VolumeSpec::bound_folder(&volume.driver_opts).is_some()
+                && let Some(path) = volume.driver_opts.get_mut("device")
+            {
+                move_path(path, moves);
+            }
+        }
+    }
+}
+
+impl ServiceSpec {
+    /// [`StackSpec::move_mounts`] for the bind mounts of one service.
+    pub fn move_binds(&mut self, moves: &[(String, String)]) {
+        for mount in &mut self.volumes {
+            if let MountSource::Bind { path, .. } = &mut mount.source {
+                move_path(path, moves);
+            }
+        }
+    }
+}
+
+fn move_path(path: &mut String, moves: &[(String, String)]) {
+    for (from, to) in moves {
+        if let Some(below) = Path::new(path).strip_prefix(from).ok().and_then(Path::to_str) {
+            *path = paths::join(to, below);
+            return;
+        }
+    }
+}
