@@ -145,6 +145,10 @@ pub struct Beat {
     /// In an answer: how often the manager wants heartbeats, milliseconds; 0 = as often as in a small cluster.
     #[serde(default)]
     pub interval_ms: u64,
+    /// From a node: its agent restarts as planned, and another process sends this heartbeat. Managers of 0.3.0 and earlier take it for
+    /// one of the agent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restarting: bool,
 }
 
 /// The difference of two assignments.

@@ -3,6 +3,9 @@
 //! A high-priority thread with next to nothing else to do sends and answers them ([`urgency`](crate::urgency)), so that neither a full
 //! queue nor a slow disk nor a busy agent looks like a host that is down. They go to every manager, which records their times by its own
 //! monotonic clock: a new leader knows at once which nodes are alive, and since when the former leader has been silent.
+//!
+//! During a planned restart of the agent, another process of its host sends them ([`Sender::Restart`]). The node is then suspect, but not
+//! down. Nothing about the restart is stored, so it makes no difference which manager leads meanwhile, or whether that has restarted too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,10 +53,21 @@ pub enum Liveness {
     Down,
 }
 
+/// The process of a node that sends its heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sender {
+    /// The agent.
+    Agent,
+    /// The process that bridges a planned restart of the agent. Its heartbeats renew no lease.
+    Restart,
+}
+
 /// The time of each node's last heartbeat, by this process's monotonic clock.
 #[derive(Debug, Clone)]
 pub struct LastHeartbeats {
     times: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+    /// The same for [`Sender::Restart`].
+    restarts: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
     started: Instant,
     /// With it, answers to heartbeats renew leases.
     pub(super) confirmation: Confirmation,
@@ -61,7 +75,12 @@ pub struct LastHeartbeats {
 
 impl Default for LastHeartbeats {
     fn default() -> Self {
-        Self { times: Arc::default(), started: Instant::now(), confirmation: Confirmation::default() }
+        Self {
+            times: Arc::default(),
+            restarts: Arc::default(),
+            started: Instant::now(),
+            confirmation: Confirmation::default(),
+        }
     }
 }
 
@@ -69,6 +88,17 @@ impl LastHeartbeats {
     /// Records a node's heartbeat.
     pub fn record(&self, node: &NodeId, at: Instant) {
         self.times.lock().insert(node.clone(), at);
+    }
+
+    /// Records a heartbeat of [`Sender::Restart`].
+    pub(super) fn record_restart(&self, node: &NodeId, at: Instant) {
+        self.restarts.lock().insert(node.clone(), at);
+    }
+
+    /// How long ago a node last said that its agent restarts; `None` if it never has.
+    pub(super) fn restart_silence(&self, node: &NodeId, now: Instant) -> Option<Duration> {
+        let heard = self.restarts.lock().get(node).copied()?;
+        Some(now.saturating_duration_since(heard))
     }
 
     /// Whether a node has sent a heartbeat since `from`.
@@ -127,16 +157,18 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
             Place::Nowhere => (false, None),
         };
         // Heartbeats of a removed node do not count. A manager that does not lead cannot know and keeps the connection.
-        if is_member {
+        if is_member && beat.is_restarting {
+            pulse.record_restart(&node, Instant::now());
+        } else if is_member {
             pulse.record(&node, Instant::now());
         } else if counted {
             return;
         }
         // Read after the heartbeat was recorded: a node whose leases are renewed has not been silent since.
         let renew = |state: &State| pulse.confirmation.renew(state, &node, boot_time_ms());
-        let lease = if counted { leader.control.try_read(renew).flatten() } else { None };
+        let lease = if counted && !beat.is_restarting { leader.control.try_read(renew).flatten() } else { None };
         let interval_ms = u64::try_from(interval(nodes, counted).as_millis()).unwrap_or_default();
-        let answer = Beat { number: beat.number, counted, leader: other, lease, interval_ms };
+        let answer = Beat { number: beat.number, counted, leader: other, lease, interval_ms, is_restarting: false };
         if orch_session::write(&mut connection, &answer).await.is_err() {
             return;
         }
@@ -144,7 +176,7 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
 }
 
 /// Sends heartbeats to all managers indefinitely. Runs on the urgent thread ([`urgency`](crate::urgency)).
-pub async fn beat(peers: Peers) {
+pub async fn beat(peers: Peers, sender: Sender) {
     let mut membership = peers.membership();
     let mut connections: BTreeMap<(NodeId, String), tokio::task::JoinHandle<()>> = BTreeMap::new();
     loop {
@@ -160,7 +192,7 @@ pub async fn beat(peers: Peers) {
         });
         for manager in others {
             let (node, address) = manager.clone();
-            let sending = keep_sending(peers.clone(), ManagerAddress { node, address });
+            let sending = keep_sending(peers.clone(), ManagerAddress { node, address }, sender);
             connections.entry(manager).or_insert_with(|| tokio::spawn(sending));
         }
         if membership.changed().await.is_err() {
@@ -169,30 +201,34 @@ pub async fn beat(peers: Peers) {
     }
 }
 
-async fn keep_sending(peers: Peers, manager: ManagerAddress) {
+async fn keep_sending(peers: Peers, manager: ManagerAddress, sender: Sender) {
     loop {
         // The session logs why a manager is unreachable.
-        let _ = send_heartbeats(&peers, &manager).await;
+        let _ = send_heartbeats(&peers, &manager, sender).await;
         peers.pause(HEARTBEAT_RETRY_DELAY).await;
     }
 }
 
 /// Sends heartbeats to one manager until it stops answering.
-async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress) -> Option<()> {
+async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress, sender: Sender) -> Option<()> {
     let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
     let upgrading =
         peers.upgrade(Lane::Urgent, &manager.address, &name, routes::PEER_HEARTBEAT.with([], &()), HEARTBEAT);
     let mut connection = tokio::time::timeout(HEARTBEAT_TIMEOUT, upgrading).await.ok()?.ok()?;
     let mut number = 0;
     loop {
-        let (began, sent_at) = (Instant::now(), boot_time_ms());
+        let began = Instant::now();
+        let sent_at = boot_time_ms();
         number += 1;
+        let beat = Beat { number, is_restarting: sender == Sender::Restart, ..Beat::default() };
         let exchange = async {
-            orch_session::write(&mut connection, &Beat { number, ..Beat::default() }).await?;
+            orch_session::write(&mut connection, &beat).await?;
             orch_session::read::<Beat>(&mut connection).await
         };
         let answer: Beat = tokio::time::timeout(HEARTBEAT_TIMEOUT, exchange).await.ok()?.ok()??;
-        answer.lease.into_iter().for_each(|grant| peers.renew_leases(grant.of(sent_at)));
+        if let Some(grant) = answer.lease {
+            peers.renew_leases(grant.of(sent_at));
+        }
         let interval = Duration::from_millis(answer.interval_ms).clamp(HEARTBEAT_INTERVAL, MAX_FOLLOWER_INTERVAL);
         tokio::time::sleep(interval.saturating_sub(began.elapsed())).await;
     }

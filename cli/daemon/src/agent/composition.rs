@@ -194,7 +194,7 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
         urgent: guarded(urgent_routes(own), admission),
     };
     urgent.spawn(serve_others(sockets, peers.clone(), ways, membership));
-    urgent.spawn(heartbeat::beat(peers.clone()));
+    urgent.spawn(heartbeat::beat(peers.clone(), heartbeat::Sender::Agent));
     let (wanted, authority) = watch::channel(None);
     tokio::spawn(authority::follow(leader.clone(), wanted));
     keep_certificate(&host, Some(leader), Arc::default(), authority);
@@ -227,7 +227,7 @@ async fn worker(
     let ways =
         Routers { ordinary: guarded(router.clone(), admission), runtime: Handle::current(), urgent: Router::new() };
     urgent.spawn(serve_others(sockets, peers.clone(), ways, Some(membership)));
-    urgent.spawn(heartbeat::beat(peers.clone()));
+    urgent.spawn(heartbeat::beat(peers.clone(), heartbeat::Sender::Agent));
     keep_certificate(&host, None, knowledge.role_changed.clone(), knowledge.authority.subscribe());
     tokio::spawn(discovery::run_on_worker(peers.clone(), knowledge));
     tokio::spawn(address_change::keep(host.clone()));

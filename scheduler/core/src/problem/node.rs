@@ -14,6 +14,8 @@ use crate::state::{Availability, MemberRole, Node, NodeState, State, Task};
 const LOSS_SPAN_MS: u64 = 60_000;
 /// After this time, the others have probed their tunnels to a node that has returned, milliseconds.
 const PROBE_SPAN_MS: u64 = 120_000;
+/// A node that stays suspect for this long is a problem, milliseconds: the DNS queries of its containers wait no longer for the next agent.
+const SLOW_RESTART_MS: u64 = 20_000;
 /// The services that the problem of a node names.
 const NAMED_SERVICES: usize = 5;
 
@@ -24,6 +26,8 @@ pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
         let name = &node.facts.hostname;
         if node.state == NodeState::Down {
             problems.extend(down(state, node, now));
+        } else if let Some(problem) = slow_restart(node, now) {
+            problems.push(problem);
         } else if let Some(folder) = node.facts.labels.get(NodeFacts::DISK_LOW) {
             let message = format!("the disk of {folder} on node {name} is nearly full");
             let hint = format!("orch system prune{}", if state.is_cluster() { " --all-nodes" } else { "" });
@@ -60,6 +64,17 @@ fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
     let problem = Problem::new(ProblemKind::NodeDown, ("", name), message, hint);
     // A restored state has times of another log.
     Some(Problem { since: (node.since <= now.log).then(|| now.wall_of(node.since)), ..problem })
+}
+
+/// Only a planned restart of its agent keeps a silent node from counting as down for this long.
+fn slow_restart(node: &Node, now: Now) -> Option<Problem> {
+    let is_recent = node.recent_failures.last().is_some_and(|at| at.saturating_add(SLOW_RESTART_MS) > now.log);
+    if node.observed != NodeState::Suspect || is_recent {
+        return None;
+    }
+    let name = &node.facts.hostname;
+    let message = format!("the agent of node {name} is not back from its restart, and its replicas wait for it");
+    Some(Problem::new(ProblemKind::NodeDown, ("", name), message, "orch node ls".to_owned()))
 }
 
 /// Two nodes answer, but the traffic of their containers does not get through. One problem stands for all such pairs.

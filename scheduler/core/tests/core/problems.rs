@@ -69,3 +69,16 @@ fn quick_exit_with_success_is_a_crash_only_if_a_restart_follows() {
         assert_eq!(fleet.tasks("migrate")[0].crashes.len(), crashes, "{state:?}");
     }
 }
+
+#[test]
+fn node_that_stays_suspect_is_a_problem() {
+    let mut fleet = Fleet::new(3);
+    fleet.observe("n2", orch_core::NodeState::Suspect);
+    fleet.pass(15_000);
+    assert_eq!(messages(&fleet), [""; 0]);
+    fleet.pass(6_000);
+    let found = messages(&fleet);
+    assert!(found.len() == 1 && found[0].contains("is not back from its restart"), "{found:?}");
+    fleet.observe("n2", orch_core::NodeState::Ready);
+    assert_eq!(messages(&fleet), [""; 0]);
+}

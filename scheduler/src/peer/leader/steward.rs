@@ -45,21 +45,8 @@ pub async fn run(leader: Leader, pulse: LastHeartbeats) {
             if *node == own {
                 return Observation { state: NodeState::Ready, has_heartbeat: true, silent_ms: 0 };
             }
-            // Nodes send heartbeats to every manager. A node that was silent before this manager led is suspect at once, and down only
-            // after its host could be probed.
-            let led = from.checked_sub(SUSPECT_AFTER).unwrap_or(from);
-            let (now, awake) = (Instant::now(), *awake.borrow());
-            // A former leader may have renewed its leases until then.
-            let (_, without_lease) = pulse.silence(node, from.max(awake), now);
-            let from = led.max(awake);
-            let (_, silent) = pulse.silence(node, from, now);
-            let state = match reach.liveness(node, silent, from, now) {
-                Liveness::Ready => NodeState::Ready,
-                Liveness::Suspect => NodeState::Suspect,
-                Liveness::Down => NodeState::Down,
-            };
-            let silent_ms = u64::try_from(without_lease.as_millis()).unwrap_or(u64::MAX);
-            Observation { state, has_heartbeat: pulse.received_since(node, from), silent_ms }
+            let awake = *awake.borrow();
+            observe(&pulse, &reach, node, Listening { leading: from, awake }, Instant::now())
         }
     };
     tokio::spawn(observe_nodes(leader.control.clone(), seen));
@@ -94,6 +81,39 @@ pub async fn run(leader: Leader, pulse: LastHeartbeats) {
         if !goes_on {
             return;
         }
+    }
+}
+
+/// Since when this manager can tell that a node is silent.
+#[derive(Debug, Clone, Copy)]
+struct Listening {
+    /// The start of its leadership, or the end of the last stall during it.
+    leading: Instant,
+    /// The start of its process, or the end of the last stall.
+    awake: Instant,
+}
+
+/// Judges another node by its heartbeats, and by whether its host answers.
+fn observe(pulse: &LastHeartbeats, reach: &Reach, node: &NodeId, since: Listening, now: Instant) -> Observation {
+    // A former leader may have renewed the node's leases until this manager took over.
+    let (_, without_lease) = pulse.silence(node, since.leading.max(since.awake), now);
+    // Nodes send heartbeats to every manager. A node that was silent before this manager led is suspect at once, and down only after
+    // its host could be probed.
+    let from = since.leading.checked_sub(SUSPECT_AFTER).unwrap_or(since.leading).max(since.awake);
+    let (_, agent_silence) = pulse.silence(node, from, now);
+    let node_silence = pulse.restart_silence(node, now).map_or(agent_silence, |it| it.min(agent_silence));
+    let is_restarting = agent_silence >= SUSPECT_AFTER && node_silence < agent_silence;
+    let state = match reach.liveness(node, node_silence, from, now) {
+        Liveness::Ready if is_restarting => NodeState::Suspect,
+        Liveness::Ready => NodeState::Ready,
+        Liveness::Suspect => NodeState::Suspect,
+        Liveness::Down => NodeState::Down,
+    };
+    Observation {
+        state,
+        // A restart does not bring back a node that is down.
+        has_heartbeat: pulse.received_since(node, from) && !is_restarting,
+        silent_ms: u64::try_from(without_lease.as_millis()).unwrap_or(u64::MAX),
     }
 }
 
@@ -317,6 +337,30 @@ mod tests {
 
     fn member() -> Member {
         Member { role: Role::Worker, key: String::new(), address: String::new(), joined_at: 0 }
+    }
+
+    #[test]
+    fn restarting_node_is_suspect_for_any_leader_until_its_heartbeats_end() {
+        let pulse = LastHeartbeats::default();
+        let reach = Reach::default();
+        let node = NodeId::from("n");
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let seen =
+            |leading, now| observe(&pulse, &reach, &node, Listening { leading: at(leading), awake: start }, at(now));
+
+        pulse.record(&node, start);
+        pulse.record_restart(&node, at(1));
+        assert_eq!(seen(0, 1), Observation { state: NodeState::Ready, has_heartbeat: true, silent_ms: 1000 });
+
+        pulse.record_restart(&node, at(300));
+        assert_eq!(seen(0, 300), Observation { state: NodeState::Suspect, has_heartbeat: false, silent_ms: 300_000 });
+        assert_eq!(seen(200, 300).state, NodeState::Suspect, "another manager has taken over");
+        assert_eq!(seen(0, 304).state, NodeState::Down, "the restart was given up, or the host is lost");
+
+        pulse.record(&node, at(305));
+        assert_eq!(seen(0, 305).state, NodeState::Ready);
+        assert_eq!(seen(0, 309).state, NodeState::Down, "a former restart does not count");
     }
 
     #[test]
