@@ -7,7 +7,8 @@
 use std::process::ExitCode;
 
 use orch_daemon::{
-    agent, dns_holder, docker_process, host_check, ingress_process, relay_process, repository_process, tunnel_process,
+    agent, dns_holder, docker_process, host_check, ingress_process, node_holder, relay_process, repository_process,
+    tunnel_process,
 };
 use orch_launch::Daemon;
 
@@ -22,6 +23,7 @@ fn main() -> ExitCode {
             relay_process::hold_ports(&arguments.collect::<Vec<_>>())
         }
         Some(first) if first == dns_holder::COMMAND => dns_holder::main(&arguments.collect::<Vec<_>>()),
+        Some(first) if first == node_holder::COMMAND => node_holder::main(&arguments.collect::<Vec<_>>()),
         Some(first) if first == repository_process::COMMAND => repository_process::main(),
         Some(first) if first == tunnel_process::COMMAND => tunnel_process::main(&arguments.collect::<Vec<_>>()),
         _ => orch_commands::main(Daemon {

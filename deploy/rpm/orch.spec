@@ -26,6 +26,8 @@ getent group orch >/dev/null || /usr/sbin/groupadd --system orch
 %post
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
+	# Keeps the node's replicas in place during the restart. An agent of 0.3.0 or earlier does not ask for that itself.
+	if [ "$1" != 1 ] && systemctl --quiet is-active orch.service; then orch hold-node /var/lib/orch /run/orch || true; fi
 	# Replaces a running agent; its containers keep running. A stopped agent is not started.
 	[ "$1" = 1 ] || systemctl try-restart orch.service || true
 fi

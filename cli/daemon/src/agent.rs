@@ -31,7 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-use crate::{rootless, unix_socket};
+use crate::{node_holder, rootless, unix_socket};
 use clients::Activity;
 use composition::Composition;
 use node_id::OtherNode;
@@ -62,6 +62,10 @@ pub fn run(args: &AgentOptions) -> Result<()> {
     admission::check_owner(&args.data_dir, is_rootless)?;
     admission::create_folders(&args, is_rootless)?;
     node_id::check_data_dir(&args.data_dir)?;
+    // Taking the lock replaces that agent, which may be too old to hold its node itself.
+    if data_lock::is_outdated(&args.data_dir) {
+        node_holder::start(&args.data_dir, &args.run_dir);
+    }
     let lock = data_lock::acquire(&args.data_dir, args.idle_exit == 0).inspect_err(|error| {
         if error.is::<data_lock::Held>() {
             tell_command(LOCKED_LINE);
@@ -164,6 +168,8 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     let _ = std::fs::remove_file(&socket);
     if entry::has_left(&args.data_dir) || restore::replaces_cluster(&args.data_dir) {
         composition.evict().await;
+    } else if composition.peers.membership().borrow().is_some() {
+        hold_node_if_planned(args, &end).await;
     }
     composition.agent.log_drivers().finish().await;
     let releasing = composition.agent.clone();
@@ -181,6 +187,23 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     }
     drop(lock);
     Ok(end)
+}
+
+/// Keeps the managers from moving this node's replicas if another agent is to follow. A signal does not say whether one does, so a
+/// replaced executable counts as the sign of an upgrade.
+async fn hold_node_if_planned(args: &AgentOptions, end: &End) {
+    let is_planned = match end {
+        End::Restart => true,
+        End::Exit => data_lock::runs_replaced_program("self"),
+    };
+    let data_dir = args.data_dir.clone();
+    let run_dir = args.run_dir.clone();
+    let hold = move || {
+        if is_planned && !supervisor::host_is_shutting_down() {
+            node_holder::start(&data_dir, &run_dir);
+        }
+    };
+    let _ = tokio::task::spawn_blocking(hold).await;
 }
 
 /// Starts all parts as the node that owns the data directory.

@@ -5,11 +5,13 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+mod certified_node;
 mod confine;
 pub mod dns_holder;
 pub mod docker_process;
 pub mod host_check;
 pub mod ingress_process;
+pub mod node_holder;
 pub mod relay_process;
 pub mod repository_process;
 mod rootless;

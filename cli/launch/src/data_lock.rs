@@ -91,7 +91,7 @@ pub fn is_outdated(data_dir: &Path) -> bool {
 }
 
 /// Whether the executable of a process was removed or replaced, as proc(5) shows it. Only root can see that.
-fn runs_replaced_program(pid: &str) -> bool {
+pub fn runs_replaced_program(pid: &str) -> bool {
     let program = std::fs::read_link(format!("/proc/{pid}/exe"));
     program.is_ok_and(|program| program.as_os_str().as_encoded_bytes().ends_with(b" (deleted)"))
 }

@@ -27,6 +27,7 @@ mod quorum;
 mod registry;
 mod remote;
 mod removal;
+mod restarts;
 mod rights;
 mod rolling;
 mod secrets;

@@ -5,13 +5,12 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use orch_identity::Identity;
-use orch_identity::certificate::Certificate;
 use orch_scheduler::Control;
 use orch_scheduler::peer::entry;
 use orch_spec::id::NodeId;
 
 use super::instance;
+use crate::certified_node;
 
 const NODE_ID_FILE: &str = "node-id";
 const NODE_ID_BYTES: usize = 10;
@@ -60,7 +59,7 @@ pub(super) fn find(data_dir: &Path) -> Result<NodeId> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => None,
         Err(e) => return Err(e).with_context(|| format!("read {}", path.display())),
     };
-    if let Some(id) = id_from_certificate(data_dir)? {
+    if let Some(id) = certified_node::read(data_dir)? {
         return Ok(id);
     }
     let is_id =
@@ -76,13 +75,6 @@ pub(super) fn find(data_dir: &Path) -> Result<NodeId> {
         write(data_dir, &id)?;
     }
     Ok(id)
-}
-
-fn id_from_certificate(data_dir: &Path) -> Result<Option<NodeId>> {
-    let credentials = Identity::at(data_dir.join("identity")).credentials().context("read this node's identity")?;
-    let Some(credentials) = credentials else { return Ok(None) };
-    let certificate = credentials.chain.first().map_or(&[][..], |first| first.as_ref());
-    Ok(Some(NodeId(Certificate::read(certificate).context("read this node's certificate")?.subject.name)))
 }
 
 /// Compares the ID with the control state of a single host.

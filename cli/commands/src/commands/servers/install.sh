@@ -93,7 +93,9 @@ start_plain() {
 }
 
 restart() {
-	# An older executable has no such command. The output ends when the sockets are held.
+	# An older executable lacks these commands. The first keeps the node's replicas in place, however slow the restart is.
+	[ -z "$1" ] || "$path" hold-node "$data_dir" "$run_dir" </dev/null >/dev/null 2>&1 || true
+	# The output ends when the sockets are held.
 	[ -z "$1" ] || ("$path" hold-dns "$1" "$run_dir" </dev/null 2>/dev/null &) | cat >/dev/null
 	if [ "$is_service" = no ]; then start_plain "$1"; return; fi
 	[ -z "$1" ] || [ "$(systemctl show --value -p MainPID orch)" = "$1" ] || stop_agent "$1"
