@@ -47,8 +47,8 @@ impl From<ErrorDetail> for Refused {
 
 impl From<Refusal> for Refused {
     fn from(refusal: Refusal) -> Self {
-        let reason = match refusal {
-            Refusal::Selection(_) => Some(Reason::InvalidFile),
+        let reason = match &refusal {
+            Refusal::Selection(fault) if fault.is_of_file() => Some(Reason::InvalidFile),
             Refusal::Alive { .. } | Refusal::MayRun { .. } => Some(Reason::NodeIsUp),
             Refusal::Unmet(Unmet::OtherStack(_)) => Some(Reason::OtherStack),
             Refusal::Unmet(Unmet::OtherVersion(_)) => Some(Reason::OtherVersion),

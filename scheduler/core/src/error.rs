@@ -544,6 +544,7 @@ pub enum Forbidden {
 impl Hint for Refusal {
     fn code(&self) -> &'static str {
         match self {
+            Self::Selection(fault) if !fault.is_of_file() => "conflict",
             Self::Spec(_) | Self::Selection(_) => "invalid",
             Self::Protection(fault) => fault.code(),
             Self::Missing(_) => "not_found",
@@ -567,7 +568,7 @@ impl Hint for Refusal {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Spec(fault) => fault.hint(),
-            Self::Selection(fault) => Some(fault.hint().to_owned()),
+            Self::Selection(fault) => Some(fault.hint()),
             Self::Unmet(unmet) => unmet.hint().map(str::to_owned),
             Self::Protection(fault) => fault.hint(),
             Self::Missing(missing) => missing.hint(),

@@ -173,6 +173,8 @@ pub(crate) const NODE_LIMIT: u32 = 27;
 
 /// A container that has a replicated volume by `volumes_from` gets a lease, and a failover waits for it.
 pub(crate) const INHERITED_VOLUMES: u32 = 28;
+/// A `down` that spares the stack of another project is refused.
+pub(crate) const REFUSED_DOWN: u32 = 28;
 /// A scheduled snapshot that ends after the `down` of its stack counts for the clock of the schedule.
 pub(crate) const LATE_RUNS: u32 = 28;
 

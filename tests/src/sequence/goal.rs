@@ -77,8 +77,6 @@ pub(super) fn check_end(outcome: &Outcome, before: &Observation, after: &Observa
         "rollback" if is_done => selected.all(|it| it.runs() || was_stopped_beside_database(it, stack, before)),
         "start" | "restart" if is_done => selected.all(has_started),
         "stop" | "kill" => selected.all(|it| !it.runs()),
-        // Two folders use the copy. With other services in their files, they could be two projects.
-        "down" if stack == "shop-fix" && outcome.warns_of("stays: it was applied from") => true,
         "down" => selected.all(|it| it.get("service") == "web" && is_kept),
         "rm" if intent.has("-s") => selected.next().is_none(),
         "container run" if intent.has("-d") => {

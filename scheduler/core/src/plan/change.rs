@@ -1,5 +1,7 @@
 //! A change as its user means it: resolves the selection, checks the precondition, and plans the rest as `down` or an action.
 
+mod former;
+
 use std::collections::BTreeSet;
 
 use orch_spec::id::TaskId;
@@ -25,7 +27,10 @@ pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) 
     if precondition.expiring_since.is_some_and(is_later) {
         return Err(Unmet::OtherStack(stack.to_owned()).into());
     }
-    let selected = selection.resolve(effect, &deployed(state, stack))?;
+    let selected = match selection.resolve(effect, &deployed(state, stack)) {
+        Ok(selected) => selected,
+        Err(fault) => former::warning_of_other_project(state, &fault).ok_or(fault)?,
+    };
     let mut planned = match effect {
         Effect::Down(_) if matches!(selection.services, Services::Tasks(_)) => {
             return Err(SpecFault::Options("`down` takes services, not tasks".to_owned()).into());

@@ -161,6 +161,16 @@ pub enum SelectionFault {
     /// An error in the file may hide which volumes are the stack's.
     #[error("cannot tell which volumes are meant: {0}")]
     Volumes(String),
+    /// The stack may be that of another project with the same name.
+    #[error("stack {stack} stays: it was applied from {applied_from}, and has other services than {file}")]
+    OtherProject {
+        /// The name that both have.
+        stack: String,
+        /// The files of the deployed stack.
+        applied_from: String,
+        /// The file of the command.
+        file: String,
+    },
 }
 
 impl SelectionFault {
@@ -168,10 +178,19 @@ impl SelectionFault {
     pub const WITHOUT_FILE: &str = "`orch -p NAME …` without --profile and -f acts on all services of a stack";
 
     /// What the user can do.
-    pub fn hint(&self) -> &'static str {
+    pub fn hint(&self) -> String {
         match self {
-            Self::Profiles(_) => Self::WITHOUT_FILE,
-            Self::Volumes(_) => "`orch config` shows the errors; `orch -p NAME …` needs no file",
+            Self::Profiles(_) => Self::WITHOUT_FILE.to_owned(),
+            Self::Volumes(_) => "`orch config` shows the errors; `orch -p NAME …` needs no file".to_owned(),
+            Self::OtherProject { stack, .. } => format!("`orch -p {stack} down` removes it"),
+        }
+    }
+
+    /// Whether an error in the stack file is the cause.
+    pub fn is_of_file(&self) -> bool {
+        match self {
+            Self::Profiles(_) | Self::Volumes(_) => true,
+            Self::OtherProject { .. } => false,
         }
     }
 }
@@ -203,7 +222,7 @@ impl Selection {
     /// Decides what an effect acts on. Names that nothing has stay in the result, for the planner to refuse.
     ///
     /// # Errors
-    /// When an error in the file leaves open what the user means.
+    /// When an error in the file, or a stack of another folder, leaves open what the user means.
     pub fn resolve(&self, effect: &Effect, stack: &Deployed<'_>) -> Result<Selected, SelectionFault> {
         self.check_file(effect, stack)?;
         let outline = self.outline();
@@ -224,12 +243,8 @@ impl Selection {
             // Two projects in folders of the same name, such as `docker`.
             let has_own = file.services.iter().any(|(name, it)| !it.is_inactive && !exists(name));
             if is_complete && has_own && stack.services.values().any(lacks) && self.orphans != Orphans::Remove {
-                let way = format!("`orch -p {name} down` removes it");
-                selected.warnings.push(format!(
-                    "stack {name} stays: it was applied from {files}, and has other services than {}; {way}",
-                    file.files[0]
-                ));
-                return Ok(selected);
+                let file = file.files[0].clone();
+                return Err(SelectionFault::OtherProject { stack: name.to_owned(), applied_from: files, file });
             }
             selected
                 .warnings

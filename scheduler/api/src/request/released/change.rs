@@ -37,7 +37,12 @@ pub(in crate::request) async fn change(
     let mut volumes = client.call(&routes::VOLUMES, [], &()).await?;
     volumes.retain(|volume| volume.stack == stack);
     let selected = change.selection.resolve(&change.effect, &deployed(stack, &view, &volumes)).map_err(|fault| {
-        ErrorDetail::new(ErrorCode::Invalid, fault.to_string()).with_hint(fault.hint()).with_reason(Reason::InvalidFile)
+        let detail = |code| ErrorDetail::new(code, fault.to_string()).with_hint(fault.hint());
+        if fault.is_of_file() {
+            detail(ErrorCode::Invalid).with_reason(Reason::InvalidFile)
+        } else {
+            detail(ErrorCode::Conflict)
+        }
     })?;
     let is_unknown = |name: &&String| {
         !view.services.iter().any(|it| it.name == **name) && !view.tasks.iter().any(|it| it.service == **name)

@@ -1,0 +1,14 @@
+//! How former rules resolved a selection.
+
+use orch_spec::request::{Selected, SelectionFault};
+
+use crate::rules;
+use crate::state::State;
+
+/// A `down` that spared the stack of another project selected nothing, and succeeded with a warning.
+pub(super) fn warning_of_other_project(state: &State, fault: &SelectionFault) -> Option<Selected> {
+    if state.follows(rules::REFUSED_DOWN) || !matches!(fault, SelectionFault::OtherProject { .. }) {
+        return None;
+    }
+    Some(Selected { warnings: vec![format!("{fault}; {}", fault.hint())], ..Selected::default() })
+}
