@@ -196,6 +196,9 @@ impl State {
             changes.objects = true;
             self.event(moment, "node", state.as_str(), &id.0, &name, "", &[]);
         }
+        if changed && state == NodeState::Ready {
+            self.await_returned_node();
+        }
         if changed && state == NodeState::Down {
             self.give_up_moves(moment, id, &name, changes);
         }

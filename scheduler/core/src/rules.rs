@@ -175,6 +175,8 @@ pub(crate) const NODE_LIMIT: u32 = 27;
 pub(crate) const INHERITED_VOLUMES: u32 = 28;
 /// A `down` that spares the stack of another project is refused.
 pub(crate) const REFUSED_DOWN: u32 = 28;
+/// A drain also waits for a node that becomes ready after the others have confirmed.
+pub(crate) const RETURNED_NODES: u32 = 28;
 /// A scheduled snapshot that ends after the `down` of its stack counts for the clock of the schedule.
 pub(crate) const LATE_RUNS: u32 = 28;
 

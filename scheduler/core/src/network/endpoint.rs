@@ -3,6 +3,8 @@
 //! Everything is derived from tasks and nodes. The state stores only the result per task, so that the index of its last change is known: a
 //! node that has applied this index sends no new connections to a drained task.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -16,7 +18,7 @@ use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use crate::network::tables::Rows;
 use crate::state::identity;
-use crate::state::{MeshPort, Network, Node, NodeState, Reservation, Serving, State, Task};
+use crate::state::{MeshPort, Network, Node, NodeState, Reservation, Serving, State, Task, Timer};
 
 /// How long a task waits at most for nodes to drain it, milliseconds: 1.5 times the time until an unreachable node becomes suspect, after
 /// which it no longer counts.
@@ -170,6 +172,30 @@ impl State {
             task.changed = index;
         }
         true
+    }
+
+    /// A node is ready again, and still has the backends from before its silence. Drains that went on without it wait for it too.
+    pub(crate) fn await_returned_node(&mut self) {
+        if former::drains_ignore_returned_nodes(self) {
+            return;
+        }
+        let deadline = self.time.saturating_add(DRAIN_CONFIRMATION_LIMIT_MS);
+        let mut confirmations = Confirmations::default();
+        let mut unconfirmed = Vec::new();
+        for task in self.tasks.values() {
+            let ends_sooner = task.draining.is_some_and(|draining| draining.deadline < deadline);
+            let is_told_to_run = matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
+                && task.assigned_generation <= task.status.restart_generation;
+            if ends_sooner && is_told_to_run && !confirmations.has_drained(self, task) {
+                unconfirmed.push(task.id.clone());
+            }
+        }
+        for id in unconfirmed {
+            if let Some(draining) = self.tasks.get_mut(&id).and_then(|task| task.draining.as_mut()) {
+                draining.deadline = deadline;
+            }
+            self.set_timer(deadline, Timer::Task(id));
+        }
     }
 
     /// Before a network is removed: see [`Node::stale_subnets`].

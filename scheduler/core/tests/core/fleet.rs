@@ -433,10 +433,7 @@ fn drained_tasks_receive_no_connections(before: &State, fleet: &Fleet) {
         let addresses: Vec<IpAddr> =
             task.endpoints().iter().filter_map(|endpoint| endpoint.ipv4.map(IpAddr::V4)).collect();
         for (id, host) in &fleet.hosts {
-            // A node that returns in the grace period after the others have confirmed was not asked.
-            if state.nodes.get(id).is_none_or(|it| {
-                it.state != NodeState::Ready || it.since + orch_core::DRAIN_GRACE_MS > withdrawal.deadline
-            }) {
+            if state.nodes.get(id).is_none_or(|node| node.state != NodeState::Ready) {
                 continue;
             }
             let services = host.assigned.services.iter().flat_map(|service| &service.backends);
