@@ -94,7 +94,7 @@ pub struct TaskMoveView {
     pub container_name: String,
     /// Host name of its node.
     pub from: String,
-    /// Host name of the node that it moves to.
+    /// Host name of the node that it moves to; empty if a change of a node makes it wait for one.
     pub to: String,
     /// Id of that node.
     pub to_node: String,

@@ -20,6 +20,8 @@ pub(super) struct Model {
     written: usize,
     /// The markers that each store must have.
     stores: BTreeMap<Store, Markers>,
+    /// The stores that a command was allowed to give up, while the container with this ID keeps them until its replacement is ready.
+    given_up: BTreeSet<(Store, String)>,
     /// By volume or folder, the first stack that could write to it.
     writers: BTreeMap<String, String>,
     snapshots: BTreeMap<String, Taken>,
@@ -267,12 +269,13 @@ impl Model {
             });
             // An update that is still in progress replaces containers by itself. The command that began it has warned of `start-first`.
             let is_replaced = (store.kind == Kind::Layer || store.service == "web") && before.is_updating();
-            // So does a drain, whose command has warned of anonymous volumes.
-            let is_replaced = is_replaced
-                || matches!(store.kind, Kind::Layer | Kind::Anonymous)
-                    && before.has_waiting_replacement(&store.stack, &store.service);
             let is_lost = done.has_lost_host && !store.stack.is_empty();
-            let fate = if is_replaced || is_lost { Fate::Abandoned } else { fates.max().unwrap_or(Fate::Stays) };
+            let of_earlier_steps = match store.kind {
+                _ if self.given_up.iter().all(|(it, _)| it != store) => Fate::Stays,
+                Kind::Layer => Fate::Deleted,
+                Kind::Anonymous | Kind::Named | Kind::Bind => Fate::LeftBehind,
+            };
+            let fate = if is_replaced || is_lost { Fate::Abandoned } else { fates.fold(of_earlier_steps, Fate::max) };
             let seen = views.iter().filter(|view| view.store == *store);
             let seen: Vec<(&str, Markers)> =
                 seen.filter_map(|view| Some((view.container.get("name"), markers_in(&view.folder)?))).collect();
@@ -293,15 +296,17 @@ impl Model {
                     (Fate::Deleted, _) => {}
                     (Fate::Replaced, _) if exists || after.in_snapshots.contains(&marker) => {}
                     (Fate::Replaced, _) => return Err(format!("{what} is replaced, and no snapshot has its data")),
+                    (Fate::LeftBehind, _) if exists => {}
                     (Fate::Stays, Some(name)) if exists => {
                         return Err(format!("{name} runs without the data of {what}"));
                     }
-                    (Fate::Stays, _) => return Err(format!("{what} has lost its data")),
+                    (Fate::Stays | Fate::LeftBehind, _) => return Err(format!("{what} has lost its data")),
                 }
                 markers.remove(&marker);
             }
         }
         self.stores.retain(|_, markers| !markers.is_empty());
+        self.note_given_up(done, before, after);
         let is_given_up = |name: &str| {
             let commands = done.outcomes.iter().map(|it| &it.intent).filter(|it| it.names(name));
             commands.into_iter().any(|it| it.command == "snapshot rm" || it.has("--force"))
@@ -317,6 +322,27 @@ impl Model {
             .filter(|it| !(has_left && it["volumes"].as_array().is_some_and(Vec::is_empty)))
             .find(|it| !stays.contains(&snapshot_key(it)))
             .map_or(Ok(()), |it| Err(format!("snapshot {} is gone", it["name"])))
+    }
+
+    /// A drain warns of an anonymous volume once, and the replacement may wait for several steps. The permission of a command lasts as
+    /// long as the container that it has told to go.
+    fn note_given_up(&mut self, done: &Done, before: &Observation, after: &Observation) {
+        let earlier = std::mem::take(&mut self.given_up);
+        for View { store, container, .. } in views(after) {
+            if !matches!(store.kind, Kind::Layer | Kind::Anonymous) || !after.is_leaving(container) {
+                continue;
+            }
+            let mount = container.mounts.iter().find(|it| it.folder == "anonymous" && store.kind == Kind::Anonymous);
+            let volume = mount.map_or("", |it| &it.volume);
+            let is_allowed = done.with_others().any(|(outcome, other)| {
+                let case = Case { store: &store, volume, before, after, other: other.map(|it| &it.intent) };
+                case.fate(outcome) >= Fate::Deleted
+            });
+            let entry = (store, container.get("id").to_owned());
+            if is_allowed || earlier.contains(&entry) {
+                self.given_up.insert(entry);
+            }
+        }
     }
 
     /// After `down -v`, no later container of the database can find old data in an anonymous volume.
@@ -388,11 +414,14 @@ impl Model {
         let known = std::mem::replace(&mut self.protections, after.protections.clone());
         self.protections.extend(known.clone().into_iter().filter(|(service, _)| !forgets && is_down(service)));
         for (service, had) in &known {
-            // After one that removes the service, another command at the same time has nothing to keep.
-            let removes =
-                |it: &Outcome| matches!(it.intent.command.as_str(), "down" | "service rm") && done.outcomes.len() > 1;
+            // As in two steps: after `down -v` of this stack, the other command of the step has nothing to keep.
+            let resets = |it: &Outcome| {
+                let is_own = *service == format!("{}_web", it.intent.stack);
+                let is_reset = it.intent.command == "down" && it.intent.has("-v") && it.end != End::Refused;
+                is_own && is_reset && done.outcomes.len() > 1
+            };
             let may_lift = |it: &Outcome, key| {
-                it.intent.applies_file() && it.intent.command != "run" || it.warns_of(key) || removes(it)
+                it.intent.applies_file() && it.intent.command != "run" || it.warns_of(key) || resets(it)
             };
             let mut lost = after.protections.get(service).into_iter().flat_map(|has| had.difference(has));
             if let Some(key) =

@@ -218,8 +218,8 @@ impl Observation {
             waits.iter().any(|wait| wait["kind"] == "restore")
                 || match (text(task, "desired"), text(status, "state")) {
                     ("removed", _) if waits.iter().any(|wait| wait["kind"] == "successor") => false,
-                    // It was stopped before its node created it.
-                    ("stopped", "assigned") => false,
+                    // A stop creates no container. But a node that has created one must report it.
+                    ("stopped", "assigned") => self.containers.iter().any(|it| it.view["task"] == task["id"]),
                     ("removed", _) | (_, "assigned" | "starting" | "stopping") => true,
                     ("running", "running") => task["again"] == true && is_free || status["health"] == "starting",
                     // Its volume waits for a person.
@@ -247,6 +247,11 @@ impl Observation {
     pub(super) fn has_waiting_replacement(&self, stack: &str, service: &str) -> bool {
         let mut tasks = self.tasks.iter().filter(|it| it["stack"] == stack && it["service"] == service);
         tasks.any(|it| it["desired"] == "removed" && it["status"]["state"] == "running")
+    }
+
+    /// Whether a container is to be removed, and runs only until its replacement is ready.
+    pub(super) fn is_leaving(&self, container: &Container) -> bool {
+        self.tasks.iter().any(|it| it["id"] == container.view["task"] && it["desired"] == "removed")
     }
 
     /// Whether a stack has a time to live, and so may go at any moment.

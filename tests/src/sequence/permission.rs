@@ -31,6 +31,8 @@ pub(super) struct Store {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fate {
     Stays,
+    /// The next container gets another one, and the data stays on the disk.
+    LeftBehind,
     /// It gets other data, and its present data becomes a snapshot.
     Replaced,
     Deleted,

@@ -54,12 +54,13 @@ fn after(state: &State, commands: Vec<Command>) -> State {
     changed
 }
 
-/// The tasks that these commands would replace on other nodes.
+/// The tasks that these commands would replace on other nodes. `to` is empty if the replacement has to wait for a node.
 pub fn moves(state: &State, commands: Vec<Command>) -> Vec<TaskMove> {
     let changed = after(state, commands);
     let moved = |task: &Task| {
         let next = changed.slot_replica(task)?;
-        let (from, to) = (task.node.clone()?, next.node.clone()?);
+        let from = task.node.clone()?;
+        let to = next.node.clone().unwrap_or_default();
         (from != to).then(|| TaskMove { task: task.id.clone(), container: task.container_name.clone(), from, to })
     };
     state.tasks.values().filter(|task| task.is_replica()).filter_map(moved).collect()
