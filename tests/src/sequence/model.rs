@@ -307,21 +307,7 @@ impl Model {
         }
         self.stores.retain(|_, markers| !markers.is_empty());
         self.note_given_up(done, before, after);
-        let is_given_up = |name: &str| {
-            let commands = done.outcomes.iter().map(|it| &it.intent).filter(|it| it.names(name));
-            commands.into_iter().any(|it| it.command == "snapshot rm" || it.has("--force"))
-        };
-        let stays: BTreeSet<String> = after.snapshots.iter().map(snapshot_key).collect();
-        let manual = before.snapshots.iter().filter(|it| it["cause"] == "manual" && !is_given_up(text(it, "name")));
-        // The settings of stacks go with the state of the cluster. A snapshot without volumes has nothing else.
-        let has_left = done
-            .outcomes
-            .iter()
-            .any(|it| it.intent.command == "cluster leave" && !matches!(it.end, End::Refused | End::Failed));
-        manual
-            .filter(|it| !(has_left && it["volumes"].as_array().is_some_and(Vec::is_empty)))
-            .find(|it| !stays.contains(&snapshot_key(it)))
-            .map_or(Ok(()), |it| Err(format!("snapshot {} is gone", it["name"])))
+        check_snapshots_stay(done, before, after)
     }
 
     /// A drain warns of an anonymous volume once, and the replacement may wait for several steps. The permission of a command lasts as
@@ -454,6 +440,24 @@ impl Model {
             .for_each(|it| _ = self.ended.remove(&key(it)));
         Ok(())
     }
+}
+
+/// A manual snapshot goes only by a command that names it. One without volumes has only settings, which go with the state of the
+/// cluster: `cluster leave` must then name it.
+fn check_snapshots_stay(done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
+    let stays: BTreeSet<String> = after.snapshots.iter().map(snapshot_key).collect();
+    for snapshot in before.snapshots.iter().filter(|it| it["cause"] == "manual" && !stays.contains(&snapshot_key(it))) {
+        let name = text(snapshot, "name");
+        let has_only_settings = snapshot["volumes"].as_array().is_some_and(Vec::is_empty);
+        let gives_it_up = |it: &Outcome| match it.intent.command.as_str() {
+            "cluster leave" => has_only_settings && it.warns_of(&format!("{}/{name} is gone", text(snapshot, "stack"))),
+            command => it.intent.names(name) && (command == "snapshot rm" || it.intent.has("--force")),
+        };
+        if !done.outcomes.iter().any(gives_it_up) {
+            return Err(format!("snapshot {name} is gone"));
+        }
+    }
+    Ok(())
 }
 
 /// `undo` returns to the moment at which the last ready release was left, or takes back a later step. `releases`: the present one first.

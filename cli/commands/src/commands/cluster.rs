@@ -20,6 +20,7 @@ use orch_api::cluster::{
 };
 use orch_api::query::RoleQuery;
 use orch_api::routes;
+use orch_api::snapshot::{SnapshotQuery, SnapshotView};
 use orch_console::args::{ClientCommand, ClusterCommand, ClusterInit, ClusterJoin, ClusterToken};
 use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
@@ -166,13 +167,31 @@ pub(super) async fn wait_for_membership(client: &Client, expected: impl Fn(&Clus
 async fn leave(settings: &Settings, force: bool) -> Result<()> {
     let client = connect(settings)?;
     let before = client.call(&routes::CLUSTER, [], &()).await?;
+    let is_last = before.members.len() == 1;
+    // The first release has no snapshots, and the request to leave reports all other errors.
+    let snapshots = if force && is_last {
+        client.call(&routes::SNAPSHOTS, [], &SnapshotQuery::default()).await.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     client.call(&routes::LEAVE_CLUSTER, [], &LeaveRequest { force }).await?;
+    warn_of_lost_settings(&snapshots);
     if !wait_for_membership(&client, |view| view.id != before.id && !view.open).await {
         let message = format!("this host left cluster {}, but its agent has not restarted yet", before.id);
         return Err(Failure::new(Exit::Failed, message).hint("check the agent's log").into());
     }
     printer::message(&format!("this host left cluster {}", before.id));
     Ok(())
+}
+
+/// The settings in snapshots go with the state of the cluster. The host keeps only the files of their volumes.
+fn warn_of_lost_settings(snapshots: &[SnapshotView]) {
+    for SnapshotView { stack, name, .. } in snapshots.iter().filter(|it| it.volumes.is_empty()) {
+        printer::message(&format!("warning: snapshot {stack}/{name} is gone with the cluster: it had only settings"));
+    }
+    if snapshots.iter().any(|it| !it.volumes.is_empty()) {
+        printer::message("warning: snapshots keep the data of their volumes, but lose the settings of their stacks");
+    }
 }
 
 async fn token(settings: &Settings, args: ClusterToken) -> Result<()> {
