@@ -95,6 +95,18 @@ fn container_that_cannot_start_again_fails_up_with_its_own_reason() {
 }
 
 #[test]
+fn down_of_a_service_takes_no_tool_of_a_profile_for_the_sign_of_another_project() {
+    let host = Host::with_busybox();
+    let common = format!("name: shop\nservices:\n  db: {{{SLEEPER}}}\n  tool: {{{SLEEPER}, profiles: [tools]}}\n");
+    host.write("main/compose.yaml", &format!("{common}  web: {{{SLEEPER}}}\n"));
+    host.write("branch/compose.yaml", &common);
+    let in_checkout = |name: &str, arguments: &[&str]| host.invoke(arguments).folder(&host.folder().join(name)).run();
+    in_checkout("main", &["up", "-d"]).ok();
+    in_checkout("branch", &["down", "db"]).ok().says(&["was last applied from"]);
+    assert_eq!(in_checkout("main", &["ps", "--format", "{{.Service}}"]).ok().lines(), ["web"]);
+}
+
+#[test]
 fn down_spares_the_stack_of_another_project_with_the_same_name() {
     let host = Host::with_busybox();
     for (project, service) in [("shop", "db"), ("blog", "web"), ("moved", "db")] {

@@ -37,7 +37,8 @@ pub fn select(settings: &Settings, services: Services, removes_volumes: bool) ->
         Some(stack) => stack,
         None => name_to_change(settings)?,
     };
-    let needs_profiles = services == Services::All && !read.as_ref().is_some_and(|read| read.is_without_profiles);
+    let may_have_profiles = !read.as_ref().is_some_and(|read| read.is_without_profiles);
+    let needs_profiles = services == Services::All && may_have_profiles;
     let mut file = match read {
         None => FileView::None,
         Some(Read { malformed: Some(error), .. }) => FileView::Invalid(error),
@@ -59,7 +60,23 @@ pub fn select(settings: &Settings, services: Services, removes_volumes: bool) ->
             outline.error = None;
         }
     }
+    if may_have_profiles
+        && !needs_profiles
+        && let FileView::Valid(outline) = &mut file
+    {
+        mark_inactive(outline, settings);
+    }
     Ok((stack, Selection { file, ..services.into() }))
+}
+
+/// Marks the services whose profiles are off, if the file tells. Named services need no profiles, so an error is none here. But without
+/// the marks, a tool that has never run would make the file look like that of another project.
+fn mark_inactive(outline: &mut Outline, settings: &Settings) {
+    let Some(request) = lenient(settings) else { return };
+    let Some(active) = load_spec(&request, &Disk).spec else { return };
+    for (name, service) in &mut outline.services {
+        service.is_inactive = active.inactive_services.contains(name);
+    }
 }
 
 /// What the stack file names, as far as it can be read; `None` = the stack is given by its name alone.
