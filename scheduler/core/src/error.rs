@@ -716,7 +716,10 @@ impl Missing {
             Self::Namespace { with, .. } => format!("start {with} first"),
             Self::Task(_) => "`orch ps -a` lists the containers that exist".to_owned(),
             Self::Node(_) => "`orch node ls` lists the nodes".to_owned(),
-            Self::Service { .. } | Self::Version { .. } => return None,
+            Self::Version { .. } => {
+                "`orch release ls` lists the releases of its stack; `orch rollback N` returns to any".to_owned()
+            }
+            Self::Service { .. } => return None,
         })
     }
 }

@@ -16,9 +16,11 @@ mod desired;
 mod diff;
 mod down;
 mod draft;
+mod effect;
 mod global;
 mod job_run;
 mod kept_image;
+mod kept_version;
 mod left_behind;
 mod misplaced;
 mod objects;
@@ -45,14 +47,15 @@ pub(crate) use blocked_update::{plan_after_pause, plan_before_relocation};
 pub(crate) use diff::changed_keys;
 pub use diff::explain_changes;
 pub(crate) use draft::Records;
+pub(crate) use effect::{Difference, are_other_images, difference};
 pub(crate) use left_behind::has_anonymous_volumes;
 pub(crate) use publish::service_keys;
 pub(crate) use replacement::{Relocation, can_overlap, plan_relocations, plan_slots, replaces_beside};
 pub(crate) use replicas::completes;
-pub(crate) use rollback::plan_rollback;
+pub(crate) use rollback::{WayBack, adapt_to_present, plan as plan_way_back, plan_rollback, rollback_rules, up_of};
 
 use crate::error::Refusal;
-use crate::log::command::ApplyStack;
+use crate::log::command::{ApplyStack, PutService};
 use crate::operation::Answer;
 pub use crate::operation::{Moment, Operation, OperationId, Plan, ResourceKind, Verb};
 use crate::state::State;
@@ -85,6 +88,16 @@ pub fn up(state: &State, request: &ApplyStack, moment: Moment) -> Result<Answer,
     up::plan(state, request, moment).map(|planned| planned.answer)
 }
 
+/// The plan of a write by a client of Swarm.
+pub(crate) fn plan_put(state: &State, request: &PutService, moment: Moment) -> Result<Planned, Refusal> {
+    put::check(state, request)?;
+    if request.is_rollback && request.version.is_some() {
+        plan_way_back(state, WayBack::Settings(request), moment)
+    } else {
+        put::plan(state, request, moment)
+    }
+}
+
 pub(crate) use act::plan as plan_act;
 pub(crate) use act::plan_desired;
 pub(crate) use attach::{plan_attach, plan_detach};
@@ -92,7 +105,6 @@ pub(crate) use change::plan as plan_change;
 pub(crate) use down::plan as plan_down;
 pub(crate) use job_run::{next_run, plan as plan_run_of_job, plan_step};
 pub(crate) use objects::{is_name, plan_network, plan_reservation, plan_volume};
-pub(crate) use put::plan as plan_put;
 pub(crate) use revision::drop_labels_from_digests;
 pub(crate) use run::plan as plan_run;
 pub(crate) use scale::plan as plan_scale;

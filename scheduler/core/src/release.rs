@@ -2,24 +2,32 @@
 //!
 //! No command records a release. After each entry, the stacks that it has changed are compared with their present releases, so a new command
 //! or origin cannot be without one. A release is judged as a request that waits until its services are ready.
+//!
+//! `target` says where each way back goes, and `plan::rollback` plans them all.
 
 mod changes;
+mod former;
+mod occasion;
 mod series;
 mod snapshots;
+mod target;
 pub(crate) mod version;
 mod way_back;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::request::{Action, Effect, Goal, RequestResult};
+use orch_spec::model::NetworkSpec;
+use orch_spec::request::{Goal, RequestResult};
 
-pub use self::way_back::Undo;
-use crate::log::command::{
-    ApplyStack, Command, DataCommand, Entry, PutService, RestoreStack, RestoreTarget, UpOptions,
-};
+use self::changes::Differences;
+use self::occasion::Occasion;
+pub use self::target::Undo;
+use crate::log::command::{Command, Entry};
 use crate::operation::{Answer, Changes, Moment, Targets};
+use crate::plan::Difference;
+use crate::request::initiator::requester;
 use crate::rules;
-use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Service, Stack, State, Task, Timer};
+use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Service, State, Task, Timer};
 
 /// Releases that a stack keeps, beside those that `rollback` and `undo` need.
 const KEPT_RELEASES: usize = 20;
@@ -30,70 +38,22 @@ const AUTO_UPDATE_SPAN_MS: u64 = 300_000;
 /// A commit has at most 64 digits, and a mark for changes.
 const MAX_SOURCE_CHARACTERS: usize = 65;
 
-/// What an entry says about the release that it may make.
-#[derive(Default)]
-struct Occasion<'e> {
-    origin: ReleaseOrigin,
-    /// A user starts the stack again, which gives a failed release another try.
-    is_attempt: bool,
-    options: Option<&'e UpOptions>,
-    restore: Option<&'e RestoreStack>,
-    write: Option<&'e PutService>,
-    /// The services that it names.
-    requested: BTreeSet<String>,
-    /// The services that the stack is to have beside those that are deployed, if it states them all.
-    file: Option<BTreeSet<&'e String>>,
-    /// It gives the whole stack a former version.
-    is_whole: bool,
-    /// The release that a rollback names.
-    target: Option<u64>,
+/// A stack after an entry, as a release records it.
+struct Deployed {
+    services: BTreeMap<String, Former>,
+    networks: BTreeMap<String, NetworkSpec>,
+    folders: BTreeMap<String, String>,
+    /// What differs from the present release.
+    differences: Differences,
+    /// The present release has services.
+    has_predecessor: bool,
 }
 
-impl<'e> Occasion<'e> {
-    fn new(command: &'e Command, answer: &Answer) -> Self {
-        let by = |origin| Self { origin, is_attempt: true, ..Self::default() };
-        let up = |request: &'e ApplyStack| {
-            let file = request.spec.services.keys().chain(&request.spec.inactive_services).collect();
-            Self { options: Some(&request.options), file: Some(file), ..by(ReleaseOrigin::Up) }
-        };
-        let starts = |action: &Action| matches!(action, Action::Start | Action::Restart);
-        let mut occasion = match command {
-            Command::ApplyStack(request) => up(request),
-            Command::Data(DataCommand::Restore(restore)) => match &restore.target {
-                RestoreTarget::Up(request) => up(request),
-                RestoreTarget::Stack { .. } => {
-                    Self { restore: Some(restore), is_whole: true, ..by(ReleaseOrigin::Restore) }
-                }
-            },
-            Command::PutService(write) => {
-                let origin = if write.is_rollback { ReleaseOrigin::Rollback } else { ReleaseOrigin::ServiceUpdate };
-                // Its client removes services one by one, and may never apply a file that drops them.
-                Self { write: Some(write), file: Some(BTreeSet::new()), ..by(origin) }
-            }
-            Command::UpdateService(_) => by(ReleaseOrigin::ServiceUpdate),
-            Command::RollbackService { .. } => by(ReleaseOrigin::Rollback),
-            Command::RollbackStack { release, .. } => {
-                Self { is_whole: true, target: *release, ..by(ReleaseOrigin::Rollback) }
-            }
-            Command::Act(act) if starts(&act.action) => return by(ReleaseOrigin::Up),
-            Command::Change { change, .. } if matches!(&change.effect, Effect::Act(it, _) if starts(it)) => {
-                return by(ReleaseOrigin::Up);
-            }
-            Command::ChangeObject(_) => return Self { is_attempt: false, ..by(ReleaseOrigin::SecretUpdate) },
-            Command::AutoUpdate(_) => return Self { is_attempt: false, ..by(ReleaseOrigin::AutoUpdate) },
-            Command::RunOneOff(_) | Command::Scale(_) => return Self::default(),
-            _ => return Self { is_attempt: false, ..by(ReleaseOrigin::FailureAction) },
-        };
-        occasion.requested.extend(answer.targets.iter().flat_map(|targets| targets.services.clone()));
-        occasion
-    }
-
-    /// The versions of the stack's services after it. Those that a `down` has removed stay until a file or a way back drops them.
-    fn versions(&self, stack: &Stack, former: &BTreeMap<String, Former>) -> BTreeMap<String, Former> {
-        let stays = |name: &&String| !self.is_whole && self.file.as_ref().is_none_or(|file| file.contains(name));
-        let down = former.iter().filter(|(name, _)| stays(name)).map(|(name, it)| (name.clone(), it.clone()));
-        let deployed = stack.services.iter().filter(|(name, _)| stack.is_of_file(name));
-        down.chain(deployed.map(|(name, service)| (name.clone(), service.version()))).collect()
+impl Deployed {
+    fn store_in(self, release: &mut Release) {
+        release.services = self.services;
+        release.networks = self.networks;
+        release.folders = self.folders;
     }
 }
 
@@ -105,15 +65,17 @@ impl Releases {
                 former.result = ReleaseResult::Superseded;
             }
         }
-        (self.count, self.later_snapshot, self.is_reset) = (self.count + 1, None, false);
+        self.count += 1;
+        self.later_snapshot = None;
+        self.is_reset = false;
+        self.removed.clear();
         self.kept.push(Release { number: self.count, ..release });
-        self.make_room();
     }
 
-    /// Drops the oldest ones, but none that a way back needs, now or after the next release.
-    fn make_room(&mut self) {
+    /// Drops the oldest releases, but none that a way back needs, now or after the next release. `needed`: the numbers of further ones.
+    fn make_room(&mut self, mut needed: Vec<u64>) {
         let steps = self.last_ready().into_iter().chain(self.first_attempt());
-        let needed = Vec::from_iter(steps.flat_map(|(ready, next)| [ready.number, next.number]));
+        needed.extend(steps.flat_map(|(ready, next)| [ready.number, next.number]));
         let first = self.kept.iter().rev().nth(KEPT_RELEASES - 1).map_or(0, |release| release.number);
         self.kept.retain(|release| release.number >= first || needed.contains(&release.number));
     }
@@ -155,36 +117,53 @@ impl State {
             let Some(releases) = self.releases.get_mut(&name) else { continue };
             releases.later_snapshot = newest;
             for first in &mut releases.kept {
-                (first.changes, first.unproved) = Default::default();
+                first.changes.clear();
+                first.unproved.clear();
             }
         }
     }
 
     /// Records the releases that an entry has made.
     pub(crate) fn record_releases(&mut self, entry: &Entry, answer: &mut Answer, changes: &Changes) {
-        let (occasion, moment) = (Occasion::new(&entry.command, answer), entry.moment());
+        if former::has_no_releases(self) {
+            return;
+        }
+        let occasion = Occasion::new(&entry.command, answer);
         for name in &changes.stacks {
             let is_named = occasion.is_attempt && answer.targets.as_ref().is_some_and(|it| it.stack == *name);
-            if self.has_releases() && (is_named || self.stacks.get(name).is_some_and(|it| it.changed == self.index)) {
-                self.record_release(
-                    moment,
-                    name,
-                    &occasion,
-                    &crate::request::initiator::requester(entry).unwrap_or_default(),
-                );
+            if is_named || self.stacks.get(name).is_some_and(|it| it.changed == self.index) {
+                self.record_release(entry.moment(), name, &occasion, &requester(entry).unwrap_or_default());
             }
         }
         if let Some(write) = occasion.write
             && let Some(releases) = self.releases.get_mut(&write.stack)
         {
-            releases.note_write(write, moment.now_ms, self.index);
+            releases.note_write(write, entry.now_ms, self.index);
+        }
+        let Some(targets) = &mut answer.targets else { return };
+        if occasion.is_removal {
+            self.note_removal(targets);
         }
         // A command must not succeed, and its release be rolled back later.
-        if let Some(targets) = answer.targets.as_mut().filter(|_| occasion.options.is_some_and(|it| it.rollback))
-            && let Some(ReleaseResult::Deploying(open)) =
-                self.releases.get(&targets.stack).and_then(|it| Some(&it.present()?.result))
+        if occasion.options.is_some_and(|it| it.rollback)
+            && let Some(present) = self.releases.get(&targets.stack).and_then(Releases::present)
+            && let ReleaseResult::Deploying(open) = &present.result
         {
             targets.services.extend(open.targets.services.iter().cloned());
+        }
+    }
+
+    /// Notes the services of the present release that a user has removed. Those with a profile are no part of every `up`.
+    fn note_removal(&mut self, targets: &Targets) {
+        if former::undo_ignores_removals(self) {
+            return;
+        }
+        let Some(present) = self.releases.get(&targets.stack).and_then(Releases::present) else { return };
+        let is_essential =
+            |name: &&String| present.services.get(*name).is_some_and(|it| !self.revision(it.revision).has_profile());
+        let removed = Vec::from_iter(targets.services.iter().filter(is_essential).cloned());
+        if let Some(releases) = self.releases.get_mut(&targets.stack) {
+            releases.removed.extend(removed);
         }
     }
 
@@ -192,73 +171,120 @@ impl State {
         if occasion.write.is_some() {
             self.add_pruned_services(name);
         }
-        let Some(stack) = self.stacks.get(name).filter(|stack| stack.removing.is_none()) else { return };
-        let present = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);
-        let (former, mut networks) = present.map(|it| (it.services.clone(), it.networks.clone())).unwrap_or_default();
-        let services = occasion.versions(stack, &former);
-        if present.is_none() && (services.is_empty() || occasion.origin == ReleaseOrigin::FailureAction) {
-            return;
-        }
-        networks.extend(self.networks_of(stack));
-        networks.retain(|key, _| services.values().any(|it| self.revision(it.revision).networks.contains_key(key)));
-        let folders = self.included(stack);
-        let undo = occasion.restore.filter(|it| self.undo(name).is_ok_and(|undo| undo.snapshot.id == it.source));
+        let Some(deployed) = self.compare_with_release(name, occasion) else { return };
         let mut releases = self.releases.remove(name).unwrap_or_default();
-        releases.last_undo = undo.map(|restore| restore.id.clone()).or(releases.last_undo);
-        let differences = self.differences(&former, &services);
-        let changed: BTreeSet<String> = differences.keys().cloned().collect();
+        if let Some(restore) = occasion.restore
+            && self.last_step(name, Some(&releases)).is_ok_and(|undo| undo.snapshot.id == restore.source)
+        {
+            releases.last_undo = Some(restore.id.clone());
+        }
+        releases.removed.retain(|service| !self.stacks[name].services.contains_key(service));
+        let changed: BTreeSet<String> = deployed.differences.keys().cloned().collect();
         let is_release = !changed.is_empty() && !self.fail_by_action(&mut releases, name, occasion);
-        let takes_snapshot = is_release || occasion.options.is_some() || occasion.origin == ReleaseOrigin::Restore;
-        let fresh = releases.fresh_snapshot.take_if(|_| takes_snapshot).filter(|(_, at)| self.is_fresh(*at));
-        let snapshot = occasion.restore.map(|restore| restore.id.clone()).or(fresh.map(|(id, _)| id));
-        if is_release && !releases.continues(occasion, &changed, moment.now_ms) {
-            let source = occasion.options.and_then(|options| options.source.as_ref());
-            let release = Release {
-                index: self.index,
-                created_at: moment.now_ms,
-                initiator: initiator.to_owned(),
-                origin: occasion.origin,
-                source: source.map(|source| source.chars().take(MAX_SOURCE_CHARACTERS).collect()),
-                snapshot,
-                ..Release::default()
-            };
-            releases.push(release);
-        } else if snapshot.is_some() && !is_release && (occasion.restore.is_some() || !releases.has_open_way_back()) {
-            releases.later_snapshot = snapshot;
-        }
-        let returns_to = is_release.then(|| self.note_return(&mut releases, &services, occasion.target)).flatten();
-        // A later write of a series may bring back a service that the first one has found removed.
-        let is_series = is_release && occasion.write.is_some() && !former.is_empty();
-        let before = releases.kept.iter().rev().nth(1).filter(|_| is_series);
-        let of_series = before.map(|it| self.differences(&it.services, &services));
-        if let Some(present) = releases.kept.last_mut().filter(|_| is_release || changed.is_empty()) {
-            (present.services, present.networks, present.folders) = (services, networks, folders);
-            present.returns_to = returns_to.or(present.returns_to);
-            match of_series {
-                Some(all) => present.changes = changes::describe(&all),
-                None => present.changes.extend(changes::describe(&differences)),
+        let snapshot = self.claim_snapshot(&mut releases, occasion, is_release);
+        if is_release {
+            if !releases.continues(occasion, &changed, moment.now_ms) {
+                let release = Release { snapshot, ..self.new_release(moment, occasion, initiator) };
+                self.add_release(&mut releases, release);
             }
-            present.unproved.extend(changed);
-            if is_release && occasion.origin == ReleaseOrigin::FailureAction && returns_to.is_none() {
-                // No user has chosen this mixture of versions, so no way back leads to it.
-                present.result = ReleaseResult::Failed("only some services were rolled back".to_owned());
-            } else if is_release || occasion.is_attempt && !present.is_ready() {
-                self.open_release(name, present, occasion);
+            self.record_change(name, &mut releases, deployed, occasion);
+        } else {
+            if let Some(snapshot) = snapshot
+                && self.is_step_for_undo(name, &releases, occasion, &snapshot)
+            {
+                releases.later_snapshot = Some(snapshot);
+                releases.removed.clear();
+            }
+            if changed.is_empty()
+                && let Some(present) = releases.kept.last_mut()
+            {
+                deployed.store_in(present);
+                if occasion.is_attempt && !present.is_ready() {
+                    self.open_release(name, present, occasion);
+                }
             }
         }
-        self.releases.extend((!releases.kept.is_empty()).then(|| (name.to_owned(), releases)));
+        if !releases.kept.is_empty() {
+            self.releases.insert(name.to_owned(), releases);
+        }
         if is_release {
             self.drop_revisions();
         }
     }
 
+    /// `None` if the stack goes, or has nothing that could be its first release.
+    fn compare_with_release(&self, name: &str, occasion: &Occasion<'_>) -> Option<Deployed> {
+        let stack = self.stacks.get(name).filter(|stack| stack.removing.is_none())?;
+        let present = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);
+        let former = present.map(|it| it.services.clone()).unwrap_or_default();
+        let services = occasion.versions(stack, &former);
+        if present.is_none() && (services.is_empty() || occasion.origin == ReleaseOrigin::FailureAction) {
+            return None;
+        }
+        let mut networks = present.map(|it| it.networks.clone()).unwrap_or_default();
+        networks.extend(self.networks_of(stack));
+        networks.retain(|key, _| services.values().any(|it| self.revision(it.revision).networks.contains_key(key)));
+        let differences = self.differences(&former, &services);
+        Some(Deployed {
+            services,
+            networks,
+            folders: self.included(stack),
+            differences,
+            has_predecessor: !former.is_empty(),
+        })
+    }
+
+    fn new_release(&self, moment: Moment, occasion: &Occasion<'_>, initiator: &str) -> Release {
+        let source = occasion.options.and_then(|options| options.source.as_ref());
+        Release {
+            index: self.index,
+            created_at: moment.now_ms,
+            initiator: initiator.to_owned(),
+            origin: occasion.origin,
+            source: source.map(|source| source.chars().take(MAX_SOURCE_CHARACTERS).collect()),
+            ..Release::default()
+        }
+    }
+
+    fn add_release(&self, releases: &mut Releases, release: Release) {
+        // The new release may be one more password.
+        let step = self.step_before_passwords(releases).map(|(ready, next)| vec![ready.number, next.number]);
+        let needed = if release.origin == ReleaseOrigin::SecretUpdate { step.unwrap_or_default() } else { Vec::new() };
+        releases.push(release);
+        releases.make_room(needed);
+    }
+
+    /// Records other versions in the present release, and begins to judge it.
+    fn record_change(&mut self, name: &str, releases: &mut Releases, deployed: Deployed, occasion: &Occasion<'_>) {
+        let returns_to = self.note_return(name, releases, &deployed.services, occasion.target);
+        let Some((present, earlier)) = releases.kept.split_last_mut() else { return };
+        match earlier.last() {
+            // A later write of a series may bring back a service that the first one has found removed.
+            Some(before) if occasion.write.is_some() && deployed.has_predecessor => {
+                present.changes = changes::describe(&self.differences(&before.services, &deployed.services));
+            }
+            _ => present.changes.extend(changes::describe(&deployed.differences)),
+        }
+        present.unproved.extend(deployed.differences.keys().cloned());
+        present.returns_to = returns_to.or(present.returns_to);
+        deployed.store_in(present);
+        if occasion.origin == ReleaseOrigin::FailureAction && returns_to.is_none() {
+            // No user has chosen this mixture of versions, so no way back leads to it.
+            present.result = ReleaseResult::Failed("only some services were rolled back".to_owned());
+        } else {
+            self.open_release(name, present, occasion);
+        }
+    }
+
     /// Fails the present release when an update of it turns back. Returns whether the whole stack is rolled back for that.
     fn fail_by_action(&self, releases: &mut Releases, name: &str, occasion: &Occasion<'_>) -> bool {
-        let is_failing =
-            |it: &&mut Release| occasion.origin == ReleaseOrigin::FailureAction && it.origin != occasion.origin;
-        let Some(present) = releases.kept.last_mut().filter(is_failing).filter(|it| it.is_deploying()) else {
+        let Some(present) = releases.kept.last_mut() else { return false };
+        if occasion.origin != ReleaseOrigin::FailureAction
+            || present.origin == occasion.origin
+            || !present.is_deploying()
+        {
             return false;
-        };
+        }
         let mut rollouts =
             self.stacks[name].services.iter().filter_map(|(name, it)| Some((name, it.rollout.as_ref()?)));
         let why =
@@ -270,26 +296,53 @@ impl State {
     /// The former release whose version the present one brings back, if it is a way back. Marks those in between.
     fn note_return(
         &self,
+        stack: &str,
         releases: &mut Releases,
         services: &BTreeMap<String, Former>,
         target: Option<u64>,
     ) -> Option<u64> {
-        let (present, former) = releases.kept.split_last_mut()?;
-        if !matches!(present.origin, ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction | ReleaseOrigin::Restore) {
+        let (present, earlier) = releases.kept.split_last_mut()?;
+        if !present.origin.is_way_back() {
             return None;
         }
+        let place = self.find_returned(stack, earlier, services, target);
+        let first = place.map_or(earlier.len().saturating_sub(1), |place| place + 1);
+        for release in &mut earlier[first..] {
+            release.is_taken_back = true;
+        }
+        let returned = &mut earlier[place?];
+        returned.is_taken_back = false;
+        present.first_of_version = match present.origin {
+            ReleaseOrigin::Restore => None,
+            _ => returned.first_of_version.or(Some(returned.number)),
+        };
+        Some(returned.number)
+    }
+
+    /// The place of the release that has these versions, or had them before they got the present policy. A ready one is preferred.
+    fn find_returned(
+        &self,
+        stack: &str,
+        earlier: &[Release],
+        services: &BTreeMap<String, Former>,
+        target: Option<u64>,
+    ) -> Option<usize> {
         let is_same = |it: &Release| self.differences(&it.services, services).is_empty();
-        let same =
-            former.iter().rposition(|it| it.is_ready() && is_same(it)).or_else(|| former.iter().rposition(is_same));
-        // The present policy may have changed its version.
-        let same = same.or_else(|| former.iter().position(|it| Some(it.number) == target));
-        let first = same.map_or(former.len().saturating_sub(1), |place| place + 1);
-        former[first..].iter_mut().for_each(|it| it.is_taken_back = true);
-        same.map(|place| &mut former[place]).map(|same| {
-            same.is_taken_back = false;
-            present.first_of_version =
-                same.first_of_version.or(Some(same.number)).filter(|_| present.origin != ReleaseOrigin::Restore);
-            same.number
+        let place = earlier
+            .iter()
+            .rposition(|it| it.is_ready() && is_same(it))
+            .or_else(|| earlier.iter().rposition(is_same))
+            .or_else(|| earlier.iter().position(|it| Some(it.number) == target));
+        if place.is_some() || former::stops_at_every_entry(self) {
+            return place;
+        }
+        let has_no_effect = |((name, then), now): ((&String, &Former), &Former)| {
+            self.effect_of_return((stack, name), now, then) == Difference::Nothing
+        };
+        earlier.iter().rposition(|it| {
+            it.is_ready()
+                && it.services.keys().eq(services.keys())
+                && it.services.iter().zip(services.values()).all(has_no_effect)
         })
     }
 
@@ -309,7 +362,9 @@ impl State {
         if let Some(options) = occasion.options {
             release.rolls_back = options.rollback;
             release.deadline = options.ready_within_ms.map(|ms| self.time.saturating_add(ms));
-            release.deadline.into_iter().for_each(|deadline| self.set_timer(deadline, Timer::Request));
+            if let Some(deadline) = release.deadline {
+                self.set_timer(deadline, Timer::Request);
+            }
         }
     }
 
@@ -324,8 +379,10 @@ impl State {
                 changes.stacks.insert(name.clone());
             }
             let goes_back = release.rolls_back && matches!(release.result, ReleaseResult::Failed(_));
-            release.rolls_back &= release.is_deploying();
-            release.deadline = release.deadline.filter(|_| release.is_deploying());
+            if !release.is_deploying() {
+                release.rolls_back = false;
+                release.deadline = None;
+            }
             let initiator = if goes_back { release.initiator.clone() } else { String::new() };
             self.releases.entry(name.clone()).or_default().kept.push(release);
             if goes_back && let Some(answer) = self.roll_back_unattended(entry.moment(), &name, changes) {
@@ -357,7 +414,8 @@ impl State {
             Some(RequestResult::Reached { .. }) if !self.has_untried_service(name, release) => {
                 Some(ReleaseResult::Ready)
             }
-            _ => is_late.then(|| ReleaseResult::Failed("it was not ready in time".to_owned())),
+            _ if is_late => Some(ReleaseResult::Failed("it was not ready in time".to_owned())),
+            _ => None,
         }
     }
 
@@ -365,7 +423,8 @@ impl State {
     fn has_untried_service(&self, stack: &str, release: &Release) -> bool {
         let versions = release.unproved.iter().filter_map(|name| Some((name, release.services.get(name)?)));
         versions.into_iter().any(|(name, version)| {
-            let (spec, service) = (&self.revision(version.revision).spec, self.stacks[stack].services.get(name));
+            let spec = &self.revision(version.revision).spec;
+            let service = self.stacks[stack].services.get(name);
             let has_tasks = spec.profiles.is_empty() && !spec.is_scheduled();
             let mut tasks = self.service_tasks(stack, name).filter(|task| task.is_replica());
             has_tasks && service.is_none_or(|it| it.replicas > 0 && !it.orphan) && tasks.all(Task::is_kept_stopped)
@@ -399,14 +458,17 @@ impl State {
     pub(crate) fn leave_releases(&mut self, name: &str, has_volumes: bool) {
         let (Some(stack), Some(releases)) = (self.stacks.get(name), self.releases.get_mut(name)) else { return };
         if !stack.services.is_empty() {
-            (releases.data, releases.files) = (stack.data.clone(), stack.files.clone());
+            releases.data = stack.data.clone();
+            releases.files.clone_from(&stack.files);
         }
         releases.is_reset |= !has_volumes;
         releases.drop_useless();
         let down = self.releases.iter().filter(|(name, _)| !self.stacks.contains_key(*name));
         let mut down: Vec<_> = down.map(|(name, it)| (it.present().map(|it| it.index), name.clone())).collect();
         down.sort();
-        down.iter().rev().skip(KEPT_DOWN_STACKS).for_each(|(_, name)| drop(self.releases.remove(name)));
+        for (_, name) in down.iter().rev().skip(KEPT_DOWN_STACKS) {
+            self.releases.remove(name);
+        }
         self.releases.retain(|_, releases| !releases.kept.is_empty() || releases.fresh_snapshot.is_some());
     }
 }

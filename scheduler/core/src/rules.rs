@@ -179,6 +179,8 @@ pub(crate) const REFUSED_DOWN: u32 = 28;
 pub(crate) const RETURNED_NODES: u32 = 28;
 /// A scheduled snapshot that ends after the `down` of its stack counts for the clock of the schedule.
 pub(crate) const LATE_RUNS: u32 = 28;
+/// The ways back choose their targets by effect, and keep the histories of services in step. `--no-recreate` records the version that runs.
+pub(crate) const ONE_HISTORY: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

@@ -15,8 +15,11 @@ pub enum ReleaseFault {
     NothingToUndo { stack: String },
     #[error("nothing to undo: release {number} has no snapshot of the data from before it")]
     NoSnapshot { number: u64, older: Option<String> },
-    #[error("nothing to undo: `down -v` has removed the data of stack {stack} after its last restore")]
-    Reset { stack: String },
+    #[error("nothing to undo: `down -v` has removed the data of stack {stack}")]
+    Reset { stack: String, newest: Option<String> },
+    /// `before`: the snapshot of the step before the removal.
+    #[error("nothing to undo: the last change was the removal of {what}, which has no snapshot")]
+    Removed { what: String, release: Option<u64>, before: Option<String> },
     #[error("release {number} is undone already; it had failed, so `undo` does not redo it")]
     FailedRedo { number: u64, snapshot: String },
     #[error("snapshot {name} waits for a node that has some of its data")]
@@ -39,7 +42,20 @@ impl Hint for ReleaseFault {
                 "`orch release ls` lists the releases; `orch rollback N` returns to any".to_owned()
             }
             Self::VolumeGone { .. } => "`orch snapshot ls` lists the snapshots, which may have its data".to_owned(),
-            Self::Reset { .. } => {
+            Self::Reset { newest: Some(name), .. } => {
+                format!("`orch snapshot restore {name}` returns to the newest snapshot; `orch snapshot ls` lists all")
+            }
+            Self::Removed { release, before, .. } => {
+                let command = release.map_or("orch up".to_owned(), |number| format!("orch rollback {number}"));
+                let older = match before {
+                    Some(name) => {
+                        format!("`orch snapshot restore {name}` takes back the step before, with older data")
+                    }
+                    None => "`orch snapshot ls` lists the snapshots".to_owned(),
+                };
+                format!("`{command}` brings it back with the present data; {older}")
+            }
+            Self::Reset { newest: None, .. } => {
                 "`orch snapshot ls` lists the snapshots; `orch snapshot restore NAME` returns to one".to_owned()
             }
             Self::NothingToUndo { .. } => {

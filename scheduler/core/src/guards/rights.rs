@@ -222,8 +222,7 @@ impl Bound {
             Command::Scale(request) => self.check_present(state, &request.stack),
             Command::RollbackService { stack, service } => {
                 self.check_present(state, stack)?;
-                let record = state.stacks.get(stack).and_then(|stack| stack.services.get(service));
-                let former = record.and_then(|record| record.history.last());
+                let former = state.service_rollback_target(stack, service).ok();
                 former.map_or(Ok(()), |former| self.check_revision(state, service, state.revision(former.revision)))
             }
             Command::Act(request) => {

@@ -18,9 +18,10 @@ pub(super) fn choose_image(
         return named;
     }
     let is_same = || draft.state.revision(service.revision).spec.image == planned.spec.image;
-    let Some(updates) = service.auto_updates.as_ref().filter(|_| named != service.image_id && is_same()) else {
+    let Some(updates) = &service.auto_updates else { return named };
+    if named == service.image_id || !is_same() {
         return named;
-    };
+    }
     let present = service.image_id.clone();
     if updates.is_rejected(&named) && planned.updates_itself && !is_forced {
         let image = &planned.spec.image;
@@ -57,7 +58,8 @@ pub(super) fn deployed_instead(
 
 /// The image for a write that names the same one as before: the deployed one, if the name now means one that a rollback has taken back.
 pub(super) fn unless_taken_back(draft: &mut Draft<'_>, name: &str, planned: &Revision, named: String) -> String {
-    let (state, image) = (draft.state, &planned.spec.image);
+    let state = draft.state;
+    let image = &planned.spec.image;
     let present = draft.stack.services.get(name).filter(|it| state.revision(it.revision).spec.image == *image);
     let Some((present, number)) = present.map(|it| it.image_id.clone()).zip(taken_back(draft, name, &named)) else {
         return named;
@@ -76,7 +78,9 @@ fn taken_back(draft: &Draft<'_>, name: &str, image_id: &str) -> Option<u64> {
 
 /// Warns if an `up` deploys an image that a rollback has taken back.
 pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, image_id: &str) {
-    if let Some(number) = taken_back(draft, name, image_id).filter(|_| draft.restored_images.is_none()) {
+    if draft.restored_images.is_none()
+        && let Some(number) = taken_back(draft, name, image_id)
+    {
         draft.warn(format!("service {name} repeats release {number}, which was taken back: it gets that image again"));
     }
 }

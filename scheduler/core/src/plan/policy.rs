@@ -4,6 +4,8 @@
 //! replicated volume. A stack's `x-snapshots`, and the `x-snapshot` and `x-replicate` of its volumes, are policy too; they are no part of a
 //! service, and only `up` writes them. Policy outlives `down`: the last release has it.
 
+mod former;
+
 use std::sync::Arc;
 
 use orch_spec::ingress::{Route, Tls};
@@ -31,7 +33,7 @@ impl State {
 
 /// Gives the former version of a service the policy of the present stack. Returns warnings of that, and of protections that go back.
 ///
-/// `takes_routes`: it gets back the routes that another service of the stack has now, as in a restore.
+/// `takes_routes`: the service gets back the routes that another service of the stack has now, as in a restore.
 pub(crate) fn carry_policy(
     state: &State,
     (stack, service): (&str, &str),
@@ -65,15 +67,17 @@ pub(crate) fn carry_policy(
             lease_ms: _,
         } = present;
         warnings.extend(former.wider_egress(present));
-        let renamed = state.has_releases().then(|| present.with_hosts_of(former));
+        let renamed = if former::keeps_renamed_hosts(state) { None } else { Some(present.with_hosts_of(former)) };
         if former.keep_restrictions(renamed.as_ref().unwrap_or(present)) {
             warnings.push("keeps its present routes, with their `allow`, `basic_auth` and `forward_auth`");
         }
-        if state.has_releases() && former.keep_certificates(present) {
+        if !former::takes_certificates_back(state) && former.keep_certificates(present) {
             warnings.push("keeps its present certificate");
         }
     }
-    former.take_restrictions(state.policy_routes(stack).filter(|it| takes_routes && it.service != service));
+    if takes_routes {
+        former.take_restrictions(state.policy_routes(stack).filter(|it| it.service != service));
+    }
     if !undoes_failure && former.restrict_returning(&Vec::from_iter(state.policy_routes(stack))) {
         warnings.push("gets a route back with the restrictions that its requests have now");
     }
@@ -89,9 +93,14 @@ fn only_failures_followed(state: &State, (stack, service): (&str, &str), routes:
 }
 
 impl Revision {
-    /// Whether it allows a destination or a client that `present` may refuse.
+    /// Whether this revision allows a destination or a client that `present` may refuse.
     pub(crate) fn lacks_protection_of(&self, present: &Self) -> bool {
         self.wider_egress(present).is_some() || !self.has_restrictions_of(present)
+    }
+
+    /// Whether the two revisions allow different destinations.
+    pub(super) fn has_other_egress(&self, other: &Self) -> bool {
+        self.wider_egress(other).is_some() || other.wider_egress(self).is_some()
     }
 
     /// The warning for a return from `present` to this revision, if that allows further destinations.
@@ -109,19 +118,21 @@ impl Revision {
         fn only_own<'r>(of: &'r Revision, other: &Revision, path: &str) -> Option<&'r Route> {
             let is_own = |route: &&Route| route.path == path && other.routes.iter().all(|it| it.host != route.host);
             let mut own = of.routes.iter().filter(is_own);
-            own.next().filter(|_| own.next().is_none())
+            let first = own.next();
+            if own.next().is_some() { None } else { first }
         }
         let mut renamed = self.clone();
         for route in renamed.routes.iter_mut().filter(|it| it.redirect.is_none()) {
             let is_new = only_own(self, former, &route.path).is_some_and(|it| it.host == route.host);
-            if let Some(old) = only_own(former, self, &route.path).filter(|_| is_new) {
-                (route.host, route.tls) = (old.host.clone(), old.tls.clone());
+            if is_new && let Some(old) = only_own(former, self, &route.path) {
+                route.host.clone_from(&old.host);
+                route.tls.clone_from(&old.tls);
             }
         }
         renamed
     }
 
-    /// Whether it has every restricted route of `present`, with the same restrictions and passwords.
+    /// Whether this revision has every restricted route of `present`, with the same restrictions and passwords.
     fn has_restrictions_of(&self, present: &Self) -> bool {
         let restrictions = |of: &Self| {
             let restricted = of.routes.iter().filter(|it| it.is_restricted()).map(|route| {
@@ -131,7 +142,9 @@ impl Revision {
                 let mut same = Route { host: route.host.clone(), path: route.path.clone(), ..Route::default() };
                 same.restrict(route.restrictions());
                 // The port belongs to the version of the login service.
-                same.forward_auth.iter_mut().for_each(|it| it.port = 0);
+                if let Some(auth) = &mut same.forward_auth {
+                    auth.port = 0;
+                }
                 Route { basic_auth: users, ..same }
             });
             restricted.collect::<Vec<_>>()
@@ -156,11 +169,16 @@ impl Revision {
             }
             kept
         };
-        self.set_routes(present.routes.iter().map(with_own_port).collect());
-        self.unmounted_secrets.extend(present.unmounted_secrets.clone());
+        self.take_routes_of(present, present.routes.iter().map(with_own_port).collect());
+        true
+    }
+
+    /// Takes these routes, with the secrets that `other` has for them.
+    pub(super) fn take_routes_of(&mut self, other: &Self, routes: Vec<Route>) {
+        self.set_routes(routes);
+        self.unmounted_secrets.extend(other.unmounted_secrets.clone());
         let used = self.spec.unmounted_secrets();
         self.unmounted_secrets.retain(|key, _| used.contains(key));
-        true
     }
 
     /// Takes the present content of the secrets of its own certificates. Returns whether one differed.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orch_spec::model::{StackSpec, UpdateOrder, VolumeSpec};
+use orch_spec::model::{StackSpec, VolumeSpec};
 use orch_spec::swarm;
 
 use super::draft::Draft;
@@ -11,91 +11,154 @@ use super::{Moment, Planned, kept_image, objects, revision, up};
 use crate::error::{Clash, Missing, Refusal, SpecFault, Unmet};
 use crate::log::command::PutService;
 use crate::operation::Targets;
-use crate::plan::policy::carry_policy;
-use crate::state::{ObjectKind, Revision, Rollout, RolloutRules, RolloutState, ServiceSettings, State, Volume};
+use crate::state::{ObjectKind, Revision, ServiceSettings, State, Volume};
 use crate::task::place;
 
-pub(crate) fn plan(state: &State, request: &PutService, moment: Moment) -> Result<Planned, Refusal> {
-    let PutService { stack, service: name, spec, .. } = request;
+/// Refuses a request whose client has not seen the present settings.
+pub(super) fn check(state: &State, request: &PutService) -> Result<(), Refusal> {
+    let PutService { stack, service, .. } = request;
     if !state.has_versions() {
         return Err(SpecFault::Options("only a cluster takes single services".to_owned()).into());
     }
     state.check_not_restoring(stack)?;
-    let previous = check_version(state, request)?;
-    let mut file = state.file_of((stack, name), spec, previous);
-    renew_contents(state, request, &mut file);
-    if let Some(version) = state.service_version(stack, name).filter(|_| previous.is_none()) {
-        let present = &state.revision(version.settings.revision).spec;
-        file.services.values_mut().for_each(|it| it.keep_routed_ports(present));
+    let name = swarm::service_name(stack, service, &request.spec.labels);
+    let Some(index) = request.version else { return check_free(state, request, name) };
+    let Some(version) = state.service_version(stack, service) else {
+        return Err(Missing::Object { kind: "service", name }.into());
+    };
+    if version.index != index {
+        return Err(Unmet::OtherVersion(format!("service {name}")).into());
     }
-    let file = revision::fill_external(state, &Arc::new(file));
-    let mut draft = up::start_draft(state, &file, &[], moment)?;
-    draft.stack.is_implicit |= !state.stacks.contains_key(stack);
-    if spec.image.is_empty() {
-        return Err(SpecFault::Options(format!("service {name} has no image")).into());
-    }
-    place::check_constraints(name, spec)?;
+    Ok(())
+}
 
-    let present = draft.stack.services.get(name).cloned();
-    let mut revision = revision::resolve(state, &file, name, &file.services[name])?;
-    let released = state.releases.get(stack).and_then(|it| it.kept.iter().rev().find_map(|it| it.services.get(name)));
-    let had_keys = |it: &Revision| !it.routes.is_empty() || it.limits_egress && !revision.limits_egress;
-    if present.is_none() && released.is_some_and(|it| had_keys(state.revision(it.revision))) {
+pub(super) fn plan(state: &State, request: &PutService, moment: Moment) -> Result<Planned, Refusal> {
+    let mut write = Write::new(state, request, None, moment)?;
+    write.prepare()?;
+    let image_id = write.choose_image();
+    write.replan(&image_id)?;
+    Ok(write.finish())
+}
+
+/// The plan of a write, step by step.
+pub(super) struct Write<'s> {
+    request: &'s PutService,
+    /// A stack file that has only this service.
+    file: Arc<StackSpec>,
+    is_new: bool,
+    pub(super) draft: Draft<'s>,
+    /// The specification that the service gets.
+    pub(super) revision: Revision,
+}
+
+impl<'s> Write<'s> {
+    /// Resolves the written service. `previous`: the settings that a rollback returns to.
+    pub(super) fn new(
+        state: &'s State,
+        request: &'s PutService,
+        previous: Option<&ServiceSettings>,
+        moment: Moment,
+    ) -> Result<Self, Refusal> {
+        let PutService { stack, service: name, spec, .. } = request;
+        let mut file = state.file_of((stack, name), spec, previous);
+        renew_contents(state, request, &mut file);
+        if previous.is_none()
+            && let Some(version) = state.service_version(stack, name)
+        {
+            for service in file.services.values_mut() {
+                service.keep_routed_ports(&state.revision(version.settings.revision).spec);
+            }
+        }
+        let file = revision::fill_external(state, &Arc::new(file));
+        let mut draft = up::start_draft(state, &file, &[], moment)?;
+        draft.stack.is_implicit |= !state.stacks.contains_key(stack);
+        if spec.image.is_empty() {
+            return Err(SpecFault::Options(format!("service {name} has no image")).into());
+        }
+        place::check_constraints(name, spec)?;
+        let revision = revision::resolve(state, &file, name, &file.services[name])?;
+        let is_new = !draft.stack.services.contains_key(name);
+        if is_new {
+            warn_of_lost_keys(&mut draft, name, &revision);
+        }
+        Ok(Self { request, file, is_new, draft, revision })
+    }
+
+    fn replicas(&self) -> u32 {
+        if self.request.spec.deploy.mode.is_global() { 1 } else { self.request.spec.replicas() }
+    }
+
+    /// Plans the networks and volumes of the service.
+    pub(super) fn prepare(&mut self) -> Result<(), Refusal> {
+        let state = self.draft.state;
+        let name = &self.request.service;
+        // `service update` leaves the secrets out of the digest that it makes.
+        if let Some(applied) = self.draft.stack.services.get(name).map(|it| state.revision(it.revision))
+            && revision::with_new_hash(state, Revision::clone(applied)).hash == self.revision.hash
+        {
+            self.revision.hash.clone_from(&applied.hash);
+        }
+        let replicas = self.replicas();
+        ensure_networks(&mut self.draft, &self.file, &self.revision, replicas)?;
+        ensure_volumes(&mut self.draft, self.request, &self.file, &self.revision, replicas)?;
+        if self.is_new {
+            check_room(&self.draft, name, &self.revision)?;
+        } else if self.revision.spec.is_scheduled() {
+            self.draft.warn(format!(
+                "service {name} runs on its schedule, so no run begins now: wait for none (--detach), or use `orch job run`"
+            ));
+        }
+        Ok(())
+    }
+
+    fn choose_image(&mut self) -> String {
+        let PutService { service: name, image_id, force, .. } = self.request;
+        let draft = &mut self.draft;
+        if image_id.is_empty()
+            && let Some(service) = draft.stack.services.get(name)
+        {
+            return service.image_id.clone();
+        }
+        let mut named = kept_image::choose_image(draft, name, &self.revision, image_id.clone(), *force);
+        if !force {
+            named = kept_image::unless_taken_back(draft, name, &self.revision, named);
+        }
+        kept_image::warn_of_repetition(draft, name, &named);
+        named
+    }
+
+    /// Plans the tasks of the service.
+    pub(super) fn replan(&mut self, image_id: &str) -> Result<(), Refusal> {
+        let PutService { stack, service: name, spec, force, .. } = self.request;
+        // In Swarm every update of a job runs it again.
+        let force = *force || spec.deploy.mode.is_job();
+        let replicas = self.replicas();
+        up::replan(&mut self.draft, name, self.revision.clone(), replicas, image_id, force)?;
+        // As in Swarm, a new service does not get the anonymous volumes that a removed one of its name has left.
+        if self.is_new && !self.draft.state.slot_homes(stack, name).is_empty() {
+            for id in self.draft.replicas_of(name) {
+                self.draft.task_mut(&id).renew_anonymous_volumes = true;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Planned {
+        self.draft.finish_with(Targets::of_versions(&self.request.stack, [self.request.service.clone()]))
+    }
+}
+
+/// Warns if a new service lacks the protections of a removed one of its name.
+fn warn_of_lost_keys(draft: &mut Draft<'_>, name: &str, revision: &Revision) {
+    let state = draft.state;
+    let Some(releases) = state.releases.get(&draft.stack.name) else { return };
+    let Some(released) = releases.kept.iter().rev().find_map(|it| it.services.get(name)) else { return };
+    let removed = state.revision(released.revision);
+    if !removed.routes.is_empty() || removed.limits_egress && !revision.limits_egress {
         draft.warn(format!(
             "service {name} had `x-ingress` or `x-egress` before its removal; `orch up` sets them again"
         ));
     }
-    if previous.is_some() {
-        draft.warnings.extend(carry_policy(state, (stack, name), &mut revision, false));
-    }
-    // `service update` leaves the secrets out of the digest that it makes.
-    if let Some(applied) = present.as_ref().map(|it| state.revision(it.revision))
-        && revision::with_new_hash(state, Revision::clone(applied)).hash == revision.hash
-    {
-        revision.hash.clone_from(&applied.hash);
-    }
-    let replicas = if spec.deploy.mode.is_global() { 1 } else { spec.replicas() };
-    ensure_networks(&mut draft, &file, &revision, replicas)?;
-    ensure_volumes(&mut draft, request, &file, &revision, replicas)?;
-
-    if present.is_none() {
-        check_room(&draft, name, &revision)?;
-    } else if revision.spec.is_scheduled() {
-        draft.warn(format!(
-            "service {name} runs on its schedule, so no run begins now: wait for none (--detach), or use `orch job run`"
-        ));
-    }
-
-    let image_id = match (previous, draft.stack.services.get_mut(name)) {
-        (Some(previous), Some(service)) => {
-            service.reject_image_for(&previous.image_id);
-            previous.image_id.clone()
-        }
-        (_, Some(service)) if request.image_id.is_empty() => service.image_id.clone(),
-        _ => {
-            let mut named =
-                kept_image::choose_image(&mut draft, name, &revision, request.image_id.clone(), request.force);
-            if !request.force {
-                named = kept_image::unless_taken_back(&mut draft, name, &revision, named);
-            }
-            kept_image::warn_of_repetition(&mut draft, name, &named);
-            named
-        }
-    };
-    // In Swarm every update of a job runs it again.
-    let force = request.force || spec.deploy.mode.is_job();
-    up::replan(&mut draft, name, revision, replicas, &image_id, force)?;
-    // As in Swarm, a new service does not get the anonymous volumes that a removed one of its name has left.
-    if present.is_none() && !state.slot_homes(stack, name).is_empty() {
-        draft.replicas_of(name).iter().for_each(|id| draft.task_mut(id).renew_anonymous_volumes = true);
-    }
-    if let Some((previous, present)) = previous.zip(present) {
-        let mut history = present.history;
-        history.pop_if(|last| last.revision == previous.revision);
-        draft.stack.services.entry(name.clone()).and_modify(|service| service.history = history);
-        turn_back(&mut draft, name);
-    }
-    Ok(draft.finish_with(Targets::of_versions(stack, [name.clone()])))
 }
 
 /// Removes the contents of secrets and configs that are to come from their objects. As with the image, only new containers get a newer one.
@@ -108,24 +171,12 @@ fn renew_contents(state: &State, request: &PutService, file: &mut StackSpec) {
             // its name.
             let stored = state.objects(kind).get(&object.name);
             let is_removed = stored.is_none_or(|it| version.is_some_and(|version| it.created_at > version.updated_at));
-            object.content.take_if(|_| if request.is_rollback { is_removed } else { replaces && stored.is_some() });
+            let is_renewed = if request.is_rollback { is_removed } else { replaces && stored.is_some() };
+            if is_renewed {
+                object.content = None;
+            }
         }
     }
-}
-
-/// Refuses a request whose client has not seen the present settings. Returns the previous ones for a rollback.
-fn check_version<'s>(state: &'s State, request: &PutService) -> Result<Option<&'s ServiceSettings>, Refusal> {
-    let PutService { stack, service, .. } = request;
-    let name = swarm::service_name(stack, service, &request.spec.labels);
-    let Some(index) = request.version else { return check_free(state, request, name).map(|()| None) };
-    let Some(version) = state.service_version(stack, service) else {
-        return Err(Missing::Object { kind: "service", name }.into());
-    };
-    if version.index != index {
-        return Err(Unmet::OtherVersion(format!("service {name}")).into());
-    }
-    let missing = || Missing::Version { stack: stack.clone(), service: service.clone() }.into();
-    request.is_rollback.then(|| version.previous.as_ref().ok_or_else(missing)).transpose()
 }
 
 /// Refuses a new service whose name another one has, regardless of capitals, or that would share a stack with a service that is alone.
@@ -205,7 +256,8 @@ fn ensure_volumes(
         objects::ensure_volumes(draft, &one, &BTreeMap::from([(key.clone(), name.clone())]))?;
         if new.is_some_and(|it| it.external) {
             let volume = draft.volume_mut(name);
-            (volume.stack, volume.key) = (String::new(), name.clone());
+            volume.stack.clear();
+            volume.key.clone_from(name);
         }
         if replicas > 1 && draft.volume(name).is_some_and(|it| it.driver_opts.is_empty()) {
             draft.warn_once(format!(
@@ -219,7 +271,8 @@ fn ensure_volumes(
 /// Refuses a new service that needs a volume of its own on each node, as Swarm has them. Its tasks would wait indefinitely, and
 /// `docker stack deploy` shows no warning of a creation.
 fn check_room(draft: &Draft<'_>, service: &str, revision: &Revision) -> Result<(), SpecFault> {
-    let (state, spec) = (draft.state, &revision.spec);
+    let state = draft.state;
+    let spec = &revision.spec;
     let suitable = state.nodes.iter().filter(|(id, node)| place::meets(state, spec, id, node));
     let suitable = Vec::from_iter(suitable.map(|(id, _)| id));
     let volumes = revision.volumes.values().filter_map(|name| draft.volume(name));
@@ -239,37 +292,4 @@ fn check_room(draft: &Draft<'_>, service: &str, revision: &Revision) -> Result<(
         return Err(SpecFault::Options(format!("service {service}: volume {name} {why}")));
     }
     Ok(())
-}
-
-/// Makes the planned update a rollback. Without one, the rollback is complete.
-fn turn_back(draft: &mut Draft<'_>, name: &str) {
-    let (state, now_ms) = (draft.state, draft.moment.now_ms);
-    let spec = &draft.revision(draft.stack.services[name].revision).spec;
-    let mut rules = RolloutRules::new(spec.deploy.rollback_config.as_ref());
-    if super::has_anonymous_volumes(state, &draft.stack.name, name, spec) {
-        rules.order = UpdateOrder::StopFirst;
-    }
-    let generation = draft.stack.services[name].generation;
-    let has_outdated = draft.tasks_of(name).iter().any(|task| task.is_replica() && task.generation < generation);
-    let Some(service) = draft.stack.services.get_mut(name) else { return };
-    let new = Rollout {
-        begun: state.index,
-        started_at: now_ms,
-        message: "requested".to_owned(),
-        asked: true,
-        rules,
-        ..Rollout::default()
-    };
-    service.rollout = Some(match service.rollout.take() {
-        Some(planned) if planned.begun == state.index => Rollout {
-            state: RolloutState::RollingBack,
-            total: planned.total,
-            done: planned.done,
-            recreated: planned.recreated,
-            ..new
-        },
-        // Only labels or the number of replicas go back.
-        Some(running) if running.state.is_active() && has_outdated => running,
-        _ => Rollout { state: RolloutState::RolledBack, finished_at: Some(now_ms), ..new },
-    });
 }

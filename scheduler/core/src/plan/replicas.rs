@@ -13,9 +13,7 @@ use super::task::{self, Blueprint};
 use super::{Verb, diff, global, misplaced, replacement};
 use crate::error::{Refusal, SpecFault};
 use crate::rules;
-use crate::state::{
-    Former, MAX_FORMER_REVISIONS, Revision, RevisionId, Rollout, RolloutRules, RolloutState, Service, Task,
-};
+use crate::state::{Former, Revision, RevisionId, Rollout, RolloutRules, RolloutState, Service, Task};
 use crate::task::dependency::namespace_services;
 use crate::task::job;
 
@@ -249,10 +247,8 @@ fn record_former(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Option<
         .is_none_or(|rollout| matches!(rollout.state, RolloutState::Completed | RolloutState::RolledBack));
     let record = draft.stack.services.get_mut(desired.service)?;
     let differs = former.revision != record.revision || former.image_id != record.image_id;
-    if stands && differs && record.history.last() != Some(&former) {
-        record.history.push(former.clone());
-        let surplus = record.history.len().saturating_sub(MAX_FORMER_REVISIONS);
-        record.history.drain(..surplus);
+    if stands && differs {
+        record.remember(former.clone());
     }
     if stands && differs { Some(former) } else { record.history.last().cloned() }
 }

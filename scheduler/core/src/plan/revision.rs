@@ -1,18 +1,18 @@
 //! Resolves a service of a stack file to a specification that is independent of the file.
 
+mod former;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_assignment::FileAssignment;
 use orch_spec::id::NetworkName;
 use orch_spec::model::{
-    ContentBytes, Data, FileObjectSpec, GrantSpec, LIVE_KEYS, MountSource, NetworkMode, NetworkSpec, ServiceSpec,
-    StackSpec,
+    ContentBytes, Data, FileObjectSpec, GrantSpec, MountSource, NetworkMode, NetworkSpec, ServiceSpec, StackSpec,
 };
 
 use super::draft::Draft;
 use crate::error::{Missing, Refusal, SpecFault};
-use crate::rules;
 use crate::state::identity;
 use crate::state::{ObjectKind, Revision, State};
 
@@ -30,10 +30,10 @@ pub(crate) fn resolve(
     service: &str,
     spec: &ServiceSpec,
 ) -> Result<Revision, Refusal> {
-    let needs_devices = state.follows(rules::DEVICES) && spec.wants_cdi_devices();
+    let needs_devices = spec.wants_cdi_devices() && !former::ignores_devices(state);
     let lease_ms = state.new_lease_ms(spec);
-    let limits_egress = state.follows(rules::EGRESS) && spec.limits_egress();
-    let sends_logs = state.follows(rules::LOG_DRIVERS) && spec.sends_logs();
+    let limits_egress = spec.limits_egress() && !former::ignores_egress(state);
+    let sends_logs = spec.sends_logs() && !former::ignores_log_drivers(state);
     let revision = Revision {
         hash: with_effects(hash(state, spec, stack, needs_devices, lease_ms.is_some()), limits_egress, sends_logs),
         sends_logs,
@@ -57,13 +57,13 @@ pub(crate) fn with_live_keys(
     revision: Revision,
     secret: impl Fn(&String) -> Result<FileAssignment, Refusal>,
 ) -> Result<Revision, Refusal> {
-    if !state.serves_routes() {
+    if former::ignores_live_keys(state) {
         return Ok(revision);
     }
     let invalid = |why: &dyn std::fmt::Display| SpecFault::Options(format!("service {service}: {why}"));
     let routes = revision.spec.routes().map_err(|why| invalid(&why))?;
     let revision = Revision { routes, ..revision };
-    if revision.has_newer_routes() && !state.follows(rules::ROUTE_KEYS) {
+    if former::lacks_keys_of_routes(state, &revision) {
         return Err(
             invalid(&"a manager of an older version cannot serve its routes; upgrade all managers first").into()
         );
@@ -81,10 +81,7 @@ pub(crate) fn with_live_keys(
 
 /// Digest of everything whose change requires new containers, including whether they get their devices and have a lease.
 fn hash(state: &State, spec: &ServiceSpec, stack: &StackSpec, needs_devices: bool, has_lease: bool) -> String {
-    let digest = match state.follows(rules::SERVICE_LABELS) {
-        true => spec.digest(stack).0,
-        false => spec.digest_without(if state.serves_routes() { &LIVE_KEYS } else { &[] }, stack).0,
-    };
+    let digest = former::digest_with_labels(state, spec, stack).unwrap_or_else(|| spec.digest(stack).0);
     let further = match (needs_devices, has_lease) {
         (false, false) => return digest,
         (true, false) => "with devices",
@@ -95,9 +92,14 @@ fn hash(state: &State, spec: &ServiceSpec, stack: &StackSpec, needs_devices: boo
 }
 
 /// The digest of containers whose `x-egress` or log driver takes effect differs from that of containers which only have the key.
-fn with_effects(hash: String, limits_egress: bool, sends_logs: bool) -> String {
-    let effects = [(limits_egress, "guarded"), (sends_logs, "sending logs")].into_iter().filter(|(has, _)| *has);
-    effects.fold(hash, |hash, (_, effect)| identity::sha256_hex(format!("{hash} {effect}").as_bytes()))
+fn with_effects(mut hash: String, limits_egress: bool, sends_logs: bool) -> String {
+    if limits_egress {
+        hash = identity::sha256_hex(format!("{hash} guarded").as_bytes());
+    }
+    if sends_logs {
+        hash = identity::sha256_hex(format!("{hash} sending logs").as_bytes());
+    }
+    hash
 }
 
 /// Replaces the service in a specification; resolved names and files stay.
@@ -108,18 +110,16 @@ pub(crate) fn with_service(state: &State, applied: &Revision, spec: &Arc<Service
         let lease_ms = if *spec == *applied.spec { applied.lease_ms } else { lease_ms };
         hash(state, spec, &StackSpec::default(), applied.needs_devices, lease_ms.is_some())
     };
-    let limits_egress = state.follows(rules::EGRESS) && spec.limits_egress();
-    let (former, now) = (
-        with_effects(digest(&applied.spec), applied.limits_egress, applied.sends_logs),
-        with_effects(digest(spec), limits_egress, applied.sends_logs),
-    );
-    let (hash, lease_ms) = if former == now { (applied.hash.clone(), applied.lease_ms) } else { (now, lease_ms) };
-    Revision { spec: Arc::clone(spec), hash, lease_ms, limits_egress, ..applied.clone() }
+    let limits_egress = spec.limits_egress() && !former::ignores_egress(state);
+    let before = with_effects(digest(&applied.spec), applied.limits_egress, applied.sends_logs);
+    let hash = with_effects(digest(spec), limits_egress, applied.sends_logs);
+    let revision = Revision { spec: Arc::clone(spec), limits_egress, ..applied.clone() };
+    if hash == before { revision } else { Revision { hash, lease_ms, ..revision } }
 }
 
 /// Gives a service with a replicated volume a lease, unless its file has the key: a failover must not start a second writer.
 pub(super) fn with_needed_lease(draft: &Draft<'_>, revision: Revision) -> Revision {
-    let may_have_lease = draft.state.follows(rules::ADMISSION) && !revision.spec.deploy.mode.is_global();
+    let may_have_lease = !revision.spec.deploy.mode.is_global() && !former::adds_no_lease(draft.state);
     let has_chosen = revision.spec.deploy.extensions.contains_key(orch_spec::lease::KEY);
     if !may_have_lease || has_chosen || !mounts_replicated_volume(draft, &revision) {
         return revision;
@@ -138,7 +138,7 @@ fn mounts_replicated_volume(draft: &Draft<'_>, revision: &Revision) -> bool {
         if revision.volumes.values().any(is_replicated) {
             return true;
         }
-        if !draft.state.follows(rules::INHERITED_VOLUMES) {
+        if former::ignores_inherited_volumes(draft.state) {
             return false;
         }
         for from in revision.spec.volumes_from.iter().filter(|from| !from.container) {
@@ -182,8 +182,8 @@ fn networks(stack: &StackSpec, service: &str, spec: &ServiceSpec) -> Result<BTre
                 .map(|key| match network_spec(stack, key) {
                     Some(found) => Ok((key.clone(), NetworkName(found.name))),
                     None => {
-                        let (service, key) = (service.to_owned(), key.clone());
-                        Err(SpecFault::Undefined { service, kind: "network", key }.into())
+                        Err(SpecFault::Undefined { service: service.to_owned(), kind: "network", key: key.clone() }
+                            .into())
                     }
                 })
                 .collect()
@@ -218,14 +218,14 @@ fn file(
     secret: bool,
 ) -> Result<FileAssignment, Refusal> {
     let kind = if secret { "secret" } else { "config" };
-    let (service, key) = (service.to_owned(), grant.source.clone());
+    let service = service.to_owned();
+    let key = grant.source.clone();
     let Some(object) = objects.get(&grant.source) else {
         return Err(SpecFault::Undefined { service, kind, key }.into());
     };
     let Some(content) = &object.content else {
         if object.external {
-            let (name, stack) = (object.name.clone(), stack.to_owned());
-            return Err(Missing::External { kind, name, key, stack }.into());
+            return Err(Missing::External { kind, name: object.name.clone(), key, stack: stack.to_owned() }.into());
         }
         let why = "secret and config drivers are not supported; if a backup lacks it, `orch up --from NAME` takes it from the stack file";
         return Err(SpecFault::NoContent { service, kind, key, why }.into());
@@ -270,7 +270,8 @@ pub(crate) fn fill_external(state: &State, spec: &Arc<StackSpec>) -> Arc<StackSp
 
 /// Updates the secrets and configs of a specification. Its digest equals that of an `up` with the same file.
 pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
-    let (mut files, mut unmounted_secrets) = (applied.files.clone(), applied.unmounted_secrets.clone());
+    let mut files = applied.files.clone();
+    let mut unmounted_secrets = applied.unmounted_secrets.clone();
     for file in files.iter_mut().chain(unmounted_secrets.values_mut()).filter(|file| file.external) {
         let kind = if file.secret { ObjectKind::Secret } else { ObjectKind::Config };
         if let Some(object) = state.objects(kind).get(&file.name) {

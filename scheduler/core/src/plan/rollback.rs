@@ -1,33 +1,187 @@
-//! Plans the return of a service to a former specification. Its rolling update then replaces the tasks.
+//! The plan of every way back: a stack or one service returns to a former version, with or without its data.
+//!
+//! `release::target` chooses that version. Whatever the scope, the present policy stays, and the history of each service ends before the
+//! version that it returns to.
 
-use super::draft::Draft;
-use super::{Moment, Planned, publish, revision};
-use crate::plan::policy::carry_policy;
-use crate::rules;
-use crate::state::{Former, Revision, State};
+mod former;
 
-/// The service exists.
-pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, former: &Former, moment: Moment) -> Planned {
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::model::{ServiceSpec, UpdateOrder};
+
+use super::draft::{Draft, Records};
+use super::effect::have_same_containers;
+use super::policy::carry_policy;
+use super::stack_data::Restored;
+use super::{Moment, Planned, publish, put, revision, up};
+use crate::error::Refusal;
+use crate::log::command::{ApplyStack, PutService, UpOptions};
+use crate::state::{Former, Revision, Rollout, RolloutRules, RolloutState, SnapshotContent, State};
+
+/// What goes back, and to which version.
+pub(crate) enum WayBack<'a> {
+    /// All services of a stack: `rollback`, and with data `undo` and `snapshot restore`.
+    Stack {
+        content: &'a SnapshotContent,
+        /// The services whose containers are only created.
+        unstarted: &'a BTreeSet<String>,
+        /// The services that do not run again.
+        completed: BTreeSet<String>,
+        /// The keys of the volumes that get their former data; `None` = all data stays.
+        data: Option<BTreeSet<&'a str>>,
+    },
+    /// One service, with its present number of replicas: `service rollback`.
+    Service { stack: &'a str, name: &'a str, version: &'a Former },
+    /// One service with its number of replicas, as a client of Swarm states its previous settings.
+    Settings(&'a PutService),
+}
+
+pub(crate) fn plan(state: &State, way_back: WayBack<'_>, moment: Moment) -> Result<Planned, Refusal> {
+    let mut planned = match way_back {
+        WayBack::Stack { content, unstarted, completed, data } => {
+            let replaces_data = data.is_some();
+            let keys = data.unwrap_or_default();
+            let restored = Restored { images: &content.images, unstarted, completed, keys, replaces_data };
+            up::plan_up_or_restore(state, &up_of(content, replaces_data), Some(&restored), moment)?
+        }
+        WayBack::Service { stack, name, version } => return Ok(plan_rollback(state, stack, name, version, moment)),
+        WayBack::Settings(request) => plan_settings(state, request, moment)?,
+    };
+    rewind_histories(state, &mut planned.records);
+    Ok(planned)
+}
+
+/// The `up` that gives a stack a former version. Other data needs new containers.
+pub(crate) fn up_of(content: &SnapshotContent, replaces_data: bool) -> ApplyStack {
+    let options = UpOptions {
+        force_recreate: replaces_data,
+        remove_orphans: true,
+        scale: content.replicas.clone(),
+        ..UpOptions::default()
+    };
+    ApplyStack { spec: content.spec.clone(), files: content.files.clone(), options, images: BTreeMap::new() }
+}
+
+/// Gives an existing service a former version. Its rolling update then replaces the tasks.
+///
+/// A failed update turns back by this plan, so nothing may refuse it.
+pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, version: &Former, moment: Moment) -> Planned {
     let mut draft = Draft::new(state, stack, moment);
-    let mut wanted = Revision::clone(state.revision(former.revision));
-    draft.warnings = carry_policy(state, (stack, name), &mut wanted, false);
-    let wanted = revision::with_needed_lease(&draft, revision::with_present_folders(state, stack, wanted));
-    let id = draft.records.revise(state, former.revision, wanted);
+    let mut wanted = Revision::clone(state.revision(version.revision));
+    draft.warnings = adapt_to_present(state, (stack, name), &mut wanted);
+    let wanted = revision::with_needed_lease(&draft, wanted);
+    let id = draft.records.revise(state, version.revision, wanted);
     if let Some(service) = draft.stack.services.get_mut(name) {
-        service.reject_image_for(&former.image_id);
-        (service.revision, service.image_id) = (id, former.image_id.clone());
+        service.reject_image_for(&version.image_id);
+        service.revision = id;
+        service.image_id.clone_from(&version.image_id);
         service.generation += 1;
-        service.history.pop_if(|last| last == former);
+        if former::drops_only_last_of_history(state) {
+            service.history.pop_if(|last| last == version);
+        } else if let Some(place) = service.history.iter().rposition(|it| it == version) {
+            service.history.truncate(place);
+        }
     }
     let revision = draft.revision(id).clone();
     if revision.spec.deploy.mode.is_job() && !revision.spec.is_scheduled() {
         draft.warn(format!("job {name} runs again, in its former version"));
     }
-    // A rollback must not get stuck.
-    if state.follows(rules::ROLLED_BACK_PORTS)
+    if !former::keeps_mesh_ports(state)
         && let Err(refusal) = publish::ensure(&mut draft, name, &revision)
     {
         draft.warn(format!("service {name} keeps its present ports: {refusal}"));
     }
     draft.finish_unattended()
+}
+
+/// Gives the former specification of a service the present policy, and the present paths of included folders. Returns warnings.
+pub(crate) fn adapt_to_present(state: &State, (stack, name): (&str, &str), wanted: &mut Revision) -> Vec<String> {
+    let warnings = carry_policy(state, (stack, name), wanted, false);
+    *wanted = revision::with_present_folders(state, stack, std::mem::take(wanted));
+    warnings
+}
+
+fn plan_settings(state: &State, request: &PutService, moment: Moment) -> Result<Planned, Refusal> {
+    let PutService { stack, service: name, .. } = request;
+    let previous = state.previous_settings(stack, name)?;
+    let mut write = put::Write::new(state, request, Some(previous), moment)?;
+    let warnings = if former::settings_keep_former_folders(state) {
+        carry_policy(state, (stack, name), &mut write.revision, false)
+    } else {
+        adapt_to_present(state, (stack, name), &mut write.revision)
+    };
+    write.draft.warnings.extend(warnings);
+    write.prepare()?;
+    if let Some(service) = write.draft.stack.services.get_mut(name) {
+        service.reject_image_for(&previous.image_id);
+    }
+    write.replan(&previous.image_id)?;
+    if former::drops_only_last_of_history(state) {
+        former::drop_previous_from_history(&mut write.draft, name, previous);
+    }
+    turn_back(&mut write.draft, name);
+    Ok(write.finish())
+}
+
+/// How the tasks of a service return to the specification `spec`.
+pub(crate) fn rollback_rules(state: &State, (stack, name): (&str, &str), spec: &ServiceSpec) -> RolloutRules {
+    let mut rules = RolloutRules::new(spec.deploy.rollback_config.as_ref());
+    if super::has_anonymous_volumes(state, stack, name, spec) {
+        rules.order = UpdateOrder::StopFirst;
+    }
+    rules
+}
+
+/// Makes the planned update a rollback. Without one, the rollback is complete.
+fn turn_back(draft: &mut Draft<'_>, name: &str) {
+    let state = draft.state;
+    let now_ms = draft.moment.now_ms;
+    let service = &draft.stack.services[name];
+    let rules = rollback_rules(state, (&draft.stack.name, name), &draft.revision(service.revision).spec);
+    let has_outdated =
+        draft.tasks_of(name).iter().any(|task| task.is_replica() && task.generation < service.generation);
+    let Some(service) = draft.stack.services.get_mut(name) else { return };
+    let new = Rollout {
+        begun: state.index,
+        started_at: now_ms,
+        message: "requested".to_owned(),
+        asked: true,
+        rules,
+        ..Rollout::default()
+    };
+    service.rollout = Some(match service.rollout.take() {
+        Some(planned) if planned.begun == state.index => Rollout {
+            state: RolloutState::RollingBack,
+            total: planned.total,
+            done: planned.done,
+            recreated: planned.recreated,
+            ..new
+        },
+        // Only labels or the number of replicas go back.
+        Some(running) if running.state.is_active() && has_outdated => running,
+        _ => Rollout { state: RolloutState::RolledBack, finished_at: Some(now_ms), ..new },
+    });
+}
+
+/// Ends the history of each service before the version that it returns to, so that `service rollback` goes on from there.
+///
+/// A version that the history lacks lies ahead, as in a redo. The service then remembers the one that it leaves, as in any update.
+fn rewind_histories(state: &State, records: &mut Records) {
+    if former::drops_only_last_of_history(state) {
+        return;
+    }
+    let Some(stack) = &mut records.stack else { return };
+    let Some(present) = state.stacks.get(&stack.name) else { return };
+    for (name, service) in &mut stack.services {
+        let Some(before) = present.services.get(name).filter(|it| it.version() != service.version()) else { continue };
+        let planned = records.revisions.get(&service.revision).unwrap_or_else(|| state.revision(service.revision));
+        let is_planned = |it: &Former| {
+            have_same_containers(state, (state.revision(it.revision), &it.image_id), (planned, &service.image_id))
+        };
+        if !is_planned(&before.version())
+            && let Some(place) = before.history.iter().rposition(is_planned)
+        {
+            service.history = before.history[..place].to_vec();
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! `up`: apply a stack file.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,15 +12,18 @@ use orch_spec::{schedule, swarm};
 
 use super::desired::DesiredService;
 use super::draft::Draft;
+use super::effect::have_same_containers;
+use super::kept_version::kept_version;
 use super::replicas::{self, Cascade};
 use super::stack_data::Restored;
-use super::{Moment, Planned, Verb, diff, left_behind, objects, order, publish, revision, stack_data, task};
+use super::{
+    Moment, Planned, Verb, diff, kept_image, left_behind, objects, order, publish, revision, stack_data, task,
+};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::log::command::{ApplyStack, UpOptions, UpdateService};
 use crate::operation::Targets;
 use crate::plan::policy::carry_policy;
-use crate::rules;
-use crate::state::{Revision, RevisionId, RolloutState, Service, State, Task};
+use crate::state::{Revision, RevisionId, Rollout, RolloutState, Service, State, Task};
 use crate::task::dependency::{self, namespace_services};
 
 /// More containers would not fit into the largest network either.
@@ -27,7 +32,9 @@ const MAX_STACK_TASKS: u64 = 50_000;
 pub(crate) fn plan(state: &State, request: &ApplyStack, moment: Moment) -> Result<Planned, Refusal> {
     check_not_hidden(state, &request.spec)?;
     let mut planned = plan_up_or_restore(state, request, None, moment)?;
-    planned.records.stack.iter_mut().for_each(|stack| stack.is_implicit = false);
+    if let Some(stack) = &mut planned.records.stack {
+        stack.is_implicit = false;
+    }
     Ok(planned)
 }
 
@@ -43,7 +50,8 @@ pub(crate) fn plan_up_or_restore(
     if let Some(restored) = restored {
         stack_data::begin_restore(&mut draft, &spec, restored);
     }
-    (draft.timeout, draft.ignores_orphans) = (request.options.timeout, request.options.ignore_orphans);
+    draft.timeout = request.options.timeout;
+    draft.ignores_orphans = request.options.ignore_orphans;
     check_options(&spec, &request.options)?;
     if request.options.rollback && request.options.renew_anonymous_volumes {
         draft.warn(
@@ -52,13 +60,7 @@ pub(crate) fn plan_up_or_restore(
         );
     }
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
-    // A renamed service takes over the name, the addresses and the ports of its former container.
-    let frees_ports = state.follows(rules::MOVED_PORTS)
-        && draft.stack.services.iter().any(|(name, it)| !it.mesh_ports.is_empty() && !spec.services.contains_key(name));
-    if request.options.remove_orphans
-        && state.follows(rules::AS_COMPOSE)
-        && (frees_ports || spec.services.values().any(has_fixed_identity))
-    {
+    if request.options.remove_orphans && may_succeed_orphan(&draft, &spec) {
         orphans(&mut draft, &spec, true);
     }
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
@@ -74,8 +76,21 @@ fn check_not_hidden(state: &State, file: &StackSpec) -> Result<(), Clash> {
     let services = state.stacks.get(&file.name).filter(|it| it.is_implicit).into_iter().flat_map(|it| &it.services);
     let mut alone =
         services.filter(|(name, it)| swarm::is_alone(&file.name, name, &state.revision(it.revision).spec.labels));
-    let other = alone.find(|(name, _)| !file.services.contains_key(*name));
-    other.map_or(Ok(()), |(name, _)| Err(Clash::Exists { kind: "service", name: name.clone() }))
+    match alone.find(|(name, _)| !file.services.contains_key(*name)) {
+        Some((name, _)) => Err(Clash::Exists { kind: "service", name: name.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// Whether the orphans must go first: a renamed service takes over the name, the addresses and the ports of its former container.
+fn may_succeed_orphan(draft: &Draft<'_>, spec: &StackSpec) -> bool {
+    if former::removes_orphans_last(draft.state) {
+        return false;
+    }
+    let has_ports =
+        |(name, service): (&String, &Service)| !service.mesh_ports.is_empty() && !spec.services.contains_key(name);
+    let frees_ports = draft.stack.services.iter().any(has_ports) && !former::orphans_keep_ports(draft.state);
+    frees_ports || spec.services.values().any(has_fixed_identity)
 }
 
 fn has_fixed_identity(spec: &ServiceSpec) -> bool {
@@ -107,7 +122,8 @@ pub(crate) fn start_draft<'s>(
     if !files.is_empty() {
         // Further files are overrides.
         if !draft.stack.files.is_empty() && draft.stack.files.first() != files.first() {
-            let (name, former) = (draft.stack.name.clone(), draft.stack.files.join(", "));
+            let name = &spec.name;
+            let former = draft.stack.files.join(", ");
             draft.warn(format!(
                 "stack {name} was last applied from {former}; is this another stack with the same name?"
             ));
@@ -143,8 +159,8 @@ fn check_service(spec: &StackSpec, service: &str) -> Result<(), Refusal> {
     if spec.services.contains_key(service) {
         return Ok(());
     }
-    let (stack, service, has) = (spec.name.clone(), service.to_owned(), spec.services.keys().cloned().collect());
-    Err(Missing::Service { stack, service, has }.into())
+    let has = spec.services.keys().cloned().collect();
+    Err(Missing::Service { stack: spec.name.clone(), service: service.to_owned(), has }.into())
 }
 
 fn replica_count(options: &UpOptions, name: &str, spec: &ServiceSpec) -> u32 {
@@ -217,27 +233,105 @@ pub(crate) fn bring_up(
     selection: &Selection,
 ) -> Result<(), Refusal> {
     let order = dependency_order(draft, spec, &selection.all)?;
-    let endpoints = count_endpoints(spec, options);
     draft.recreates = !options.no_recreate;
     draft.parents = spec.services.values().flat_map(namespace_services).map(str::to_owned).collect();
-    let awaited = dependency::awaited(spec.services.values());
+    let up = Up { spec, images, options, selection, awaited: dependency::awaited(spec.services.values()) };
     // Networks and volumes first: a recreated network affects all of its services, regardless of their order.
-    let mut resolved: BTreeMap<&str, Revision> = BTreeMap::new();
-    for name in order.iter().filter(|name| selection.all.contains(*name)) {
-        let Some(service) = spec.services.get(name) else { continue };
-        if service.provider.is_some() {
-            draft.warn(format!("service {name} is skipped: orch does not support providers"));
-            continue;
+    let mut resolved = up.plan_objects(draft, &order)?;
+    // Before the services, whose leases follow from it.
+    if selection.is_of_up {
+        stack_data::record_replication(draft, spec);
+    }
+    let mut kept = up.kept_versions(draft, &resolved);
+    // An incidental plan may keep the deployed version of a service, with its ports.
+    if !up.is_incidental() {
+        for (name, revision) in resolved.iter().filter(|(name, _)| !kept.contains_key(*name)) {
+            publish::release(draft, name, &revision.spec);
         }
+    }
+    let mut cascade = Cascade::default();
+    for name in &order {
+        let Some(revision) = resolved.remove(name.as_str()) else {
+            plan_unselected(draft, name, &mut cascade)?;
+            continue;
+        };
+        let version = up.choose_version(draft, name, revision, kept.remove(name.as_str()));
+        up.plan_selected(draft, name, version, &mut cascade)?;
+    }
+    take_back_unselected_updates(draft, selection);
+    Ok(())
+}
+
+/// What an `up` asks for.
+struct Up<'r> {
+    spec: &'r StackSpec,
+    /// Image IDs, by name.
+    images: &'r BTreeMap<String, String>,
+    options: &'r UpOptions,
+    selection: &'r Selection,
+    /// The services whose completion another one waits for.
+    awaited: BTreeSet<&'r str>,
+}
+
+/// A specification with its image ID.
+type Version = (Revision, String);
+
+impl Up<'_> {
+    /// Whether the user has asked for something else, such as `run`.
+    fn is_incidental(&self) -> bool {
+        self.options.incidental || !self.selection.is_of_up
+    }
+
+    fn replicas(&self, name: &str) -> u32 {
+        replica_count(self.options, name, &self.spec.services[name])
+    }
+
+    /// The image that the request names for a service; empty = unknown.
+    fn image_id(&self, draft: &Draft<'_>, name: &str) -> String {
+        let restored = draft.restored_images.as_ref().and_then(|images| images.get(name));
+        restored.or(self.images.get(&self.spec.services[name].image)).cloned().unwrap_or_default()
+    }
+
+    /// Plans the networks and volumes of the selected services. Returns the specifications of these services.
+    fn plan_objects<'o>(
+        &self,
+        draft: &mut Draft<'_>,
+        order: &'o [String],
+    ) -> Result<BTreeMap<&'o str, Revision>, Refusal> {
+        let spec = self.spec;
+        let endpoints = count_endpoints(spec, self.options);
+        let mut resolved = BTreeMap::new();
+        for name in order.iter().filter(|name| self.selection.all.contains(*name)) {
+            let Some(service) = spec.services.get(name) else { continue };
+            if service.provider.is_some() {
+                draft.warn(format!("service {name} is skipped: orch does not support providers"));
+                continue;
+            }
+            let revision = self.resolve(draft, name, service)?;
+            objects::ensure_networks(draft, spec, &revision.networks, &endpoints)?;
+            objects::ensure_volumes(draft, spec, &revision.volumes)?;
+            resolved.insert(name.as_str(), revision);
+        }
+        if self.options.all_resources && !former::skips_unused_objects(draft.state) {
+            let networks = spec.networks.iter().map(|(key, it)| (key.clone(), NetworkName(it.name.clone())));
+            objects::ensure_networks(draft, spec, &networks.collect::<BTreeMap<_, _>>(), &endpoints)?;
+            let volumes = spec.volumes.iter().map(|(key, it)| (key.clone(), it.name.clone()));
+            objects::ensure_volumes(draft, spec, &volumes.collect::<BTreeMap<_, _>>())?;
+        }
+        Ok(resolved)
+    }
+
+    fn resolve(&self, draft: &mut Draft<'_>, name: &str, service: &ServiceSpec) -> Result<Revision, Refusal> {
         if service.image.is_empty() {
             return Err(SpecFault::Options(format!("service {name} has neither image nor build")).into());
         }
         check_placement(draft, name, service)?;
-        let mut revision = revision::resolve(draft.state, spec, name, service)?;
+        let mut revision = revision::resolve(draft.state, self.spec, name, service)?;
         if service.sends_logs() && !revision.sends_logs {
             draft.warn(format!("the log driver of service {name} has no effect until all managers are upgraded"));
         }
-        let (present, is_awaited) = (draft.stack.services.get(name), awaited.contains(name.as_str()));
+        let present = draft.stack.services.get(name);
+        let is_awaited = self.awaited.contains(name);
         let was_of_swarm = present.is_some_and(|it| draft.revision(it.revision).spec.labels.contains_key(swarm::LABEL));
         if present.is_none() && crate::task::restart::differs_from_swarm(draft.state, service, is_awaited)
             || was_of_swarm && crate::task::restart::applies(draft.state, service, is_awaited)
@@ -247,74 +341,96 @@ pub(crate) fn bring_up(
             ));
         }
         if draft.restored_images.is_some() {
-            draft.warnings.extend(carry_policy(draft.state, (&spec.name, name), &mut revision, true));
+            draft.warnings.extend(carry_policy(draft.state, (&self.spec.name, name), &mut revision, true));
         }
-        objects::ensure_networks(draft, spec, &revision.networks, &endpoints)?;
-        objects::ensure_volumes(draft, spec, &revision.volumes)?;
-        resolved.insert(name, revision);
+        Ok(revision)
     }
-    if options.all_resources && draft.state.follows(rules::AS_COMPOSE) {
-        let networks = spec.networks.iter().map(|(key, it)| (key.clone(), orch_spec::id::NetworkName(it.name.clone())));
-        objects::ensure_networks(draft, spec, &networks.collect::<BTreeMap<_, _>>(), &endpoints)?;
-        let volumes = spec.volumes.iter().map(|(key, it)| (key.clone(), it.name.clone()));
-        objects::ensure_volumes(draft, spec, &volumes.collect::<BTreeMap<_, _>>())?;
+
+    /// The services that keep their versions because of `--no-recreate`.
+    fn kept_versions<'o>(
+        &self,
+        draft: &mut Draft<'_>,
+        resolved: &BTreeMap<&'o str, Revision>,
+    ) -> BTreeMap<&'o str, Version> {
+        let mut kept = BTreeMap::new();
+        if !self.options.no_recreate || former::records_version_without_containers(draft.state) {
+            return kept;
+        }
+        for (name, revision) in resolved {
+            let image_id = self.image_id(draft, name);
+            if let Some(version) = kept_version(draft, name, (revision, &image_id), self.replicas(name)) {
+                kept.insert(*name, version);
+            }
+        }
+        kept
     }
-    // Before the services, whose leases follow from it.
-    if selection.is_of_up {
-        stack_data::record_replication(draft, spec);
+
+    fn choose_version(&self, draft: &mut Draft<'_>, name: &str, revision: Revision, kept: Option<Version>) -> Version {
+        let is_forced = self.options.force_recreate && self.selection.chosen.contains(name);
+        let named = self.image_id(draft, name);
+        let image_id = kept_image::choose_image(draft, name, &revision, named, is_forced);
+        let deployed =
+            if self.is_incidental() { kept_image::deployed_instead(draft, name, &revision, &image_id) } else { None };
+        let (revision, image_id) = deployed.or(kept).unwrap_or((revision, image_id));
+        kept_image::warn_of_repetition(draft, name, &image_id);
+        (revision, image_id)
     }
-    let is_incidental = options.incidental || !selection.is_of_up;
-    // An incidental plan may keep the deployed version of a service, with its ports.
-    if !is_incidental {
-        resolved.iter().for_each(|(name, revision)| publish::release(draft, name, &revision.spec));
-    }
-    let mut cascade = Cascade::default();
-    for name in &order {
-        let (Some(service), Some(revision)) = (spec.services.get(name), resolved.remove(name.as_str())) else {
-            plan_unselected(draft, name, &mut cascade)?;
-            continue;
-        };
-        let is_chosen = selection.chosen.contains(name);
-        let restored = draft.restored_images.as_ref().and_then(|images| images.get(name));
-        let image_id = restored.or(images.get(&service.image)).cloned().unwrap_or_default();
-        let image_id =
-            super::kept_image::choose_image(draft, name, &revision, image_id, is_chosen && options.force_recreate);
-        let kept = is_incidental.then(|| super::kept_image::deployed_instead(draft, name, &revision, &image_id));
-        let (revision, image_id) = kept.flatten().unwrap_or((revision, image_id));
-        super::kept_image::warn_of_repetition(draft, name, &image_id);
-        let revision_id = enter(draft, name, revision, replica_count(options, name, service), &image_id);
-        let revision = draft.revision(revision_id).clone();
-        publish::ensure(draft, name, &revision)?;
+
+    /// Plans the record, the ports and the containers of a selected service.
+    fn plan_selected(
+        &self,
+        draft: &mut Draft<'_>,
+        name: &str,
+        (revision, image_id): Version,
+        cascade: &mut Cascade,
+    ) -> Result<(), Refusal> {
+        let options = self.options;
+        let replicas = self.replicas(name);
+        let revision = enter(draft, name, revision, replicas, &image_id);
+        let entered = draft.revision(revision).clone();
+        publish::ensure(draft, name, &entered)?;
+        let is_chosen = self.selection.chosen.contains(name);
         let desired = DesiredService {
             service: name,
-            revision: revision_id,
+            revision,
             image_id: &image_id,
-            replicas: replica_count(options, name, service),
+            replicas,
             force: if is_chosen { options.force_recreate } else { options.always_recreate_deps },
             keep: options.no_recreate,
             start: !options.no_start && !draft.unstarted.contains(name),
-            // Dependencies that the command starts as well keep their order.
-            ungated: options.no_deps
-                && !(draft.state.follows(rules::AS_COMPOSE)
-                    && service.depends_on.keys().all(|it| selection.all.contains(it))),
+            ungated: self.skips_dependencies(draft.state, name),
             renew_anonymous_volumes: options.renew_anonymous_volumes,
-            awaited: awaited.contains(name.as_str()),
-            // The client of `run` has just run the migrations that its command needs.
-            again: draft.state.follows(rules::START_EXITED)
-                && (selection.is_of_up || !awaited.contains(name.as_str()) || !draft.state.has_releases()),
+            awaited: self.awaited.contains(name),
+            again: self.starts_exited(draft.state, name),
         };
-        replicas::plan(draft, &desired, &mut cascade)?;
+        replicas::plan(draft, &desired, cascade)
     }
-    // A replacement that waits for a failed migration must not start because another version of that migration succeeds.
+
+    /// Dependencies that the command starts as well keep their order, even with `--no-deps`.
+    fn skips_dependencies(&self, state: &State, name: &str) -> bool {
+        let starts_all = self.spec.services[name].depends_on.keys().all(|it| self.selection.all.contains(it));
+        self.options.no_deps && (!starts_all || former::no_deps_drops_all_order(state))
+    }
+
+    /// Whether replicas that have exited with code 0 start again. The client of `run` has just run the migrations that its command needs.
+    fn starts_exited(&self, state: &State, name: &str) -> bool {
+        if former::leaves_exited_replicas(state) {
+            return false;
+        }
+        self.selection.is_of_up || !self.awaited.contains(name) || former::run_repeats_migrations(state)
+    }
+}
+
+/// A replacement that waits for a failed migration must not start because another version of that migration succeeds.
+fn take_back_unselected_updates(draft: &mut Draft<'_>, selection: &Selection) {
     let state = draft.state;
-    let deployed = |name: &String| Some(state.stacks.get(&spec.name)?.services.get(name)?.version());
+    let deployed = |name: &String| Some(state.stacks.get(&draft.stack.name)?.services.get(name)?.version());
     let updated = draft.stack.services.iter().filter(|(name, service)| deployed(name) != Some(service.version()));
     let updated: BTreeSet<String> = updated.map(|(name, _)| name.clone()).collect();
     draft.take_back_failed_updates(|next, _| {
         let mut dependencies = state.revision(next.revision).spec.depends_on.keys();
         !selection.all.contains(&next.service) && dependencies.any(|name| updated.contains(name))
     });
-    Ok(())
 }
 
 /// Updates the service's record. Returns its new specification.
@@ -326,8 +442,11 @@ fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, i
     let former = present.filter(|service| !service.orphan).map(|service| draft.revision(service.revision));
     let mut settings =
         Vec::from_iter(former.iter().flat_map(|it| diff::changed_settings(it, &resolved)).map(str::to_owned));
-    // It has no container whose recreation would show the change.
-    if let Some(former) = former.filter(|it| it.spec.is_scheduled() && draft.state.has_releases()) {
+    // A scheduled job has no container whose recreation would show the change.
+    if let Some(former) = former
+        && former.spec.is_scheduled()
+        && !former::hides_changes_of_scheduled_jobs(draft.state)
+    {
         settings.extend(diff::explain_changes(former, &resolved));
     }
     let follows_same_tag = resolved.updates_itself && former.is_some_and(|it| it.spec.image == resolved.spec.image);
@@ -338,15 +457,43 @@ fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, i
     let image_id = if image_id.is_empty() { present_image } else { image_id.to_owned() };
     let new_schedule = has_new_schedule(draft, name, revision);
     let now = draft.moment.now_ms;
+    remember_version(draft, name, revision, &image_id);
     let record = draft.stack.services.entry(name.to_owned()).or_default();
     if new_schedule {
         // Times before the change are not made up for.
         record.scheduled_until = record.scheduled_until.max(now);
     }
-    record.auto_updates.take_if(|_| !follows_same_tag);
-    // Everything else, such as history and ports, is kept.
-    (record.revision, record.replicas, record.image_id, record.orphan) = (revision, replicas, image_id, false);
+    if !follows_same_tag {
+        record.auto_updates = None;
+    }
+    record.revision = revision;
+    record.replicas = replicas;
+    record.image_id = image_id;
+    record.orphan = false;
     revision
+}
+
+/// Adds the present version of a service to its history if it gets another one, whether or not a container is recreated for that.
+fn remember_version(draft: &mut Draft<'_>, name: &str, planned: RevisionId, image_id: &str) {
+    let state = draft.state;
+    if former::remembers_only_recreated_versions(state) {
+        return;
+    }
+    let Ok(service) = state.service_record(&draft.stack.name, name) else { return };
+    let is_settled = |rollout: &Rollout| matches!(rollout.state, RolloutState::Completed | RolloutState::RolledBack);
+    if (service.revision, service.image_id.as_str()) == (planned, image_id) || !service.rollout.iter().all(is_settled) {
+        return;
+    }
+    let replicas = Vec::from_iter(state.service_tasks(&draft.stack.name, name).filter(|task| task.is_replica()));
+    // A replacement that still waits for its migration has never run.
+    let has_run = replicas.is_empty() || replicas.iter().any(|it| it.revision == service.revision && it.was_started());
+    let present = (&**draft.revision(service.revision), service.image_id.as_str());
+    if has_run
+        && !have_same_containers(state, present, (draft.revision(planned), image_id))
+        && let Some(service) = draft.stack.services.get_mut(name)
+    {
+        service.remember(service.version());
+    }
 }
 
 /// Whether the service gets a schedule that it did not have before.
@@ -357,27 +504,26 @@ fn has_new_schedule(draft: &Draft<'_>, name: &str, revision: RevisionId) -> bool
     let is_same = |former: &Arc<ServiceSpec>| {
         former.is_scheduled() && former.extensions.get(schedule::KEY) == new.extensions.get(schedule::KEY)
     };
-    draft.state.follows(rules::JOB_RUNS) && new.is_scheduled() && !former.is_some_and(is_same)
+    new.is_scheduled() && !former.is_some_and(is_same) && !former::ignores_schedules(draft.state)
+}
+
+/// The record of a service whose stack takes changes.
+fn applied_service<'s>(state: &'s State, stack: &str, name: &str) -> Result<&'s Service, Refusal> {
+    if state.stacks.get(stack).is_some_and(|it| it.removing.is_some()) {
+        return Err(Refusal::Busy { stack: stack.to_owned() });
+    }
+    Ok(state.service_record(stack, name)?)
 }
 
 /// Plans a change of one service of an applied stack.
 pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Moment) -> Result<Planned, Refusal> {
-    let Some(stack) = state.stacks.get(&request.stack) else {
-        return Err(Missing::Stack(request.stack.clone()).into());
-    };
-    if stack.removing.is_some() {
-        return Err(Refusal::Busy { stack: request.stack.clone() });
-    }
     let name = request.service.as_str();
-    let Some(present) = stack.services.get(name) else {
-        let (stack, has) = (request.stack.clone(), stack.services.keys().cloned().collect());
-        return Err(Missing::Service { stack, service: request.service.clone(), has }.into());
-    };
+    let present = applied_service(state, &request.stack, name)?;
     let mut draft = Draft::new(state, &request.stack, moment);
     let applied = state.revision(present.revision);
     let replicas = request.replicas.unwrap_or(present.replicas);
     let mut spec = Arc::clone(&request.spec);
-    if state.follows(rules::ROUTE_KEYS) {
+    if !former::routes_follow_ports(state) {
         Arc::make_mut(&mut spec).keep_routed_ports(&applied.spec);
     }
     let revision = revision::with_service(state, applied, &spec);
@@ -399,14 +545,7 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
 
 /// Plans new versions of the secrets and configs of an applied service.
 pub(crate) fn plan_files(state: &State, stack: &str, name: &str, moment: Moment) -> Result<Planned, Refusal> {
-    let Some(record) = state.stacks.get(stack) else { return Err(Missing::Stack(stack.to_owned()).into()) };
-    if record.removing.is_some() {
-        return Err(Refusal::Busy { stack: stack.to_owned() });
-    }
-    let Some(present) = record.services.get(name) else {
-        let (stack, has) = (stack.to_owned(), record.services.keys().cloned().collect());
-        return Err(Missing::Service { stack, service: name.to_owned(), has }.into());
-    };
+    let present = applied_service(state, stack, name)?;
     let mut draft = Draft::new(state, stack, moment);
     let revision = revision::refresh_files(state, state.revision(present.revision));
     replan(&mut draft, name, revision, present.replicas, &present.image_id, false)?;
@@ -428,7 +567,8 @@ pub(super) fn replan(
             && (it.replicas != replicas && it.image_id == image_id && !force)
             && diff::explain_changes(draft.revision(it.revision), &revision).is_empty()
     };
-    let keep = draft.state.has_releases() && draft.stack.services.get(name).is_some_and(is_scale);
+    let keep =
+        draft.stack.services.get(name).is_some_and(is_scale) && !former::scale_resumes_paused_update(draft.state);
     let revision = enter(draft, name, revision, replicas, image_id);
     let resolved = draft.revision(revision).clone();
     publish::ensure(draft, name, &resolved)?;
@@ -447,7 +587,7 @@ pub(super) fn replan(
     };
     let mut cascade = Cascade::default();
     replicas::plan(draft, &desired, &mut cascade)?;
-    if draft.state.follows(rules::JOINED_FOLLOW)
+    if !former::leaves_joined_containers(draft.state)
         && cascade.recreated.contains(name)
         && super::replacement::has_joined_containers(draft, name)
     {
@@ -606,7 +746,7 @@ pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
             "orphaned containers, whose services are no longer in the file: {list}; --remove-orphans removes them"
         ));
     }
-    if draft.state.follows(rules::AS_COMPOSE) {
+    if !former::ignores_exited_one_offs(draft.state) {
         exited_one_offs(draft, remove);
     }
     for (name, service) in &mut draft.stack.services {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::plan::changed_keys;
-use crate::state::{Former, State};
+use crate::plan::{self, Difference, are_other_images, changed_keys};
+use crate::state::{Former, Release, State};
 
 /// The changes that a release names. The others are counted.
 const MAX_CHANGES: usize = 20;
@@ -22,8 +22,9 @@ impl State {
             if old.revision != new.revision {
                 keys = changed_keys(self.revision(old.revision), self.revision(new.revision));
             }
-            let has_other_image = old.image_id != new.image_id && !old.image_id.is_empty() && !new.image_id.is_empty();
-            keys.extend(has_other_image.then(|| "image".to_owned()));
+            if are_other_images(&old.image_id, &new.image_id) {
+                keys.insert("image".to_owned());
+            }
             keys
         };
         let changed = present.iter().map(|(name, new)| {
@@ -33,13 +34,26 @@ impl State {
         let gone = gone.map(|name| (name.clone(), ["removed".to_owned()].into()));
         changed.filter(|(_, keys)| !keys.is_empty()).chain(gone).collect()
     }
+
+    /// Whether two releases have the same services with the same settings and images, whatever their passwords are.
+    pub(super) fn differ_only_in_passwords(&self, one: &Release, other: &Release) -> bool {
+        let is_same = |(one, other): (&Former, &Former)| {
+            let first = self.revision(one.revision);
+            let second = self.revision(other.revision);
+            let difference = || plan::difference(self, (first, &one.image_id), (second, &other.image_id));
+            one == other || first.spec == second.spec && difference() < Difference::Version
+        };
+        one.services.keys().eq(other.services.keys()) && one.services.values().zip(other.services.values()).all(is_same)
+    }
 }
 
 /// A phrase for each key: `migrate, web: image`.
 pub(super) fn describe(differences: &Differences) -> Vec<String> {
     let mut services: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
     for (name, keys) in differences {
-        keys.iter().for_each(|key| services.entry(key).or_default().push(name));
+        for key in keys {
+            services.entry(key).or_default().push(name);
+        }
     }
     let more = services.len().checked_sub(MAX_CHANGES).filter(|more| *more > 0);
     let phrases = services.into_iter().take(MAX_CHANGES).map(|(key, names)| format!("{}: {key}", names.join(", ")));

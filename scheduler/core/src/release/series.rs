@@ -12,13 +12,16 @@ const MAX_PAUSE_MS: u64 = 30_000;
 
 impl Releases {
     fn series_of(&self, write: &PutService, now_ms: u64) -> Option<&Series> {
+        if write.is_rollback {
+            return None;
+        }
         let requested_at = now_ms.saturating_sub(write.pull_ms);
         let continues = |it: &&Series| {
             it.connection == write.connection
                 && requested_at < it.written_at.saturating_add(MAX_PAUSE_MS)
                 && !it.services.contains(&write.service)
         };
-        self.series.as_ref().filter(continues).filter(|_| !write.is_rollback)
+        self.series.as_ref().filter(continues)
     }
 
     /// Whether a write is a part of the present release.
@@ -26,13 +29,14 @@ impl Releases {
         self.series_of(write, now_ms).is_some_and(|it| it.release == Some(self.count))
     }
 
-    /// `index`: that of its entry.
+    /// `index`: that of the write's entry.
     pub(super) fn note_write(&mut self, write: &PutService, now_ms: u64, index: u64) {
         let mut series = self.series_of(write, now_ms).cloned().unwrap_or_default();
         series.services.insert(write.service.clone());
-        (series.connection, series.written_at) = (write.connection, now_ms);
+        series.connection = write.connection;
+        series.written_at = now_ms;
         series.release = self.present().filter(|it| it.index == index).map(|it| it.number).or(series.release);
-        self.series = (!write.is_rollback).then_some(series);
+        self.series = if write.is_rollback { None } else { Some(series) };
     }
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use orch_spec::snapshot::Cause;
 
-use super::Occasion;
+use super::former;
+use super::occasion::Occasion;
 use crate::log::command::{ApplyStack, Command, Entry};
-use crate::operation::{Answer, Verb};
-use crate::state::{ReleaseOrigin, Releases, StackData, StackSnapshot, State};
+use crate::operation::{Answer, Operation, Verb};
+use crate::state::{ReleaseOrigin, Releases, Stack, StackData, StackSnapshot, State};
 
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
@@ -24,66 +25,125 @@ fn has_before_up(data: &StackData) -> bool {
     data.policy.as_ref().is_some_and(|policy| policy.before_up)
 }
 
+/// Whether an `up` has left a stack as the snapshot `before` has it: with the same settings, replicas and anonymous volumes.
+fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack) -> bool {
+    let renews_volumes = occasion.options.is_some_and(|options| options.renew_anonymous_volumes)
+        && before.parts.iter().any(|part| part.anonymous().is_some());
+    let has_same_replicas =
+        |(name, replicas): (&String, &u32)| stack.services.get(name).is_some_and(|it| it.replicas == *replicas);
+    !occasion.changes_settings && !renews_volumes && before.content.replicas.iter().all(has_same_replicas)
+}
+
 impl State {
-    pub(super) fn is_fresh(&self, snapshot_end: u64) -> bool {
+    fn is_fresh(&self, snapshot_end: u64) -> bool {
         self.time < snapshot_end.saturating_add(FRESH_SNAPSHOT_MS)
     }
 
     /// The stacks that need a snapshot before an entry, each with whether one was taken a moment ago. The entry is applied to a copy of the
     /// state, so any command that makes a release is found.
     pub fn snapshots_before(&self, entry: &Entry) -> Vec<(String, bool)> {
-        let request: Option<&ApplyStack> = if let Command::ApplyStack(it) = &entry.command { Some(it) } else { None };
-        if Occasion::new(&entry.command, &Answer::default()).origin == ReleaseOrigin::FailureAction {
+        let request = if let Command::ApplyStack(request) = &entry.command { Some(request) } else { None };
+        let origin = Occasion::new(&entry.command, &Answer::default()).origin;
+        if origin == ReleaseOrigin::FailureAction || !self.may_need_snapshot(request) {
             return Vec::new();
         }
-        let is_asked = request.is_some_and(|it| it.options.snapshot);
-        let is_meant = |name: &String| request.is_none_or(|it| it.spec.name == *name);
-        let may_repeat = |it: &Releases| it.kept.iter().any(|it| it.is_taken_back && it.snapshot.is_some());
-        let may_be_due = is_asked
-            || request.is_some_and(|it| it.spec.snapshot_policy().before_up)
-            || self.stacks.iter().any(|(name, it)| is_meant(name) && has_before_up(&it.data))
-            || self.releases.iter().any(|(name, it)| is_meant(name) && (has_before_up(&it.data) || may_repeat(it)));
-        let Some(mut next) = may_be_due.then(|| self.clone()) else { return Vec::new() };
+        let mut next = self.clone();
         let outcome = next.apply(self.index + 1, entry);
         let Ok(answer) = outcome.result else { return Vec::new() };
-        let is_due = |name: &&String| {
-            let (Some(stack), former) = (next.stacks.get(*name), self.releases.get(*name)) else { return false };
-            let count = |releases: Option<&Releases>| releases.map_or(0, |it| it.count);
-            let is_release = count(next.releases.get(*name)) > count(former)
-                || !self.has_releases() && matches!(entry.command, Command::AutoUpdate(_));
-            let is_applied = request.is_some_and(|it| it.spec.name == **name);
-            let recreates = is_applied && answer.plan.unordered().any(|it| it.verb == Verb::Recreate);
-            let repeats = former.into_iter().flat_map(Releases::taken_back_images).any(|(service, image, release)| {
-                release.snapshot.is_some() && stack.services.get(service).is_some_and(|it| it.image_id == *image)
-            });
-            // Only `up` gives a stack that was down its settings again.
-            let kept = former.filter(|_| !is_applied && !self.stacks.contains_key(*name)).map(|it| &it.data);
-            let is_wanted = (is_release || recreates) && has_before_up(kept.unwrap_or(&stack.data))
-                || is_release && repeats
-                || is_asked
-                    && is_applied
-                    && (is_release || !answer.plan.is_empty() || !answer.plan.settings.is_empty());
-            is_wanted && self.has_something_to_keep(name)
-        };
-        outcome
-            .changes
-            .stacks
-            .iter()
-            .filter(is_due)
-            .map(|name| (name.clone(), next.has_used_snapshot(self, name)))
-            .collect()
+        let mut due = Vec::new();
+        for name in &outcome.changes.stacks {
+            if self.needs_snapshot(&next, name, &entry.command, &answer) && self.has_something_to_keep(name) {
+                due.push((name.clone(), next.has_used_snapshot(self, name)));
+            }
+        }
+        due
+    }
+
+    /// Spares most commands the copy of the state.
+    fn may_need_snapshot(&self, request: Option<&ApplyStack>) -> bool {
+        let is_meant = |name: &String| request.is_none_or(|it| it.spec.name == *name);
+        let may_repeat = |it: &Releases| it.kept.iter().any(|it| it.is_taken_back && it.snapshot.is_some());
+        request.is_some_and(|it| it.options.snapshot || it.spec.snapshot_policy().before_up)
+            || self.stacks.iter().any(|(name, it)| is_meant(name) && has_before_up(&it.data))
+            || self.releases.iter().any(|(name, it)| is_meant(name) && (has_before_up(&it.data) || may_repeat(it)))
+    }
+
+    /// Whether a stack needs a snapshot before the command that leads to the state `next`.
+    fn needs_snapshot(&self, next: &Self, name: &str, command: &Command, answer: &Answer) -> bool {
+        let Some(stack) = next.stacks.get(name) else { return false };
+        let releases = self.releases.get(name);
+        let count = |releases: Option<&Releases>| releases.map_or(0, |it| it.count);
+        let is_release =
+            count(next.releases.get(name)) > count(releases) || former::is_update_without_release(self, command);
+        let repeats = releases.into_iter().flat_map(Releases::taken_back_images).any(|(service, image, release)| {
+            release.snapshot.is_some() && stack.services.get(service).is_some_and(|it| it.image_id == *image)
+        });
+        match command {
+            _ if is_release && repeats => true,
+            Command::ApplyStack(request) if request.spec.name == name => {
+                let plan = &answer.plan;
+                let changes_anything = is_release || !plan.is_empty() || !plan.settings.is_empty();
+                let touches_data = is_release || plan.unordered().any(|it| self.may_cost_data(it));
+                request.options.snapshot && changes_anything || has_before_up(&stack.data) && touches_data
+            }
+            _ => {
+                // Only `up` gives a stack that was down its settings again.
+                let data = match releases {
+                    Some(releases) if !self.stacks.contains_key(name) => &releases.data,
+                    _ => &stack.data,
+                };
+                is_release && has_before_up(data)
+            }
+        }
+    }
+
+    /// Whether an operation recreates something, or removes a replica that has anonymous volumes.
+    fn may_cost_data(&self, operation: &Operation) -> bool {
+        let task = operation.task.as_ref().and_then(|id| self.tasks.get(id));
+        let has_own_data = task.is_some_and(|task| task.is_replica() && !task.status.anonymous_volumes.is_empty());
+        operation.verb == Verb::Recreate || operation.verb == Verb::Remove && has_own_data
     }
 
     /// Whether the last entry has found a snapshot that was taken for it.
     fn has_used_snapshot(&self, before: &Self, name: &str) -> bool {
         let Some(newest) = before.undo_snapshots(name).pop().filter(|it| it.cause == Cause::Up) else { return false };
-        if self.has_releases() {
-            let fresh = before.releases.get(name).and_then(|it| it.fresh_snapshot.as_ref());
-            return fresh.is_some_and(|(_, end)| self.is_fresh(*end));
+        if former::has_no_releases(self) {
+            let end = former::end_of_unused_snapshot(before, name, newest);
+            return end.is_some_and(|end| self.changed_at() < end.saturating_add(FRESH_SNAPSHOT_MS));
         }
-        let listed = before.events.since(newest.named).find(|event| event.id == newest.id);
-        before.stacks.get(name).is_some_and(|stack| newest.named > stack.changed)
-            && listed.is_some_and(|event| self.changed_at() < event.time.saturating_add(FRESH_SNAPSHOT_MS))
+        let fresh = before.releases.get(name).and_then(|it| it.fresh_snapshot.as_ref());
+        fresh.is_some_and(|(_, end)| self.is_fresh(*end))
+    }
+
+    /// The ID of the snapshot from before an entry. A fresh one counts for one entry only.
+    pub(super) fn claim_snapshot(
+        &self,
+        releases: &mut Releases,
+        occasion: &Occasion<'_>,
+        is_release: bool,
+    ) -> Option<String> {
+        if !is_release && occasion.options.is_none() && occasion.restore.is_none() {
+            return None;
+        }
+        let fresh = releases.fresh_snapshot.take().filter(|(_, end)| self.is_fresh(*end));
+        occasion.restore.map(|restore| restore.id.clone()).or(fresh.map(|(id, _)| id))
+    }
+
+    /// Whether `undo` returns to the snapshot of a change that has made no release.
+    ///
+    /// A recreation is often the first try to repair a bad release. Its snapshot has that release, and must not hide the one before.
+    pub(super) fn is_step_for_undo(&self, name: &str, releases: &Releases, occasion: &Occasion<'_>, id: &str) -> bool {
+        if occasion.restore.is_some() {
+            return true;
+        }
+        if releases.has_open_way_back() {
+            return false;
+        }
+        if former::stops_at_every_entry(self) || releases.later_snapshot.is_some() {
+            return true;
+        }
+        let leads_to_release = self.last_step(name, Some(releases)).is_ok_and(|undo| undo.snapshot.cause == Cause::Up);
+        !leads_to_release || !self.snapshots.get(id).is_some_and(|it| only_recreates(occasion, it, &self.stacks[name]))
     }
 
     fn has_something_to_keep(&self, name: &str) -> bool {
@@ -103,34 +163,36 @@ impl State {
             self.releases.entry(stack.to_owned()).or_default().fresh_snapshot = Some((id.to_owned(), self.time));
         }
         let mut all = self.undo_snapshots(stack);
-        let needed = if self.has_releases() { self.needed_snapshots(stack, &all) } else { BTreeSet::new() };
-        // Without releases: retries of a failed upgrade must not push out the version before it.
-        if let [oldest, next, later @ ..] = &all[..]
-            && !self.has_releases()
-            && !oldest.content.is_same_version(&next.content)
-            && later.iter().chain([next]).all(|it| it.cause == Cause::Up && it.content.is_same_version(&next.content))
-        {
-            all.swap(0, 1);
+        if former::has_no_releases(self) {
+            former::spare_version_before_retries(&mut all);
+        } else {
+            let needed = self.needed_snapshots(stack, &all);
+            all.sort_by_key(|it| needed.contains(&it.id));
         }
-        all.sort_by_key(|it| needed.contains(&it.id));
         all.into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone()).collect()
     }
 
-    /// The snapshots of the last ready release, and that from before a series of restores, as long as one of the series is kept.
+    /// The snapshots of the last ready release and of the last other version. Also that from before a series of restores, as long as one of
+    /// the series is kept.
     fn needed_snapshots<'s>(&'s self, stack: &str, all: &[&'s StackSnapshot]) -> BTreeSet<&'s String> {
-        let steps =
-            self.releases.get(stack).into_iter().flat_map(|it| it.last_ready().into_iter().chain(it.first_attempt()));
-        let left = steps.filter_map(|(_, next)| next.snapshot.as_ref());
+        let mut needed = BTreeSet::new();
+        if let Some(releases) = self.releases.get(stack) {
+            let steps = [releases.last_ready(), releases.first_attempt(), self.step_before_passwords(releases)];
+            needed.extend(steps.into_iter().flatten().filter_map(|(_, next)| next.snapshot.as_ref()));
+        }
         let oldest_kept = all.get(..=all.len().saturating_sub(KEPT_FOR_UNDO)).unwrap_or_default();
         let series = oldest_kept.iter().rev().take_while(|it| it.cause == Cause::Restore);
-        left.chain(series.last().map(|it| &it.id)).collect()
+        needed.extend(series.last().map(|it| &it.id));
+        needed
     }
 
     /// Takes a snapshot that goes out of the releases.
     pub(crate) fn forget_snapshot(&mut self, id: &str, stack: &str) {
         let Some(releases) = self.releases.get_mut(stack) else { return };
         let of_releases = releases.kept.iter_mut().map(|release| &mut release.snapshot);
-        of_releases.chain([&mut releases.later_snapshot]).for_each(|own| drop(own.take_if(|own| own == id)));
+        for own in of_releases.chain([&mut releases.later_snapshot]) {
+            own.take_if(|own| own == id);
+        }
         releases.fresh_snapshot.take_if(|(own, _)| own == id);
         releases.drop_useless();
         self.releases.retain(|_, releases| !releases.kept.is_empty() || releases.fresh_snapshot.is_some());

@@ -29,7 +29,7 @@ impl State {
         }
         let written = if let Command::PutService(it) = &entry.command { Some(it) } else { None };
         let stacks: BTreeSet<String> = match entry.command {
-            // They can make a cluster, or put the rule in force.
+            // These commands can make a cluster, or put the rule in force.
             Command::Member(_) | Command::Security(_) | Command::FormCluster(_) => {
                 self.stacks.keys().cloned().collect()
             }
@@ -54,7 +54,8 @@ impl State {
         let mut former = self.versions.remove(stack).unwrap_or_default();
         let services =
             self.stacks.get(stack).filter(|it| it.removing.is_none()).into_iter().flat_map(|it| &it.services);
-        let (mut present, mut events) = (BTreeMap::new(), Vec::new());
+        let mut present = BTreeMap::new();
+        let mut events = Vec::new();
         for (name, service) in services.filter(|(name, it)| it.job(name).is_none()) {
             let settings = service.settings();
             let version = match former.remove(name) {
@@ -62,14 +63,21 @@ impl State {
                 last => {
                     events.push((if last.is_some() { "change" } else { "create" }, name.clone(), service.revision));
                     let created_at = last.as_ref().map_or(moment.now_ms, |it| it.created_at);
-                    let previous = last.map(|it| it.settings).filter(|_| !self.turns_back(service));
+                    let previous = match last {
+                        Some(last) if !self.turns_back(service) => {
+                            Some(self.choose_previous((stack, name), last, &settings))
+                        }
+                        _ => None,
+                    };
                     ServiceVersion { index: self.index, created_at, updated_at: moment.now_ms, settings, previous }
                 }
             };
             present.insert(name.clone(), version);
         }
         events.extend(former.into_iter().map(|(name, last)| ("remove", name, last.settings.revision)));
-        self.versions.extend((!present.is_empty()).then(|| (stack.to_owned(), present)));
+        if !present.is_empty() {
+            self.versions.insert(stack.to_owned(), present);
+        }
         for (action, name, revision) in &events {
             self.service_event(moment, action, (stack, name), *revision, &[]);
         }
@@ -85,7 +93,7 @@ impl State {
         })
     }
 
-    /// Records an event of a service. It has Swarm's name of the service where that is not its ID.
+    /// Records an event of a service. The event has Swarm's name of the service where that is not its ID.
     pub(crate) fn service_event(
         &mut self,
         moment: Moment,
@@ -95,8 +103,10 @@ impl State {
         attributes: &[(&'static str, String)],
     ) {
         let is_alone = self.revisions.get(&revision).is_some_and(|it| swarm::is_alone(stack, name, &it.spec.labels));
-        let attributes =
-            Vec::from_iter(attributes.iter().cloned().chain(is_alone.then(|| ("swarm_name", name.to_owned()))));
+        let mut attributes = attributes.to_vec();
+        if is_alone {
+            attributes.push(("swarm_name", name.to_owned()));
+        }
         self.event(moment, "service", action, &format!("{stack}_{name}"), name, stack, &attributes);
     }
 }

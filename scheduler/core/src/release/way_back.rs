@@ -1,88 +1,18 @@
-//! `rollback` and `undo`: where each goes, and the plan of a rollback.
+//! The stack as it was in a release, and the rollback to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use orch_spec::snapshot::Cause;
-
-use crate::error::{Missing, Refusal, ReleaseFault};
+use super::former;
+use crate::error::{Refusal, ReleaseFault};
 use crate::guards::admit::{Admitted, Origin, admit};
 use crate::guards::rights::Bound;
-use crate::log::command::{ApplyStack, Command, UpOptions};
+use crate::log::command::Command;
 use crate::operation::{Answer, Changes, Moment};
-use crate::plan::{self, Restored};
-use crate::state::{
-    Former, Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, StackSnapshot, State, Task,
-};
-
-/// What `undo` returns to.
-#[derive(Debug, Clone, Copy)]
-pub struct Undo<'s> {
-    /// The specification and the data.
-    pub snapshot: &'s StackSnapshot,
-    /// The release that the stack had then, if it is known.
-    pub release: Option<u64>,
-}
+use crate::plan::{self, Planned, WayBack};
+use crate::state::{Former, Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, State, Task};
 
 impl State {
-    /// The release of this number, or the last ready one before the present one.
-    ///
-    /// # Errors
-    /// When there is none.
-    pub fn rollback_target(&self, stack: &str, number: Option<u64>) -> Result<&Release, Refusal> {
-        let releases = self.releases.get(stack).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
-        let stack = stack.to_owned();
-        Ok(match number {
-            Some(number) => {
-                releases.kept.iter().find(|it| it.number == number).ok_or(ReleaseFault::Unknown { stack, number })?
-            }
-            None => releases.last_ready().ok_or(ReleaseFault::NoneReady { stack })?.0,
-        })
-    }
-
-    /// The snapshot that was taken when the last ready release was left. A restore that came later is taken back first.
-    ///
-    /// # Errors
-    /// When that step has no snapshot.
-    pub fn undo(&self, stack: &str) -> Result<Undo<'_>, Refusal> {
-        let newest = self.undo_snapshots(stack).pop();
-        let nothing = || ReleaseFault::NothingToUndo { stack: stack.to_owned() };
-        let Some((releases, present)) = self.releases.get(stack).and_then(|it| Some((it, it.present()?))) else {
-            return Ok(Undo { snapshot: newest.ok_or_else(nothing)?, release: None });
-        };
-        let recorded = |id: &Option<String>| self.snapshots.get(id.as_ref()?);
-        // After `down -v` a redo would bring back the data that its user has left twice.
-        let last = recorded(&releases.later_snapshot).or(recorded(&present.snapshot));
-        if releases.is_reset && last.is_some_and(|it| it.cause == Cause::Restore) {
-            return Err(ReleaseFault::Reset { stack: stack.to_owned() }.into());
-        }
-        if let Some(snapshot) = recorded(&releases.later_snapshot) {
-            // One of an older version was taken before the first release.
-            let release = Some(present.number).filter(|_| snapshot.named > present.index);
-            return listed(snapshot, release);
-        }
-        let is_restore = recorded(&present.snapshot).is_some_and(|it| it.cause == Cause::Restore);
-        if let ([.., undone, _], Some(snapshot)) = (&releases.kept[..], recorded(&present.snapshot))
-            && releases.last_undo == present.snapshot
-            && matches!(undone.result, ReleaseResult::Failed(_))
-        {
-            return Err(ReleaseFault::FailedRedo { number: undone.number, snapshot: snapshot.name.clone() }.into());
-        }
-        let step = releases.last_ready().filter(|_| !is_restore).map_or(present, |(_, next)| next);
-        if let Some(snapshot) = recorded(&step.snapshot) {
-            return listed(snapshot, Some(step.number - 1).filter(|number| *number > 0));
-        }
-        let (number, older) = (step.number, newest.map(|it| it.name.clone()));
-        Err(if number == 1 { nothing() } else { ReleaseFault::NoSnapshot { number, older } }.into())
-    }
-
-    /// Whether the last `undo` of a stack has yet to end.
-    pub fn is_undoing(&self, stack: &str) -> bool {
-        let Some(Releases { last_undo: Some(id), kept, .. }) = self.releases.get(stack) else { return false };
-        self.restores.contains_key(id)
-            || kept.last().is_some_and(|it| it.snapshot.as_ref() == Some(id) && it.is_deploying())
-    }
-
     /// A stack as it was in a release, with its present settings and numbers of replicas.
     fn stack_in(&self, name: &str, release: Option<&Release>) -> Stack {
         let present = self.stacks.get(name);
@@ -93,7 +23,7 @@ impl State {
                 .and_then(|it| it.services.get(name))
                 .filter(is_comparable)
                 .map_or(spec.replicas(), |it| it.replicas);
-            let (revision, image_id) = (version.revision, version.image_id.clone());
+            let Former { revision, image_id } = version.clone();
             (name.clone(), Service { revision, image_id, replicas, ..Service::default() })
         });
         let data =
@@ -105,15 +35,21 @@ impl State {
 
     /// A stack that is down, as its last release and its last settings have it.
     pub(crate) fn released_stack(&self, name: &str) -> Option<Stack> {
+        if self.stacks.contains_key(name) {
+            return None;
+        }
         let release = self.releases.get(name).filter(|it| !it.is_reset)?.present()?;
-        (!self.stacks.contains_key(name)).then(|| self.stack_in(name, Some(release)))
+        Some(self.stack_in(name, Some(release)))
     }
 
     /// A stack that is down and has left volumes, as it was. Its snapshot gives `undo` a version to return to.
     pub(crate) fn stack_before_down(&self, name: &str) -> Option<Stack> {
+        if self.stacks.contains_key(name) || former::has_no_releases(self) {
+            return None;
+        }
         let release = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);
-        let stack = (self.has_releases() && !self.stacks.contains_key(name)).then(|| self.stack_in(name, release))?;
-        (!self.parts_of(&stack).is_empty()).then_some(stack)
+        let stack = self.stack_in(name, release);
+        if self.parts_of(&stack).is_empty() { None } else { Some(stack) }
     }
 
     /// The specification that belongs to a stack's data. Services that a failed release has not replaced have their last ready version, and
@@ -123,15 +59,20 @@ impl State {
         let Some((ready, _)) = self.releases.get(&stack.name).filter(has_failed).and_then(Releases::last_ready) else {
             return self.content_of(stack);
         };
-        let (mut serving, mut completed) = (stack.clone(), Vec::new());
+        let mut serving = stack.clone();
+        let mut completed = Vec::new();
         for (name, service) in &mut serving.services {
             let tasks = || self.service_tasks(&stack.name, name).filter(|task| !task.one_off);
             let is_held_back = |task: &Task| {
                 task.generation < service.generation || !task.blocked.is_empty() || self.is_failed_migration(task)
             };
             let is_updated = tasks().any(|task| task.generation >= service.generation && task.is_ready());
-            if let Some(version) = ready.services.get(name).filter(|_| tasks().any(is_held_back) && !is_updated) {
-                (service.revision, service.image_id) = (version.revision, version.image_id.clone());
+            if !is_updated
+                && tasks().any(is_held_back)
+                && let Some(version) = ready.services.get(name)
+            {
+                service.revision = version.revision;
+                service.image_id.clone_from(&version.image_id);
                 completed.extend(ready.completed.get(name).cloned());
             }
         }
@@ -181,11 +122,13 @@ impl State {
         number: Option<u64>,
     ) -> Result<Answer, Refusal> {
         let bound = self.bound(initiator)?;
-        bound.iter().try_for_each(|bound| bound.check_release(self, stack))?;
+        if let Some(bound) = &bound {
+            bound.check_release(self, stack)?;
+        }
         Ok(self.admit_rollback(Moment::default(), (stack, number), Origin::Rollback, bound.as_ref())?.1)
     }
 
-    /// A rollback is an `up` of the release's specification, with the present policy.
+    /// Plans a rollback to the release of this number, or else to the one that its origin means, and admits it.
     pub(crate) fn admit_rollback(
         &self,
         moment: Moment,
@@ -193,15 +136,16 @@ impl State {
         origin: Origin,
         bound: Option<&Bound>,
     ) -> Result<(Admitted, Answer), Refusal> {
-        let release = self.rollback_target(name, number)?;
-        for version in release.services.values() {
-            let revision = self.revision(version.revision);
-            // The `up` would create an empty one.
-            let is_gone = |volume: &&String| self.volumes.get(*volume).is_none_or(|it| it.removing);
-            if let Some(volume) = revision.volumes.values().find(is_gone).filter(|_| !revision.has_profile()) {
-                return Err(ReleaseFault::VolumeGone { number: release.number, volume: volume.clone() }.into());
-            }
-        }
+        let release = match origin {
+            Origin::AutomaticRollback => self.last_ready_release(name)?,
+            _ => self.rollback_target(name, number)?,
+        };
+        admit(self, origin, bound, self.plan_return(moment, name, release)?)
+    }
+
+    /// The plan that gives a stack the specification of a release, and keeps its data.
+    pub(super) fn plan_return(&self, moment: Moment, name: &str, release: &Release) -> Result<Planned, Refusal> {
+        self.check_has_volumes(release)?;
         let mut content = self.content_of_release(name, release);
         // Services of profiles are not a part of every `up`, so those that the release lacks or that have ended stay as they are.
         // So do orphans.
@@ -211,17 +155,23 @@ impl State {
             tools.map(|(name, _)| name.clone()).filter(|name| !content.spec.services.contains_key(name)).collect();
         Arc::make_mut(&mut content.spec).inactive_services = tools;
         let stopped = release.services.keys().filter(|service| self.stays_stopped(name, service, release));
-        let unstarted = stopped.cloned().chain(content.failed_tools).collect();
-        let options = UpOptions { remove_orphans: true, scale: content.replicas, ..UpOptions::default() };
-        let request = ApplyStack { spec: content.spec, files: content.files, options, images: BTreeMap::new() };
-        let restored = Restored {
-            images: &content.images,
-            unstarted: &unstarted,
-            completed: release.completed.clone(),
-            keys: BTreeSet::new(),
-            replaces_data: false,
-        };
-        admit(self, origin, bound, plan::plan_up_or_restore(self, &request, Some(&restored), moment)?)
+        let unstarted: BTreeSet<String> = stopped.chain(&content.failed_tools).cloned().collect();
+        let completed = release.completed.clone();
+        plan::plan_way_back(
+            self,
+            WayBack::Stack { content: &content, unstarted: &unstarted, completed, data: None },
+            moment,
+        )
+    }
+
+    /// Refuses a release whose volume is gone: its `up` would create an empty one.
+    fn check_has_volumes(&self, release: &Release) -> Result<(), ReleaseFault> {
+        let revisions = release.services.values().map(|version| self.revision(version.revision));
+        let mut volumes = revisions.filter(|it| !it.has_profile()).flat_map(|it| it.volumes.values());
+        match volumes.find(|name| self.volumes.get(*name).is_none_or(|it| it.removing)) {
+            Some(volume) => Err(ReleaseFault::VolumeGone { number: release.number, volume: volume.clone() }),
+            None => Ok(()),
+        }
     }
 
     /// Whether a user has stopped a service, and a rollback has no reason to start it: it is a tool, or it stays as it is beside others that run.
@@ -260,10 +210,4 @@ impl State {
         self.execute(moment, &Command::RollbackStack { stack: name.to_owned(), release: None }, admitted, changes);
         Some(answer)
     }
-}
-
-/// A restore lists its snapshot only when all nodes have collected the former data.
-fn listed(snapshot: &StackSnapshot, release: Option<u64>) -> Result<Undo<'_>, Refusal> {
-    let incomplete = || ReleaseFault::Incomplete { name: snapshot.name.clone() }.into();
-    snapshot.is_listed().then_some(Undo { snapshot, release }).ok_or_else(incomplete)
 }

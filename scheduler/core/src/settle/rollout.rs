@@ -6,19 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::id::TaskId;
-use orch_spec::model::{FailureAction, UpdateOrder};
+use orch_spec::model::FailureAction;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
-use crate::error::{Missing, Refusal};
+use crate::error::Refusal;
 use crate::guards::admit::{Admitted, Origin, admit, admit_continuation};
 use crate::guards::rights::Bound;
 use crate::operation::{Changes, Moment};
-use crate::plan::{self, completes};
+use crate::plan::{self, WayBack, completes};
 use crate::rules;
 use crate::settle::pre_update;
-use crate::state::{
-    Former, NodeState, Rollout, RolloutRules, RolloutState, Service, SlotReplacement, State, Task, Timer,
-};
+use crate::state::{Former, NodeState, Rollout, RolloutState, SlotReplacement, State, Task, Timer};
 use crate::task::availability;
 
 /// An update of so many slots at a time starts further ones in groups: each start plans and places with a look at all
@@ -281,10 +279,7 @@ fn start_rollback(
     state.rebuild_needs(stack);
     let service = &state.stacks[stack].services[name];
     let (generation, revision) = (service.generation, state.revision(service.revision).clone());
-    let mut rules = RolloutRules::new(revision.spec.deploy.rollback_config.as_ref());
-    if plan::has_anonymous_volumes(state, stack, name, &revision.spec) {
-        rules.order = UpdateOrder::StopFirst;
-    }
+    let rules = plan::rollback_rules(state, (stack, name), &revision.spec);
     // The present policy may need other containers than they are.
     if revision.hash == state.revision(former.revision).hash {
         keep_former_tasks(state, stack, name, former, generation);
@@ -516,17 +511,8 @@ pub(crate) fn request_rollback(
     bound: Option<&Bound>,
     changes: &mut Changes,
 ) -> Result<Vec<String>, Refusal> {
-    let Some(record) = state.stacks.get(stack) else { return Err(Missing::Stack(stack.to_owned()).into()) };
-    let missing = || Missing::Service {
-        stack: stack.to_owned(),
-        service: name.to_owned(),
-        has: record.services.keys().cloned().collect(),
-    };
-    let service: &Service = record.services.get(name).ok_or_else(missing)?;
-    let Some(former) = service.history.last().cloned() else {
-        return Err(Missing::Version { stack: stack.to_owned(), service: name.to_owned() }.into());
-    };
-    let planned = plan::plan_rollback(state, stack, name, &former, moment);
+    let former = state.service_rollback_target(stack, name)?.clone();
+    let planned = plan::plan_way_back(state, WayBack::Service { stack, name, version: &former }, moment)?;
     // Under former rules, `check_rights` alone has judged the former specification.
     let (admitted, answer) =
         admit(state, Origin::Rollback, bound.filter(|_| state.follows(rules::ADMISSION)), planned)?;

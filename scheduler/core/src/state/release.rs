@@ -31,6 +31,9 @@ pub struct Releases {
     pub files: Vec<String>,
     /// `down -v` has removed its data, and no release has followed.
     pub is_reset: bool,
+    /// The services of the present release that a user has removed since the last step that `undo` can take back.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed: BTreeSet<String>,
     /// The last writes of Swarm's clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub series: Option<Series>,
@@ -94,7 +97,7 @@ pub struct Release {
     pub is_taken_back: bool,
     /// The stack is rolled back if it fails.
     pub rolls_back: bool,
-    /// It fails unless it is ready by this time of the log.
+    /// The release fails unless it is ready by this time of the log.
     pub deadline: Option<u64>,
 }
 
@@ -119,11 +122,17 @@ pub enum ReleaseOrigin {
     Restore,
 }
 
+impl ReleaseOrigin {
+    pub(crate) fn is_way_back(self) -> bool {
+        matches!(self, Self::Rollback | Self::FailureAction | Self::Restore)
+    }
+}
+
 /// How a [`Release`] has ended.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReleaseResult {
-    /// It has not.
+    /// The release has no result yet.
     Deploying(Box<OpenRequest>),
     /// Every service was ready.
     Ready,
@@ -159,10 +168,15 @@ impl Releases {
 
     /// The last ready one before the present one that was not taken back, and the one that followed it.
     pub fn last_ready(&self) -> Option<(&Release, &Release)> {
-        self.steps().rfind(|(left, _)| left.is_ready() && !left.is_taken_back)
+        self.ready_steps().next()
     }
 
-    /// The same for the release that the last ready one has only been rolled back to. An attempt in between may have damaged the data.
+    /// All such pairs, the newest first.
+    pub(crate) fn ready_steps(&self) -> impl Iterator<Item = (&Release, &Release)> {
+        self.steps().rev().filter(|(left, _)| left.is_ready() && !left.is_taken_back)
+    }
+
+    /// The pair of the release that the last ready one has only been rolled back to. An attempt in between may have damaged the data.
     pub fn first_attempt(&self) -> Option<(&Release, &Release)> {
         let number = self.last_ready()?.0.first_of_version?;
         self.steps().find(|(left, _)| left.number == number)

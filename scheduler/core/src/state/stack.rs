@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::job_run::JobRun;
 use super::revision::RevisionId;
-use super::rollout::{Former, Rollout};
+use super::rollout::{Former, MAX_FORMER_REVISIONS, Rollout};
 use super::stack_data::StackData;
 use super::task::Task;
 use super::task_index::TaskIndex;
@@ -32,12 +32,12 @@ pub struct Stack {
     /// The reverse of `dependents`: service → services that it needs.
     #[serde(default)]
     pub needs: BTreeMap<String, BTreeSet<String>>,
-    /// Set while it is being removed.
+    /// Set while the stack is being removed.
     pub removing: Option<Removing>,
     /// Its settings beyond its services.
     #[serde(default, skip_serializing_if = "StackData::is_default")]
     pub data: StackData,
-    /// No stack file has made it, so it goes with its last service.
+    /// No stack file has made the stack, so it goes with its last service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_implicit: bool,
     /// Milliseconds since the epoch.
@@ -49,7 +49,7 @@ pub struct Stack {
 /// How a stack is removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removing {
-    /// Its volumes are removed too.
+    /// The stack's volumes are removed too.
     pub volumes: bool,
 }
 
@@ -62,7 +62,7 @@ pub struct Service {
     pub replicas: u32,
     /// Image id at its last plan; empty = unknown.
     pub image_id: String,
-    /// It is no longer in the stack file.
+    /// The service is no longer in the stack file.
     pub orphan: bool,
     /// Grows with every change that needs new containers. A task of an earlier generation is outdated.
     #[serde(default)]
@@ -88,7 +88,7 @@ pub struct Service {
     /// The generation whose update gives its tasks new anonymous volumes (`up -V`).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub renewing_generation: u64,
-    /// It is global, and a user has removed all of its tasks. No node gets one before the next `up`.
+    /// The service is global, and a user has removed all of its tasks. No node gets one before the next `up`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_emptied: bool,
     /// Scheduled times up to this one have had their run, or are not due. Milliseconds since the epoch.
@@ -173,6 +173,14 @@ impl Service {
     /// Whether the service is a former run of a job.
     pub fn is_former_run(&self, name: &str) -> bool {
         self.job(name).is_some() && self.run.as_ref().is_some_and(|run| !run.is_active())
+    }
+
+    /// Adds a version to the history, which drops its oldest ones.
+    pub(crate) fn remember(&mut self, version: Former) {
+        if self.history.last() != Some(&version) {
+            self.history.push(version);
+            self.history.drain(..self.history.len().saturating_sub(MAX_FORMER_REVISIONS));
+        }
     }
 
     /// Whether a rollback can restore this specification.

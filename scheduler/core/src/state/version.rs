@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::revision::RevisionId;
+use super::rollout::Former;
 
 /// What users have set for a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +14,12 @@ pub struct ServiceSettings {
     pub image_id: String,
     /// Its number of replicas.
     pub replicas: u32,
+}
+
+impl ServiceSettings {
+    pub(crate) fn version(&self) -> Former {
+        Former { revision: self.revision, image_id: self.image_id.clone() }
+    }
 }
 
 /// The last change of a service's settings.
@@ -26,7 +33,7 @@ pub struct ServiceVersion {
     pub updated_at: u64,
     /// The settings since then.
     pub settings: ServiceSettings,
-    /// Those before. A failed update that was rolled back leaves none.
+    /// What Swarm's rollback returns to. A failed update that was rolled back leaves none.
     pub previous: Option<ServiceSettings>,
 }
 

@@ -152,8 +152,13 @@ impl State {
     /// Ids and names of the images that are needed later: for a start, a run, a step, a rollback or a restore.
     pub fn needed_images(&self) -> Vec<(String, Holder)> {
         let mut needed = Vec::new();
-        for (name, service) in self.named_services() {
-            let former = service.history.last().map(|it| (it.revision, &it.image_id, Holder::Rollback(name.clone())));
+        let services = self.stacks.iter().flat_map(|(stack, it)| it.services.iter().map(move |it| (stack, it)));
+        for (stack, (short_name, service)) in services {
+            let name = format!("{stack}_{short_name}");
+            let former = self
+                .service_rollback_target(stack, short_name)
+                .ok()
+                .map(|it| (it.revision, &it.image_id, Holder::Rollback(name.clone())));
             for (revision, image, holder) in
                 [(service.revision, &service.image_id, Holder::Service(name))].into_iter().chain(former)
             {

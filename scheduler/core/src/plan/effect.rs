@@ -1,0 +1,58 @@
+//! What it changes for a service to get another specification. The ways back choose their targets by this.
+
+use super::diff::{changed_keys, explain_changes};
+use super::revision::with_new_hash;
+use crate::state::{Revision, State};
+
+/// How much differs between two specifications of a service, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Difference {
+    /// At most the containers are recreated.
+    Nothing,
+    /// Only the contents of secrets differ: those that `orch secret` manages, and those that no container gets.
+    Passwords,
+    /// The service has another version.
+    Version,
+}
+
+/// Compares two specifications, each with its image ID.
+pub(crate) fn difference(state: &State, present: (&Revision, &str), other: (&Revision, &str)) -> Difference {
+    let ((present, present_image), (other, other_image)) = (present, other);
+    if are_other_images(present_image, other_image) {
+        return Difference::Version;
+    }
+    // `service update` leaves the secrets out of a digest, so only fresh digests are comparable.
+    let present = with_new_hash(state, present.clone());
+    let other = with_new_hash(state, other.clone());
+    if changed_keys(&present, &other).is_empty() {
+        return Difference::Nothing;
+    }
+    let other = with_new_hash(state, with_passwords_of(&present, other));
+    if changed_keys(&present, &other).is_empty() { Difference::Passwords } else { Difference::Version }
+}
+
+/// Whether two specifications, each with its image ID, make the same containers.
+pub(super) fn have_same_containers(state: &State, one: (&Revision, &str), other: (&Revision, &str)) -> bool {
+    let fresh = |revision: &Revision| with_new_hash(state, revision.clone());
+    !are_other_images(one.1, other.1) && explain_changes(&fresh(one.0), &fresh(other.0)).is_empty()
+}
+
+/// An empty image ID is unknown, and may be any image.
+pub(crate) fn are_other_images(one: &str, other: &str) -> bool {
+    one != other && !one.is_empty() && !other.is_empty()
+}
+
+fn with_passwords_of(present: &Revision, mut other: Revision) -> Revision {
+    for file in other.files.iter_mut().filter(|file| file.secret && file.external) {
+        if let Some(now) = present.files.iter().find(|now| now.secret && now.external && now.name == file.name) {
+            file.content = now.content.clone();
+            file.digest.clone_from(&now.digest);
+        }
+    }
+    for (key, file) in &mut other.unmounted_secrets {
+        if let Some(now) = present.unmounted_secrets.get(key) {
+            file.clone_from(now);
+        }
+    }
+    other
+}

@@ -1,0 +1,13 @@
+//! Policy under former rules.
+
+use crate::state::State;
+
+/// A restricted route whose host was renamed kept its new host in a way back.
+pub(super) fn keeps_renamed_hosts(state: &State) -> bool {
+    !state.has_releases()
+}
+
+/// A way back brought back the former certificates of routes.
+pub(super) fn takes_certificates_back(state: &State) -> bool {
+    !state.has_releases()
+}

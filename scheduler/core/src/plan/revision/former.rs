@@ -1,0 +1,49 @@
+//! The resolution of services under former rules.
+
+use orch_spec::model::{LIVE_KEYS, ServiceSpec, StackSpec};
+
+use crate::rules;
+use crate::state::{Revision, State};
+
+/// Requests for GPUs and CDI devices had no effect.
+pub(super) fn ignores_devices(state: &State) -> bool {
+    !state.follows(rules::DEVICES)
+}
+
+/// `x-egress` had no effect.
+pub(super) fn ignores_egress(state: &State) -> bool {
+    !state.follows(rules::EGRESS)
+}
+
+/// Log drivers had no effect.
+pub(super) fn ignores_log_drivers(state: &State) -> bool {
+    !state.follows(rules::LOG_DRIVERS)
+}
+
+/// `x-ingress`, `x-idle` and `x-auto-update` had no effect.
+pub(super) fn ignores_live_keys(state: &State) -> bool {
+    !state.serves_routes()
+}
+
+/// Routes had none of the keys that came later, such as `forward_auth`.
+pub(super) fn lacks_keys_of_routes(state: &State, revision: &Revision) -> bool {
+    !state.follows(rules::ROUTE_KEYS) && revision.has_newer_routes()
+}
+
+/// The digest included `deploy.labels`, and at first the live keys too. `None` under the present rules.
+pub(super) fn digest_with_labels(state: &State, spec: &ServiceSpec, stack: &StackSpec) -> Option<String> {
+    if state.follows(rules::SERVICE_LABELS) {
+        return None;
+    }
+    Some(spec.digest_without(if state.serves_routes() { &LIVE_KEYS } else { &[] }, stack).0)
+}
+
+/// A service with a replicated volume had a lease only if its file asked for one.
+pub(super) fn adds_no_lease(state: &State) -> bool {
+    !state.follows(rules::ADMISSION)
+}
+
+/// A replicated volume that came by `volumes_from` brought no lease.
+pub(super) fn ignores_inherited_volumes(state: &State) -> bool {
+    !state.follows(rules::INHERITED_VOLUMES)
+}

@@ -1,0 +1,31 @@
+//! The ways back under former rules.
+
+use crate::plan::draft::Draft;
+use crate::rules;
+use crate::state::{ServiceSettings, State};
+
+/// The rollback of a service left the ports that every node published for the newer version.
+pub(super) fn keeps_mesh_ports(state: &State) -> bool {
+    !state.follows(rules::ROLLED_BACK_PORTS)
+}
+
+/// The rollback of a service took only its target from the end of the history. That of a stack added the version that it left.
+pub(super) fn drops_only_last_of_history(state: &State) -> bool {
+    !state.follows(rules::ONE_HISTORY)
+}
+
+/// Swarm's rollback mounted an included folder at its former path.
+pub(super) fn settings_keep_former_folders(state: &State) -> bool {
+    !state.follows(rules::ONE_HISTORY)
+}
+
+/// Swarm's rollback added nothing to the history, even when it went forward again.
+pub(super) fn drop_previous_from_history(draft: &mut Draft<'_>, name: &str, previous: &ServiceSettings) {
+    let before = draft.state.stacks.get(&draft.stack.name).and_then(|stack| stack.services.get(name));
+    if let Some(before) = before
+        && let Some(service) = draft.stack.services.get_mut(name)
+    {
+        service.history.clone_from(&before.history);
+        service.history.pop_if(|last| last.revision == previous.revision);
+    }
+}

@@ -1,0 +1,45 @@
+//! Releases and the ways back under former rules.
+
+use orch_spec::snapshot::Cause;
+
+use crate::log::command::Command;
+use crate::rules;
+use crate::state::{StackSnapshot, State};
+
+/// Stacks had no releases.
+pub(super) fn has_no_releases(state: &State) -> bool {
+    !state.has_releases()
+}
+
+/// Each way back went one entry back in its own record, even if that entry was only a recreation or a new password.
+pub(super) fn stops_at_every_entry(state: &State) -> bool {
+    !state.follows(rules::ONE_HISTORY)
+}
+
+/// `undo` passed over the removal of a stack or a service, and took back the step before it.
+pub(super) fn undo_ignores_removals(state: &State) -> bool {
+    !state.follows(rules::ONE_HISTORY)
+}
+
+/// Without releases, the leader took a snapshot before each automatic update.
+pub(super) fn is_update_without_release(state: &State, command: &Command) -> bool {
+    has_no_releases(state) && matches!(command, Command::AutoUpdate(_))
+}
+
+/// Without releases: when the newest snapshot of a stack has ended, if the stack has not changed since.
+pub(super) fn end_of_unused_snapshot(state: &State, stack: &str, newest: &StackSnapshot) -> Option<u64> {
+    if newest.named <= state.stacks.get(stack)?.changed {
+        return None;
+    }
+    state.events.since(newest.named).find(|event| event.id == newest.id).map(|event| event.time)
+}
+
+/// Without releases: retries of a failed upgrade must not push out the version before it. `all`: the oldest first, and the first to go.
+pub(super) fn spare_version_before_retries(all: &mut [&StackSnapshot]) {
+    if let [oldest, next, later @ ..] = &all[..]
+        && !oldest.content.is_same_version(&next.content)
+        && later.iter().chain([next]).all(|it| it.cause == Cause::Up && it.content.is_same_version(&next.content))
+    {
+        all.swap(0, 1);
+    }
+}

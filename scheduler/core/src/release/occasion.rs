@@ -1,0 +1,85 @@
+//! What an entry says about the release that it may make.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_spec::request::{Action, Effect};
+
+use crate::log::command::{ApplyStack, Command, DataCommand, PutService, RestoreStack, RestoreTarget, UpOptions};
+use crate::operation::{Answer, Operation, ResourceKind, Verb};
+use crate::state::{Former, ReleaseOrigin, Stack};
+
+#[derive(Default)]
+pub(super) struct Occasion<'e> {
+    pub(super) origin: ReleaseOrigin,
+    /// A user starts the stack again, which gives a failed release another try.
+    pub(super) is_attempt: bool,
+    /// A user removes the stack, or some of its services.
+    pub(super) is_removal: bool,
+    pub(super) options: Option<&'e UpOptions>,
+    pub(super) restore: Option<&'e RestoreStack>,
+    pub(super) write: Option<&'e PutService>,
+    /// The services that the entry names.
+    pub(super) requested: BTreeSet<String>,
+    /// The services that the stack is to have beside those that are deployed, if the entry states them all.
+    pub(super) file: Option<BTreeSet<&'e String>>,
+    /// The entry gives the whole stack a former version.
+    pub(super) is_whole: bool,
+    /// The release that a rollback names.
+    pub(super) target: Option<u64>,
+    /// The plan changes a network, or a setting that needs no new container.
+    pub(super) changes_settings: bool,
+}
+
+impl<'e> Occasion<'e> {
+    pub(super) fn new(command: &'e Command, answer: &Answer) -> Self {
+        let by = |origin| Self { origin, is_attempt: true, ..Self::default() };
+        let without_user = |origin| Self { origin, ..Self::default() };
+        let removal = || Self { is_removal: true, ..without_user(ReleaseOrigin::FailureAction) };
+        let up = |request: &'e ApplyStack| {
+            let file = request.spec.services.keys().chain(&request.spec.inactive_services).collect();
+            let changes_network = |it: &Operation| it.kind == ResourceKind::Network && it.verb != Verb::Create;
+            let changes_settings = !answer.plan.settings.is_empty() || answer.plan.unordered().any(changes_network);
+            Self { options: Some(&request.options), file: Some(file), changes_settings, ..by(ReleaseOrigin::Up) }
+        };
+        let starts = |action: &Action| matches!(action, Action::Start | Action::Restart);
+        let mut occasion = match command {
+            Command::ApplyStack(request) => up(request),
+            Command::Data(DataCommand::Restore(restore)) => match &restore.target {
+                RestoreTarget::Up(request) => up(request),
+                RestoreTarget::Stack { .. } => {
+                    Self { restore: Some(restore), is_whole: true, ..by(ReleaseOrigin::Restore) }
+                }
+            },
+            Command::PutService(write) => {
+                let origin = if write.is_rollback { ReleaseOrigin::Rollback } else { ReleaseOrigin::ServiceUpdate };
+                // A client of Swarm removes services one by one, and may never apply a file that drops them.
+                Self { write: Some(write), file: Some(BTreeSet::new()), ..by(origin) }
+            }
+            Command::UpdateService(_) => by(ReleaseOrigin::ServiceUpdate),
+            Command::RollbackService { .. } => by(ReleaseOrigin::Rollback),
+            Command::RollbackStack { release, .. } => {
+                Self { is_whole: true, target: *release, ..by(ReleaseOrigin::Rollback) }
+            }
+            Command::Act(act) if starts(&act.action) => return by(ReleaseOrigin::Up),
+            Command::Change { change, .. } if matches!(&change.effect, Effect::Act(it, _) if starts(it)) => {
+                return by(ReleaseOrigin::Up);
+            }
+            Command::Change { change, .. } if matches!(change.effect, Effect::Down(_)) => return removal(),
+            Command::RemoveStack(_) => return removal(),
+            Command::ChangeObject(_) => return without_user(ReleaseOrigin::SecretUpdate),
+            Command::AutoUpdate(_) => return without_user(ReleaseOrigin::AutoUpdate),
+            Command::RunOneOff(_) | Command::Scale(_) => return Self::default(),
+            _ => return without_user(ReleaseOrigin::FailureAction),
+        };
+        occasion.requested.extend(answer.targets.iter().flat_map(|targets| targets.services.clone()));
+        occasion
+    }
+
+    /// The versions of the stack's services after the entry. Those that a `down` has removed stay until a file or a way back drops them.
+    pub(super) fn versions(&self, stack: &Stack, former: &BTreeMap<String, Former>) -> BTreeMap<String, Former> {
+        let stays = |name: &&String| !self.is_whole && self.file.as_ref().is_none_or(|file| file.contains(name));
+        let down = former.iter().filter(|(name, _)| stays(name)).map(|(name, it)| (name.clone(), it.clone()));
+        let deployed = stack.services.iter().filter(|(name, _)| stack.is_of_file(name));
+        down.chain(deployed.map(|(name, service)| (name.clone(), service.version()))).collect()
+    }
+}

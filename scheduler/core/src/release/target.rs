@@ -1,0 +1,332 @@
+//! Where each way back goes. Commands, guards and the holders of images ask here, and read none of the three records themselves.
+//!
+//! | way back | record | when it is repeated |
+//! |---|---|---|
+//! | `rollback` | [`Releases`] | stays |
+//! | `undo` | [`Releases`] and their snapshots | goes forward again |
+//! | `service rollback` | [`Service::history`] | goes further back |
+//! | Swarm's rollback | [`ServiceVersion::previous`] | goes forward again, as in Swarm |
+//!
+//! All four choose by effect, and pass over an entry that is no other version. A new password is a target only if there is no earlier
+//! version, or if the update to it has not become ready.
+
+use orch_spec::snapshot::Cause;
+
+use super::former;
+use crate::error::{Missing, Refusal, ReleaseFault};
+use crate::operation::Moment;
+use crate::plan::{self, Difference};
+use crate::state::{
+    Former, Release, ReleaseResult, Releases, Revision, Service, ServiceSettings, ServiceVersion, StackSnapshot, State,
+};
+
+/// What `undo` returns to.
+#[derive(Debug, Clone, Copy)]
+pub struct Undo<'s> {
+    /// The specification and the data.
+    pub snapshot: &'s StackSnapshot,
+    /// The release that the stack had then, if it is known.
+    pub release: Option<u64>,
+}
+
+/// Chooses among former entries, the newest first. `is_proved`: the present entry has become ready.
+fn choose<T>(entries: impl Iterator<Item = (T, Difference)>, is_proved: bool) -> Option<T> {
+    let mut former_password = None;
+    for (entry, difference) in entries {
+        match difference {
+            Difference::Nothing => {}
+            Difference::Passwords if is_proved => former_password = former_password.or(Some(entry)),
+            Difference::Passwords | Difference::Version => return Some(entry),
+        }
+    }
+    former_password
+}
+
+/// Whether the present release has gone back. A redo has gone forward.
+fn has_gone_back(releases: &Releases) -> bool {
+    let [.., before, present] = &releases.kept[..] else { return false };
+    let is_redo = before.returns_to.is_some() && before.returns_to < present.returns_to;
+    present.origin.is_way_back() && !is_redo
+}
+
+/// `rollback`.
+impl State {
+    /// The release of this number, or else the last ready one whose return changes the stack. Right after a way back, that is the release
+    /// which it has returned to: a repeated `rollback` goes no further.
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn rollback_target(&self, stack: &str, number: Option<u64>) -> Result<&Release, Refusal> {
+        let releases = self.releases_of(stack)?;
+        if let Some(number) = number {
+            let found = releases.kept.iter().find(|it| it.number == number);
+            return found.ok_or_else(|| ReleaseFault::Unknown { stack: stack.to_owned(), number }.into());
+        }
+        let last = self.last_ready_release(stack)?;
+        let Some(present) = releases.present() else { return Ok(last) };
+        if former::stops_at_every_entry(self) || has_gone_back(releases) {
+            return Ok(last);
+        }
+        let entries = releases.ready_steps().map(|(ready, _)| (ready, self.effect_of_rollback(stack, present, ready)));
+        Ok(choose(entries, present.is_ready()).unwrap_or(last))
+    }
+
+    /// Where `up --rollback` goes: it takes back the release that has failed, and no other.
+    pub(super) fn last_ready_release(&self, stack: &str) -> Result<&Release, Refusal> {
+        match self.releases_of(stack)?.last_ready() {
+            Some((ready, _)) => Ok(ready),
+            None => Err(ReleaseFault::NoneReady { stack: stack.to_owned() }.into()),
+        }
+    }
+
+    /// How to go further back from a release: the last ready one before it that has another version.
+    pub fn release_before(&self, stack: &str, release: &Release) -> Option<&Release> {
+        let ready = self.releases.get(stack)?.ready_steps().map(|(ready, _)| ready);
+        ready.filter(|it| it.number < release.number).find(|it| {
+            !self.differ_only_in_passwords(it, release) && !self.differences(&it.services, &release.services).is_empty()
+        })
+    }
+
+    fn releases_of(&self, stack: &str) -> Result<&Releases, Missing> {
+        self.releases.get(stack).ok_or_else(|| Missing::Stack(stack.to_owned()))
+    }
+
+    /// What the plan of a rollback changes. The present policy, tools and login services stay, so the records do not show that.
+    fn effect_of_rollback(&self, stack: &str, present: &Release, target: &Release) -> Difference {
+        // The refusal must reach the user, and not lead to an older release.
+        let Ok(planned) = self.plan_return(Moment::default(), stack, target) else { return Difference::Version };
+        let Some(after) = &planned.records.stack else { return Difference::Version };
+        let is_removed = |(name, version): (&String, &Former)| {
+            let is_deployed = self.stacks.get(stack).is_some_and(|it| it.services.contains_key(name));
+            !after.is_of_file(name) && (is_deployed || !self.revision(version.revision).has_profile())
+        };
+        if present.services.iter().any(is_removed) {
+            return Difference::Version;
+        }
+        let mut effect = Difference::Nothing;
+        for (name, service) in after.services.iter().filter(|(name, _)| after.is_of_file(name)) {
+            let Some(now) = present.services.get(name) else { return Difference::Version };
+            if target.services.get(name) == Some(now) {
+                continue;
+            }
+            let id = service.revision;
+            let revision = planned.records.revisions.get(&id).unwrap_or_else(|| self.revision(id));
+            let now = (&**self.revision(now.revision), now.image_id.as_str());
+            effect = effect.max(plan::difference(self, now, (revision, &service.image_id)));
+        }
+        effect
+    }
+}
+
+/// `service rollback`, and Swarm's rollback.
+impl State {
+    /// The last version in the history of a service whose return changes the service.
+    ///
+    /// # Errors
+    /// When the service is unknown, or has no history.
+    pub fn service_rollback_target(&self, stack: &str, name: &str) -> Result<&Former, Refusal> {
+        let service = self.service_record(stack, name)?;
+        let last = service.history.last().ok_or_else(|| no_previous_version(stack, name))?;
+        if former::stops_at_every_entry(self) {
+            return Ok(last);
+        }
+        let release = self.releases.get(stack).and_then(Releases::present);
+        let is_proved = release.is_none_or(|it| it.is_ready() || !it.unproved.contains(name));
+        let present = service.version();
+        let entries = service.history.iter().rev().map(|it| (it, self.effect_of_return((stack, name), &present, it)));
+        Ok(choose(entries, is_proved).unwrap_or(last))
+    }
+
+    /// The last release in which a service had this version.
+    pub fn release_with(&self, stack: &str, name: &str, version: &Former) -> Option<&Release> {
+        self.releases.get(stack)?.kept.iter().rfind(|release| release.services.get(name) == Some(version))
+    }
+
+    /// What Swarm's rollback of a service returns to.
+    ///
+    /// # Errors
+    /// When the service has no previous settings.
+    pub fn previous_settings(&self, stack: &str, name: &str) -> Result<&ServiceSettings, Refusal> {
+        let previous = self.service_version(stack, name).and_then(|version| version.previous.as_ref());
+        previous.ok_or_else(|| no_previous_version(stack, name).into())
+    }
+
+    /// The previous settings of a service that goes from `last` to the settings `new`. As in Swarm, another number of replicas counts.
+    pub(super) fn choose_previous(
+        &self,
+        (stack, name): (&str, &str),
+        last: ServiceVersion,
+        new: &ServiceSettings,
+    ) -> ServiceSettings {
+        if former::stops_at_every_entry(self) || last.previous.is_none() {
+            return last.settings;
+        }
+        let effect = |it: &ServiceSettings| {
+            if it.replicas != new.replicas {
+                return Difference::Version;
+            }
+            self.effect_of_return((stack, name), &new.version(), &it.version())
+        };
+        let entries = [&last.settings].into_iter().chain(&last.previous).map(|it| (it, effect(it)));
+        choose(entries, true).unwrap_or(&last.settings).clone()
+    }
+
+    /// What it changes for a service to return from its `present` version to a `target`, which gets the present policy.
+    pub(super) fn effect_of_return(
+        &self,
+        (stack, name): (&str, &str),
+        present: &Former,
+        target: &Former,
+    ) -> Difference {
+        if present == target {
+            return Difference::Nothing;
+        }
+        if plan::are_other_images(&present.image_id, &target.image_id) {
+            return Difference::Version;
+        }
+        let mut wanted = Revision::clone(self.revision(target.revision));
+        plan::adapt_to_present(self, (stack, name), &mut wanted);
+        plan::difference(self, (self.revision(present.revision), &present.image_id), (&wanted, &target.image_id))
+    }
+
+    pub(crate) fn service_record(&self, stack: &str, name: &str) -> Result<&Service, Missing> {
+        let record = self.stacks.get(stack).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
+        record.services.get(name).ok_or_else(|| Missing::Service {
+            stack: stack.to_owned(),
+            service: name.to_owned(),
+            has: record.services.keys().cloned().collect(),
+        })
+    }
+}
+
+fn no_previous_version(stack: &str, name: &str) -> Missing {
+    Missing::Version { stack: stack.to_owned(), service: name.to_owned() }
+}
+
+/// `undo`.
+impl State {
+    /// The snapshot that was taken when the stack left its former version. A later restore, or a later change of the replicas or their
+    /// anonymous volumes, is taken back first.
+    ///
+    /// # Errors
+    /// When that step has no snapshot, or the last change was a removal.
+    pub fn undo(&self, stack: &str) -> Result<Undo<'_>, Refusal> {
+        if !former::undo_ignores_removals(self) {
+            self.check_not_removed(stack)?;
+        }
+        Ok(self.last_step(stack, self.releases.get(stack))?)
+    }
+
+    /// The newest snapshot of a stack, without those of restores: a user has discarded their data.
+    pub fn newest_data(&self, stack: &str) -> Option<&StackSnapshot> {
+        let listed = self.listed_snapshots(None);
+        listed.into_iter().rfind(|it| it.taker() == stack && !matches!(it.cause, Cause::Restore | Cause::Failover))
+    }
+
+    /// A removal takes no snapshot, so `undo` cannot take it back. The step before it has older data than its user expects.
+    fn check_not_removed(&self, stack: &str) -> Result<(), ReleaseFault> {
+        let deployed = self.stacks.get(stack).filter(|it| it.removing.is_none());
+        let releases = self.releases.get(stack);
+        let present = releases.and_then(Releases::present);
+        let has_lost_all = deployed.is_none()
+            && present.is_none()
+            && self.newest_snapshot(stack).is_some()
+            && self.volumes.values().all(|volume| volume.stack != stack);
+        if has_lost_all || releases.is_some_and(|it| it.is_reset) {
+            let newest = self.newest_data(stack).map(|it| it.name.clone());
+            return Err(ReleaseFault::Reset { stack: stack.to_owned(), newest });
+        }
+        // A user may take a release down because it has failed, and undo it then.
+        if present.is_some_and(|it| matches!(it.result, ReleaseResult::Failed(_))) {
+            return Ok(());
+        }
+        let has = |name: &String| deployed.is_some_and(|it| it.services.contains_key(name));
+        let is_gone =
+            deployed.is_none() || present.is_some_and(|it| !it.services.is_empty() && !it.services.keys().any(has));
+        let before = self.last_step(stack, releases).ok().filter(|it| it.snapshot.cause == Cause::Up);
+        let what = match releases.and_then(|it| it.removed.iter().find(|name| !has(name))) {
+            _ if is_gone && (present.is_some() || self.newest_snapshot(stack).is_some()) => format!("stack {stack}"),
+            Some(service) => format!("service {service}"),
+            None => return Ok(()),
+        };
+        let before = before.map(|it| it.snapshot.name.clone());
+        Err(ReleaseFault::Removed { what, release: present.map(|it| it.number), before })
+    }
+
+    /// The last step of a stack that `undo` can take back. Reads no deployed service, so a restore can ask after its own plan.
+    pub(super) fn last_step(&self, stack: &str, releases: Option<&Releases>) -> Result<Undo<'_>, ReleaseFault> {
+        let newest = self.undo_snapshots(stack).pop();
+        let nothing = || ReleaseFault::NothingToUndo { stack: stack.to_owned() };
+        let Some((releases, present)) = releases.and_then(|it| Some((it, it.present()?))) else {
+            return Ok(Undo { snapshot: newest.ok_or_else(nothing)?, release: None });
+        };
+        let recorded = |id: &Option<String>| self.snapshots.get(id.as_ref()?);
+        let later = recorded(&releases.later_snapshot);
+        let own = recorded(&present.snapshot);
+        // After `down -v` a redo would bring back the data that its user has left twice.
+        if releases.is_reset && later.or(own).is_some_and(|it| it.cause == Cause::Restore) {
+            return Err(ReleaseFault::Reset { stack: stack.to_owned(), newest: None });
+        }
+        if let Some(snapshot) = later {
+            // The snapshot of an older version was taken before the first release.
+            return listed(snapshot, (snapshot.named > present.index).then_some(present.number));
+        }
+        if let ([.., undone, _], Some(snapshot)) = (&releases.kept[..], own)
+            && releases.last_undo == present.snapshot
+            && matches!(undone.result, ReleaseResult::Failed(_))
+        {
+            return Err(ReleaseFault::FailedRedo { number: undone.number, snapshot: snapshot.name.clone() });
+        }
+        let is_restore = own.is_some_and(|it| it.cause == Cause::Restore);
+        let step = if is_restore { present } else { self.release_to_undo(releases).unwrap_or(present) };
+        match recorded(&step.snapshot) {
+            Some(snapshot) => listed(snapshot, (step.number > 1).then_some(step.number - 1)),
+            None if step.number == 1 => Err(nothing()),
+            None => Err(ReleaseFault::NoSnapshot { number: step.number, older: newest.map(|it| it.name.clone()) }),
+        }
+    }
+
+    /// The release that has left the last ready version.
+    fn release_to_undo<'r>(&self, releases: &'r Releases) -> Option<&'r Release> {
+        let (_, last) = releases.last_ready()?;
+        match self.step_before_passwords(releases) {
+            Some((_, next)) if next.snapshot.is_some() && releases.present()?.is_ready() => Some(next),
+            _ => Some(last),
+        }
+    }
+
+    /// The last ready release that differs from the present one in more than passwords, and the release that followed it.
+    ///
+    /// `undo` passes over nothing else: any other change may have touched the data, even one that no rollback takes back.
+    pub(super) fn step_before_passwords<'r>(&self, releases: &'r Releases) -> Option<(&'r Release, &'r Release)> {
+        if former::stops_at_every_entry(self) {
+            return None;
+        }
+        let present = releases.present()?;
+        for (ready, next) in releases.ready_steps() {
+            if !self.differ_only_in_passwords(ready, present) {
+                return Some((ready, next));
+            }
+            // Another version has run on the data since this release, or the step before it is taken back already.
+            if !self.differ_only_in_passwords(ready, next) || next.origin.is_way_back() || ready.origin.is_way_back() {
+                return None;
+            }
+        }
+        None
+    }
+
+    /// Whether the last `undo` of a stack has yet to end.
+    pub fn is_undoing(&self, stack: &str) -> bool {
+        let Some(Releases { last_undo: Some(id), kept, .. }) = self.releases.get(stack) else { return false };
+        self.restores.contains_key(id)
+            || kept.last().is_some_and(|it| it.snapshot.as_ref() == Some(id) && it.is_deploying())
+    }
+}
+
+/// A restore lists its snapshot only when all nodes have collected the former data.
+fn listed(snapshot: &StackSnapshot, release: Option<u64>) -> Result<Undo<'_>, ReleaseFault> {
+    if !snapshot.is_listed() {
+        return Err(ReleaseFault::Incomplete { name: snapshot.name.clone() });
+    }
+    Ok(Undo { snapshot, release })
+}
