@@ -108,6 +108,5 @@ pub(crate) use objects::{is_name, plan_network, plan_reservation, plan_volume};
 pub(crate) use revision::drop_labels_from_digests;
 pub(crate) use run::plan as plan_run;
 pub(crate) use scale::plan as plan_scale;
-pub(crate) use stack_data::Restored;
 pub(crate) use up::plan as plan_up;
 pub(crate) use up::{plan_files, plan_service, plan_up_or_restore};

@@ -181,6 +181,8 @@ pub(crate) const RETURNED_NODES: u32 = 28;
 pub(crate) const LATE_RUNS: u32 = 28;
 /// The ways back choose their targets by effect, and keep the histories of services in step. `--no-recreate` records the version that runs.
 pub(crate) const ONE_HISTORY: u32 = 28;
+/// A restore leaves a volume alone that only another stack mounts.
+pub(crate) const HANDED_OVER_VOLUMES: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

@@ -1,5 +1,7 @@
 //! Reads a stack from the state, which keeps no stack file: its specification, and where its volumes are.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -36,13 +38,19 @@ impl Volume {
 impl Stack {
     /// Why snapshots leave out a volume; `None` = they have it.
     pub(crate) fn skips(&self, volume: &Volume) -> Option<SkipReason> {
-        let excluded = self.data.excluded.contains(&volume.name).then_some(SkipReason::Excluded);
-        excluded.or((!volume.has_own_files()).then_some(SkipReason::FileSystem))
+        if self.data.excluded.contains(&volume.name) {
+            Some(SkipReason::Excluded)
+        } else if !volume.has_own_files() {
+            Some(SkipReason::FileSystem)
+        } else {
+            None
+        }
     }
 }
 
 fn network_spec(state: &State, stack: &Stack, network: &Network) -> NetworkSpec {
-    let (name, mut definition) = (network.name.0.clone(), network.planned().definition.clone());
+    let name = network.name.0.clone();
+    let mut definition = network.planned().definition.clone();
     if state.is_deployed_for(network, &stack.name) {
         // In a copy, it would name the original.
         definition.labels.remove(swarm::NAMESPACE);
@@ -117,11 +125,15 @@ impl State {
 
     /// Whether a service shares the namespaces or volumes of one that was removed. No restore could create its containers.
     fn has_lost_its_source(&self, stack: &Stack, revision: &Revision) -> bool {
-        let (mut unseen, mut seen) = (vec![revision], BTreeSet::new());
+        if former::keeps_services_without_source(self) {
+            return false;
+        }
+        let mut unseen = vec![revision];
+        let mut seen = BTreeSet::new();
         while let Some(Revision { spec, .. }) = unseen.pop() {
             let volume_sources = spec.volumes_from.iter().filter(|it| !it.container).map(|it| it.source.as_str());
             for source in namespace_services(spec).chain(volume_sources).filter(|it| seen.insert(*it)) {
-                let Some(service) = stack.services.get(source) else { return self.follows(crate::rules::OWN_DATA) };
+                let Some(service) = stack.services.get(source) else { return true };
                 unseen.push(self.revision(service.revision));
             }
         }
@@ -135,7 +147,7 @@ impl State {
         let has_completed =
             |task: &Task| task.revision == service.revision && self.prospect(task) == Prospect::Finished(Some(0));
         let mut volumes = revision.volumes.values().filter_map(|name| self.volumes.get(name));
-        self.follows(crate::rules::OWN_DATA)
+        !former::ignores_completed_jobs(self)
             && revision.spec.deploy.mode.is_job()
             && tasks().next().is_some()
             && tasks().all(has_completed)
@@ -149,9 +161,9 @@ impl State {
         stack: &'s Stack,
         revision: &'s Revision,
     ) -> impl Iterator<Item = (String, NetworkSpec)> {
-        let own =
-            revision.networks.iter().filter(|_| revision.spec.network_mode == orch_spec::model::NetworkMode::Stack);
-        own.filter_map(|(key, name)| {
+        let has_own = revision.spec.network_mode == orch_spec::model::NetworkMode::Stack;
+        let own = if has_own { Vec::from_iter(&revision.networks) } else { Vec::new() };
+        own.into_iter().filter_map(|(key, name)| {
             let released = || self.releases.get(&stack.name)?.present()?.networks.get(key).cloned();
             Some((key.clone(), self.networks.get(name).map(|it| network_spec(self, stack, it)).or_else(released)?))
         })
@@ -164,8 +176,10 @@ impl State {
 
     /// The stack as it is deployed, or as it was before `down`.
     pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
-        let releases = self.releases.get(&stack.name).filter(|_| !self.stacks.contains_key(&stack.name));
-        self.content_in(stack, releases.and_then(Releases::present))
+        if self.stacks.contains_key(&stack.name) {
+            return self.content_in(stack, None);
+        }
+        self.content_in(stack, self.releases.get(&stack.name).and_then(Releases::present))
     }
 
     /// The content of a stack with the services of a release. The tasks of other versions do not show which of them are tools.
@@ -191,7 +205,8 @@ impl State {
             // One file per grant, secrets first.
             let granted = own.secrets.iter().chain(&own.configs).map(|grant| &grant.source).zip(&revision.files);
             for (key, file) in granted.chain(&revision.unmounted_secrets) {
-                let (name, bytes) = (file.name.clone(), Some((*file.content).clone()));
+                let name = file.name.clone();
+                let bytes = Some((*file.content).clone());
                 let object =
                     FileObjectSpec { name, external: file.external, content: bytes, ..FileObjectSpec::default() };
                 if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(key.clone(), object);
@@ -199,16 +214,23 @@ impl State {
             let binds = super::writable_binds(&own).filter(|path| !has_folder(self.folder_with(stack, path)));
             content.skipped.extend(binds.map(|path| (path.clone(), SkipReason::Bind)));
             let is_started = starts_again(name).unwrap_or_else(|| !self.is_failed_tool(stack, name, revision));
-            content.failed_tools.extend((!is_started).then(|| name.clone()));
-            content.completed_jobs.extend(self.is_completed_job(stack, name, service).then(|| name.clone()));
+            if !is_started {
+                content.failed_tools.insert(name.clone());
+            }
+            if self.is_completed_job(stack, name, service) {
+                content.completed_jobs.insert(name.clone());
+            }
             content.replicas.insert(name.clone(), service.replicas);
             content.images.insert(name.clone(), service.image_id.clone());
             spec.services.insert(name.clone(), own);
         }
         for (key, volume) in self.volumes_of(stack) {
             spec.volumes.insert(key.clone(), volume_spec(stack, volume));
-            let reason = stack.skips(volume).filter(|_| !has_folder(self.folder_of(stack, volume)));
-            content.skipped.extend(reason.map(|reason| (volume.name.clone(), reason)));
+            if let Some(reason) = stack.skips(volume)
+                && !has_folder(self.folder_of(stack, volume))
+            {
+                content.skipped.insert(volume.name.clone(), reason);
+            }
             for node in volume.places().filter(|node| self.is_out_of_reach(stack, volume, node)) {
                 content.skipped.insert(format!("{}@{}", volume.name, self.hostname(node)), SkipReason::Unreachable);
             }
@@ -233,9 +255,10 @@ impl State {
         let mounted = self.file_services(stack).flat_map(|(_, _, revision)| revision.volumes.values());
         let mut wanted =
             mounted.filter_map(|name| self.volumes.get(name)).filter(|volume| stack.skips(volume).is_none());
-        wanted
-            .find_map(|it| Some(DataFault::Volume { volume: it.name.clone(), why: self.volume_problem(it)? }))
-            .map_or(Ok(()), Err)
+        match wanted.find_map(|it| Some((it, self.volume_problem(it)?))) {
+            Some((volume, why)) => Err(DataFault::Volume { volume: volume.name.clone(), why }),
+            None => Ok(()),
+        }
     }
 
     /// The volumes that a snapshot of a stack has, by key.
@@ -298,11 +321,14 @@ impl State {
 
     /// Refuses a volume that other work holds.
     pub(crate) fn check_at_rest(&self, volume: &Volume) -> Result<(), DataFault> {
-        let why = match () {
-            () if volume.moving.is_some() => "it is being moved",
-            () if volume.removing => "it is being removed",
-            () if self.is_restoring(&volume.name) => "it is being restored",
-            () => return Ok(()),
+        let why = if volume.moving.is_some() {
+            "it is being moved"
+        } else if volume.removing {
+            "it is being removed"
+        } else if self.is_restoring(&volume.name) {
+            "it is being restored"
+        } else {
+            return Ok(());
         };
         Err(DataFault::Volume { volume: volume.name.clone(), why: why.to_owned() })
     }

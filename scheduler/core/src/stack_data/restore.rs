@@ -1,25 +1,28 @@
 //! Gives a stack the data of a snapshot: `snapshot restore` and `up --from`.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod former;
+mod volumes;
 
-use orch_spec::id::{NodeId, TaskId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use orch_spec::id::NodeId;
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::Cause;
 use orch_spec::task::DesiredTask;
-use orch_stamp::{Claim, Expected, LocalCopy, Phase};
+use orch_stamp::{Claim, Expected, Phase};
 
 use super::Sizes;
 use crate::error::{DataFault, Refusal, VolumeFault};
 use crate::guards::admit::{Admitted, Origin, admit};
 use crate::guards::rights::Bound;
-use crate::log::command::{ApplyStack, Command, RestoreStack, RestoreTarget, UpOptions};
+use crate::log::command::{ApplyStack, Command, RestoreStack, RestoreTarget};
 use crate::operation::{Answer, Changes, Moment};
-use crate::plan::{self, Planned, Records, Restored};
-use crate::rules;
+use crate::plan::{self, Planned, Records, WayBack};
 use crate::settle::Settling;
 use crate::state::{
-    Exchange, Initiator, RestoreKind, RestoreSummary, Restoring, Revision, ScheduleHold, Service, SnapshotContent,
-    SnapshotPart, SnapshotPhase, Stack, StackSnapshot, State, Task, Volume,
+    Exchange, Initiator, RestoreKind, RestoreSummary, Restoring, ScheduleHold, Service, SnapshotContent, SnapshotPart,
+    SnapshotPhase, StackSnapshot, State, Task, Volume,
 };
 use crate::task::place::{NodeCheck, Obstacle};
 use crate::volume::home::{lineage, successor_id};
@@ -31,7 +34,7 @@ pub struct RestorePlan {
     pub answer: Answer,
     /// The volumes that get data.
     pub exchanges: Vec<Exchange>,
-    /// The image ids that it needs, each with its name.
+    /// The image IDs that the restore needs, each with its name.
     pub images: BTreeMap<String, String>,
 }
 
@@ -40,10 +43,33 @@ struct Prepared {
     plan: RestorePlan,
     request: ApplyStack,
     admitted: Admitted,
-    /// Where the data is that it replaces.
+    /// Where the data is that the restore replaces.
     former: Vec<SnapshotPart>,
     /// The included folders that return to the files which an earlier restore has left on their former node.
     returns: Vec<Exchange>,
+}
+
+/// A restore that is being planned.
+#[derive(Clone, Copy)]
+struct Restore<'r> {
+    source: &'r StackSnapshot,
+    request: &'r ApplyStack,
+    /// The keys of the parts that the nodes have copied; `None` before they have.
+    copied: Option<&'r BTreeSet<String>>,
+    bound: Option<&'r Bound>,
+    /// The stack gets the specification of the snapshot, too.
+    is_whole: bool,
+    /// `up --from`: only new volumes get data.
+    is_fill: bool,
+    moment: Moment,
+}
+
+/// The IDs of the images that get containers, each with its name.
+fn used_images(content: &SnapshotContent) -> BTreeMap<String, String> {
+    let name = |service: &String| content.spec.services.get(service).map(|it| it.image.clone()).unwrap_or_default();
+    let used =
+        content.images.iter().filter(|(service, id)| !id.is_empty() && content.replicas.get(*service) != Some(&0));
+    used.map(|(service, id)| (id.clone(), name(service))).collect()
 }
 
 impl Volume {
@@ -75,8 +101,10 @@ fn completed_jobs(
                 && source.replicas.get(*name) == deployed.replicas.get(*name)
                 && source.images.get(*name) == deployed.images.get(*name)
     };
-    let jobs = source.completed_jobs.iter().filter(|_| !is_revived || source.skipped.is_empty());
-    jobs.filter(is_same).cloned().collect()
+    if is_revived && !source.skipped.is_empty() {
+        return BTreeSet::new();
+    }
+    source.completed_jobs.iter().filter(is_same).cloned().collect()
 }
 
 impl State {
@@ -128,49 +156,35 @@ impl State {
         source: &StackSnapshot,
         target: &RestoreTarget,
     ) -> Result<(ApplyStack, Option<SnapshotContent>), Refusal> {
-        Ok(match target {
-            RestoreTarget::Up(request) => ((**request).clone(), None),
-            RestoreTarget::Stack { name, equal_images, folders, .. } => {
-                let mut content = match self.stacks.get(name) {
-                    _ if target.takes_specification(source) => {
-                        let mut content = (*source.content).clone();
-                        content.failed_tools.extend(self.known_tools(name, source));
-                        content
-                    }
-                    Some(stack) => {
-                        let mut content = self.serving_content(stack);
-                        // Tools that have ended are not run again, and stay services of the stack.
-                        let spec = std::sync::Arc::make_mut(&mut content.spec);
-                        let tools = stack
-                            .services
-                            .keys()
-                            .filter(|it| self.follows(rules::OWN_DATA) && !spec.services.contains_key(*it));
-                        spec.inactive_services = tools.cloned().collect();
-                        content
-                    }
-                    None => return Err(DataFault::NoSpecification { stack: name.clone() }.into()),
-                };
-                std::sync::Arc::make_mut(&mut content.spec).move_included(&self.present_folders(name, folders));
-                for id in content.images.values_mut() {
-                    *id = equal_images.get(id).unwrap_or(id).clone();
-                }
-                let options = UpOptions {
-                    force_recreate: true,
-                    remove_orphans: true,
-                    scale: content.replicas.clone(),
-                    ..UpOptions::default()
-                };
-                (
-                    ApplyStack {
-                        spec: content.spec.clone(),
-                        files: content.files.clone(),
-                        options,
-                        images: BTreeMap::new(),
-                    },
-                    Some(content),
-                )
-            }
-        })
+        let (name, equal_images, folders) = match target {
+            RestoreTarget::Up(request) => return Ok(((**request).clone(), None)),
+            RestoreTarget::Stack { name, equal_images, folders, .. } => (name, equal_images, folders),
+        };
+        let mut content = if target.takes_specification(source) {
+            let mut content = (*source.content).clone();
+            content.failed_tools.extend(self.known_tools(name, source));
+            content
+        } else {
+            self.content_for_other_data(name)?
+        };
+        Arc::make_mut(&mut content.spec).move_included(&self.present_folders(name, folders));
+        for id in content.images.values_mut() {
+            *id = equal_images.get(id).unwrap_or(id).clone();
+        }
+        Ok((plan::up_of(&content, true), Some(content)))
+    }
+
+    /// The present version of a stack, for a restore of data alone.
+    fn content_for_other_data(&self, name: &str) -> Result<SnapshotContent, DataFault> {
+        let stack = self.stacks.get(name).ok_or_else(|| DataFault::NoSpecification { stack: name.to_owned() })?;
+        let mut content = self.serving_content(stack);
+        if !former::removes_ended_tools(self) {
+            // Tools that have ended are not run again, and stay services of the stack.
+            let spec = Arc::make_mut(&mut content.spec);
+            spec.inactive_services =
+                stack.services.keys().filter(|it| !spec.services.contains_key(*it)).cloned().collect();
+        }
+        Ok(content)
     }
 
     fn prepare(
@@ -181,110 +195,70 @@ impl State {
         bound: Option<&Bound>,
         moment: Moment,
     ) -> Result<Prepared, Refusal> {
-        let is_whole = target.takes_specification(source);
         let (request, content) = self.restore_request(source, target)?;
-        let images = content.as_ref().map(|content| &content.images);
-        // A stack that is down gets its last `x-snapshots`.
-        let is_revived = images.is_some() && !self.stacks.contains_key(&request.spec.name);
-        let last = is_revived.then(|| self.last_of_stack(&request.spec.name)).flatten();
-        let newest = last.as_ref();
-        if let Some(bound) = bound {
-            bound.require_stack(&source.stack)?;
-            bound.check_restore(self, &request)?;
-            newest.into_iter().try_for_each(|it| bound.check_policy(self, &it.content.spec))?;
-        }
-        let keys = source.parts.iter().map(|part| part.key.as_str()).collect();
-        let restored = content.as_ref().map(|it| {
-            let mut completed = completed_jobs(&source.content, it, is_whole, is_revived);
-            completed.extend(
-                self.completed_at(source).filter(|_| is_whole && it.skipped.is_empty()).into_iter().flatten().cloned(),
-            );
-            Restored { images: &it.images, unstarted: &it.failed_tools, completed, keys, replaces_data: true }
-        });
-        let Planned { mut answer, mut records } = plan::plan_up_or_restore(self, &request, restored.as_ref(), moment)?;
-        if let RestoreTarget::Stack { folders, .. } = target {
-            answer.warnings.extend(self.record_present_folders(&mut records, folders));
-        }
-        let is_bound = if is_revived { newest.unwrap_or(source).has_bound_repo } else { bound.is_some() };
-        self.record_who_chose_repo(&mut records, is_bound);
-        if let Some(stack) = records.stack.as_mut().filter(|_| is_revived && newest.unwrap_or(source).is_foreign) {
-            self.hold_restored_schedule(stack, true);
-        }
-        if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
-            answer.warnings.push("only the data is restored: the snapshot has no specification".to_owned());
-        }
-        let (mut exchanges, mut former) = (Vec::new(), Vec::new());
-        let is_fill = images.is_none();
+        let is_whole = target.takes_specification(source);
+        let is_fill = content.is_none();
+        let restore = Restore { source, request: &request, copied, bound, is_whole, is_fill, moment };
+        let Planned { mut answer, mut records } = self.plan_services(&restore, target, content.as_ref())?;
         let returns = if is_fill { Vec::new() } else { self.return_folders(source, &mut records, &mut answer)? };
-        let mut parts = Vec::from_iter(source.parts.iter().filter(|part| !source.is_stand_in(part)));
-        // A node may have pulled the volumes of a global service for several hosts. Its own comes first.
-        parts.sort_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
-        for part in parts {
-            let is_copied = copied.is_none_or(|copied| copied.contains(&part.key));
-            let found = match part.anonymous() {
-                _ if is_fill && !is_copied => continue,
-                Some(slot) => self.anonymous_target(&mut records, part, slot, is_fill),
-                None if let Some(folder) = self.folder_target(&mut records, part, is_whole, is_fill)? => {
-                    Some((folder, part.node.clone()))
-                }
-                None => {
-                    let key = part.key.split('@').next().unwrap_or_default();
-                    let by_name = || request.spec.volumes.values().find(|it| it.name == part.name);
-                    let declared = by_name()
-                        .or(request.spec.volumes.get(key))
-                        .filter(|it| !it.is_excluded() || source.cause == Cause::Failover);
-                    // Each volume gets back what it had, also one that no service mounted at that time.
-                    let is_own = |name: &&String| {
-                        by_name().is_some()
-                            || self
-                                .volumes
-                                .get(*name)
-                                .is_some_and(|it| it.stack == request.spec.name || bound.is_none())
-                    };
-                    match if is_whole { Some(&part.name).filter(is_own) } else { declared.map(|it| &it.name) } {
-                        Some(name)
-                            if !exchanges.iter().any(|it: &Exchange| {
-                                it.volume == *name && (it.is_pinned() || it.node == part.node)
-                            }) =>
-                        {
-                            self.named_target(&mut records, name, part, is_fill, moment)?
-                        }
-                        _ => None,
-                    }
-                }
-            };
-            let Some((volume, present)) = found else {
-                if !is_fill {
-                    answer.warnings.push(format!(
-                        "volume {} of the snapshot is not restored: the stack does not write to it, or leaves it out",
-                        part.key
-                    ));
-                }
-                continue;
-            };
-            self.check_reachable_in(source, part)?;
-            self.check_users_fit(&records, &volume, part)?;
-            if !is_copied {
-                return Err(DataFault::Changed { what: format!("stack {}", request.spec.name) }.into());
-            }
-            former.extend((!is_fill).then(|| self.part_of(&request.spec.name, part.key.clone(), &volume, &present)));
-            let origin = part.origin().filter(|_| self.follows(rules::DATA_ORIGINS)).map(str::to_owned);
-            exchanges.push(Exchange { key: part.key.clone(), volume, node: part.node.clone(), origin });
-        }
+        let (exchanges, former) = self.plan_exchanges(&restore, &mut records, &mut answer)?;
         self.check_together(&records)?;
         self.check_has_target(source, &request.spec, exchanges.is_empty() && !is_whole)?;
         if !is_fill {
             answer.warnings.extend(self.check_kept_volumes(source, &records, &exchanges, is_whole)?);
             answer.warnings.extend(self.left_anonymous_volumes(&request, &former));
         }
-        let name = |service: &String| request.spec.services.get(service).map(|it| it.image.clone()).unwrap_or_default();
-        let used = images
-            .into_iter()
-            .flatten()
-            .filter(|(service, id)| !id.is_empty() && request.options.scale.get(*service) != Some(&0));
-        let images: BTreeMap<_, _> = used.map(|(service, id)| (id.clone(), name(service))).collect();
+        let images = content.as_ref().map(used_images).unwrap_or_default();
         let (admitted, answer) = admit(self, Origin::Restore, bound, Planned { answer, records })?;
         Ok(Prepared { plan: RestorePlan { answer, exchanges, images }, request, admitted, former, returns })
+    }
+
+    /// Plans the containers and the settings of the stack. `content`: the version that the stack returns to.
+    fn plan_services(
+        &self,
+        restore: &Restore<'_>,
+        target: &RestoreTarget,
+        content: Option<&SnapshotContent>,
+    ) -> Result<Planned, Refusal> {
+        let Restore { source, request, bound, is_whole, is_fill, moment, .. } = *restore;
+        // A stack that is down gets its last `x-snapshots`.
+        let is_revived = !is_fill && !self.stacks.contains_key(&request.spec.name);
+        let last = if is_revived { self.last_of_stack(&request.spec.name) } else { None };
+        if let Some(bound) = bound {
+            bound.require_stack(&source.stack)?;
+            bound.check_restore(self, request)?;
+            if let Some(last) = &last {
+                bound.check_policy(self, &last.content.spec)?;
+            }
+        }
+        let mut planned = match content {
+            None => plan::plan_up_or_restore(self, request, None, moment)?,
+            Some(content) => {
+                let mut completed = completed_jobs(&source.content, content, is_whole, is_revived);
+                if is_whole && content.skipped.is_empty() {
+                    completed.extend(self.completed_at(source).into_iter().flatten().cloned());
+                }
+                let data = Some(source.parts.iter().map(|part| part.key.as_str()).collect());
+                let way_back = WayBack::Stack { content, unstarted: &content.failed_tools, completed, data };
+                plan::plan_way_back(self, way_back, moment)?
+            }
+        };
+        let Planned { answer, records } = &mut planned;
+        if let RestoreTarget::Stack { folders, .. } = target {
+            answer.warnings.extend(self.record_present_folders(records, folders));
+        }
+        let settings = last.as_ref().unwrap_or(source);
+        self.record_who_chose_repo(records, if is_revived { settings.has_bound_repo } else { bound.is_some() });
+        if is_revived
+            && settings.is_foreign
+            && let Some(stack) = &mut records.stack
+        {
+            self.hold_restored_schedule(stack, true);
+        }
+        if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
+            answer.warnings.push("only the data is restored: the snapshot has no specification".to_owned());
+        }
+        Ok(planned)
     }
 
     /// Warns of the anonymous volumes whose data a restore does not replace.
@@ -335,7 +309,7 @@ impl State {
         let mounted = BTreeSet::from_iter(users.flat_map(|(_, it)| revision(it).volumes.values()));
         let is_unmounted = |it: &Exchange| self.volumes.contains_key(&it.volume) && !mounted.contains(&it.volume);
         let misses_all = !kept.is_empty() && !source.parts.is_empty() && exchanges.iter().all(is_unmounted);
-        if misses_all && !is_whole && self.follows(rules::OWN_DATA) {
+        if misses_all && !is_whole && !former::succeeds_without_data(self) {
             return Err(DataFault::NoTarget {
                 has: Vec::from_iter(source.parts.iter().map(|it| it.key.as_str())).join(", "),
                 stack: stack.name.clone(),
@@ -367,7 +341,7 @@ impl State {
             if self.folder_target(records, part, true, false)?.is_some_and(|folder| folder == part.name) {
                 self.check_reachable_in(source, part)?;
                 self.check_users_fit(records, &part.name, part)?;
-                let (folder, host) = (&part.name, &part.hostname);
+                let SnapshotPart { name: folder, hostname: host, .. } = part;
                 answer.warnings.push(format!("the services of folder {folder} return to its files on {host}"));
                 returns.push(Exchange {
                     key: part.key.clone(),
@@ -389,7 +363,7 @@ impl State {
                 spec.volumes.iter().any(|(key, it)| it.name == part.name || part.key.split('@').next() == Some(key))
             }
         };
-        if !self.follows(rules::OWN_DATA)
+        if former::succeeds_without_data(self)
             || !gives_nothing
             || source.parts.is_empty()
             || source.parts.iter().any(is_known)
@@ -405,30 +379,23 @@ impl State {
         })
     }
 
-    /// Whether a restore of a stack may replace a volume: the stack can write to it, before or after the restore, owns it, or creates it.
-    fn may_replace(&self, records: &Records, stack: &Stack, volume: &Volume) -> bool {
-        let present = self.stacks.get(&stack.name).into_iter().flat_map(|it| it.services.values());
-        let revision = |it: &Service| records.revisions.get(&it.revision).unwrap_or_else(|| self.revision(it.revision));
-        let writes = |revision: &Revision| revision.written_volumes().any(|name| *name == volume.name);
-        let is_own = volume.stack == stack.name || !self.volumes.contains_key(&volume.name);
-        !self.follows(rules::OWN_DATA)
-            || is_own
-            || stack.services.values().chain(present).any(|it| writes(revision(it)))
-    }
-
     /// Refuses to put the volumes of one service on two nodes. Those that the snapshot lacks stay where they are.
     fn check_together(&self, records: &Records) -> Result<(), DataFault> {
         for task in records.tasks.values().filter(|task| !self.tasks.contains_key(&task.id)) {
             let revision = records.revisions.get(&task.revision).unwrap_or_else(|| self.revision(task.revision));
+            if revision.spec.deploy.mode.is_global() {
+                continue;
+            }
             let home = |name| Some((name, records.volumes.get(name).or(self.volumes.get(name))?.pinned.as_ref()?));
-            let homes: Vec<_> =
-                revision.volumes.values().filter(|_| !revision.spec.deploy.mode.is_global()).filter_map(home).collect();
+            let homes: Vec<_> = revision.volumes.values().filter_map(home).collect();
             let moved = homes
                 .iter()
                 .find(|(name, node)| self.volumes.get(*name).and_then(|it| it.pinned.as_ref()) != Some(node));
             let Some(to) = task.bound.as_ref().or(moved.map(|(_, node)| *node)) else { continue };
             if let Some((name, node)) = homes.iter().find(|(_, node)| *node != to) {
-                let (node, to, service) = (self.hostname(node), self.hostname(to), &task.service);
+                let node = self.hostname(node);
+                let to = self.hostname(to);
+                let service = &task.service;
                 let why = format!(
                     "it is on {node}, and the snapshot has the other data of service {service} on {to}; run `orch volume mv {name} {to}` first"
                 );
@@ -440,7 +407,10 @@ impl State {
 
     /// Refuses to tie new tasks to a node that cannot run them. Room and ports do not count: the former tasks still hold them.
     fn check_users_fit(&self, records: &Records, volume: &String, part: &SnapshotPart) -> Result<(), VolumeFault> {
-        let Some(node) = self.nodes.get(&part.node).filter(|_| !part.key.contains('@')) else { return Ok(()) };
+        if part.key.contains('@') {
+            return Ok(());
+        }
+        let Some(node) = self.nodes.get(&part.node) else { return Ok(()) };
         for task in records.tasks.values().filter(|task| !self.tasks.contains_key(&task.id)) {
             let revision = records.revisions.get(&task.revision).unwrap_or_else(|| self.revision(task.revision));
             let is_slot =
@@ -461,81 +431,12 @@ impl State {
                 | Obstacle::Controller(_)),
             ) = obstacle
             {
-                let (name, service) = (format!("{} of the snapshot", part.key), task.service.clone());
+                let name = format!("{} of the snapshot", part.key);
+                let service = task.service.clone();
                 return Err(VolumeFault::Unfit { name, node: part.hostname.clone(), service, why: obstacle.on_one() });
             }
         }
         Ok(())
-    }
-
-    /// The anonymous volume that gets a part, and the node that may have its present data. Ties the new task to the node of the part.
-    fn anonymous_target(
-        &self,
-        records: &mut Records,
-        part: &SnapshotPart,
-        (service, slot, path): (&str, u32, &str),
-        is_fill: bool,
-    ) -> Option<(String, NodeId)> {
-        let stack = records.stack.as_ref()?;
-        let id: TaskId = stack.tasks.get(service)?.of_slot(slot).next_back()?.clone();
-        let before = self.slot_tasks(&stack.name, service, slot).rfind(|task| task.is_replica());
-        let task = records.tasks.get_mut(&id).filter(|_| !self.tasks.contains_key(&id))?;
-        if is_fill && before.is_some() && !task.renew_anonymous_volumes
-            || task.bound.as_ref().is_some_and(|it| *it != part.node)
-        {
-            return None;
-        }
-        if self.places_tasks() {
-            task.bound = Some(part.node.clone());
-        }
-        Some((task.anonymous_volume(path), before.and_then(|task| task.node.clone()).unwrap_or(part.node.clone())))
-    }
-
-    /// The same for a named volume, which it pins to that node.
-    fn named_target(
-        &self,
-        records: &mut Records,
-        name: &String,
-        part: &SnapshotPart,
-        is_fill: bool,
-        moment: Moment,
-    ) -> Result<Option<(String, NodeId)>, Refusal> {
-        let Some(stack) = &records.stack else { return Ok(None) };
-        let (is_per_node, present) = (part.key.contains('@'), self.volumes.get(name));
-        let Some(mut volume) = records.volumes.get(name).or(present).cloned() else { return Ok(None) };
-        // A copy reads the external volumes of its original.
-        let is_foreign = volume.stack != stack.name && (is_fill || stack.data.copy.is_some());
-        let is_kept = is_fill && (present.is_some() || self.stamps(name).next().is_some());
-        if !volume.has_own_files() || is_foreign || is_kept {
-            return Ok(None);
-        }
-        records.restored_volumes.insert(name.clone());
-        if !self.may_replace(records, stack, &volume) {
-            return Ok(None);
-        }
-        present.into_iter().try_for_each(|present| self.check_at_rest(present))?;
-        let others = present.into_iter().flat_map(|it| &it.users).filter_map(|id| self.tasks.get(id));
-        let users: Vec<String> =
-            others.filter(|it| it.stack != stack.name).map(|it| it.container_name.clone()).collect();
-        if !users.is_empty() {
-            return Err(Refusal::InUse { kind: "volume", name: name.clone(), users });
-        }
-        let is_there = self.local_copy(&part.node, name).and_then(LocalCopy::stamp).is_some();
-        let elsewhere = volume.pinned.clone().filter(|node| *node != part.node && !is_per_node);
-        if elsewhere.is_some() && is_there {
-            let host = &part.hostname;
-            let why = format!(
-                "{host} has a second copy of it, which may have newer data; `orch volume pin {name} {host}` chooses that one, and `orch volume rm --node {host} {name}` removes it"
-            );
-            return Err(DataFault::Volume { volume: name.clone(), why }.into());
-        }
-        // Reports lag: only the exchange shows whether the node had data.
-        let former = elsewhere.unwrap_or(part.node.clone());
-        if !is_per_node && volume.pinned.as_ref() != Some(&part.node) {
-            volume.take_copy_of(&part.node, moment);
-        }
-        records.volumes.insert(name.clone(), volume);
-        Ok(Some((name.clone(), former)))
     }
 
     pub(super) fn restore(
@@ -545,7 +446,8 @@ impl State {
         bound: Option<&Bound>,
         changes: &mut Changes,
     ) -> Result<Answer, Refusal> {
-        let (id, stack) = (&request.id, request.target.stack());
+        let id = &request.id;
+        let stack = request.target.stack();
         let nodes = self.filling(id)?.nodes.clone();
         let source = self.snapshots.get(&request.source).filter(|source| source.is_listed() || source.id == *id);
         let source = source.ok_or_else(|| DataFault::Changed { what: "the snapshot".to_owned() })?;
@@ -568,17 +470,20 @@ impl State {
             };
         }
         let nodes = nodes.into_iter().chain(former.iter().map(|part| part.node.clone())).collect();
-        let (source_id, source_name) = (source.id.clone(), source.name.clone());
+        let source_id = source.id.clone();
+        let source_name = source.name.clone();
         let mut kept = StackSnapshot { id: id.clone(), phase: SnapshotPhase::Exchanging, parts: former, nodes, ..kept };
         self.pin_restored_folders(stack, &Vec::from_iter(plan.exchanges.iter().chain(&returns)), &mut kept);
         for SnapshotPart { name, hostname, .. } in &kept.left_folders {
             plan.answer.warnings.push(format!("the former files of folder {name} stay on {hostname}"));
         }
-        kept.restored = self.tracks_requests().then(|| RestoreSummary {
-            source: source_id.clone(),
-            filled: plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect(),
-            warnings: plan.answer.warnings.clone(),
-        });
+        if !former::records_no_summary(self) {
+            kept.restored = Some(RestoreSummary {
+                source: source_id.clone(),
+                filled: plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect(),
+                warnings: plan.answer.warnings.clone(),
+            });
+        }
         self.snapshots.insert(id.clone(), kept);
         self.restores.insert(id.clone(), Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges });
         if !source_name.is_empty() {
@@ -606,7 +511,9 @@ impl State {
     pub(super) fn finish_restore(&mut self, moment: Moment, id: &str, kept: &Sizes, changes: &mut Changes) {
         let Some(Restoring { stack, exchanges, .. }) = self.restores.remove(id) else { return };
         let index = self.index;
-        exchanges.iter().for_each(|exchange| self.record_restored_volume(&stack, exchange));
+        for exchange in &exchanges {
+            self.record_restored_volume(&stack, exchange);
+        }
         for exchange in exchanges.iter().filter(|it| it.is_pinned()) {
             if let Some(volume) =
                 self.volumes.get_mut(&exchange.volume).filter(|it| it.pinned.as_ref() == Some(&exchange.node))
@@ -629,14 +536,15 @@ impl State {
         if let Some(snapshot) = self.snapshots.get_mut(id) {
             snapshot.parts.retain_mut(|part| {
                 let is_exchanged = exchanges.iter().any(|it| it.key == part.key && it.node == part.node);
-                part.size = kept.get(&part.key).copied().filter(|_| is_exchanged);
+                part.size = if is_exchanged { kept.get(&part.key).copied() } else { None };
                 part.size.is_some() || !is_exchanged
             });
             // There was neither a stack nor data, so there is nothing to return to.
             if snapshot.named == 0 && snapshot.parts.iter().all(|part| part.size.is_some_and(|size| size.files == 0)) {
                 snapshot.name.clear();
             }
-            (snapshot.phase, snapshot.named) = (SnapshotPhase::Collecting, index);
+            snapshot.phase = SnapshotPhase::Collecting;
+            snapshot.named = index;
         }
         self.list_if_collected(moment, id);
         changes.objects = true;

@@ -1,0 +1,14 @@
+//! The contents of snapshots under former rules.
+
+use crate::rules;
+use crate::state::State;
+
+/// A snapshot had the services that shared the namespaces or volumes of a removed one.
+pub(super) fn keeps_services_without_source(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// A snapshot did not record which jobs had completed.
+pub(super) fn ignores_completed_jobs(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}

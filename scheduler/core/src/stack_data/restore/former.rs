@@ -1,0 +1,34 @@
+//! Restores under former rules.
+
+use crate::rules;
+use crate::state::State;
+
+/// A restore of data alone removed the tools that had ended.
+pub(super) fn removes_ended_tools(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// A restore also replaced the volumes of other stacks that its stack only read.
+pub(super) fn replaces_any_volume(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// A restore replaced a volume that its stack had created, although only another stack mounted it.
+pub(super) fn replaces_handed_over_volumes(state: &State) -> bool {
+    !state.follows(rules::HANDED_OVER_VOLUMES)
+}
+
+/// A restore succeeded, although no mounted volume got data.
+pub(super) fn succeeds_without_data(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// A volume did not record which data a restore had given it.
+pub(super) fn records_no_origins(state: &State) -> bool {
+    !state.follows(rules::DATA_ORIGINS)
+}
+
+/// Only the leader that had begun a restore could report on it.
+pub(super) fn records_no_summary(state: &State) -> bool {
+    !state.tracks_requests()
+}
