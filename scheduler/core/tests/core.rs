@@ -50,6 +50,8 @@ mod scripts;
 mod selections;
 #[path = "core/stop_order.rs"]
 mod stop_order;
+#[path = "core/targets.rs"]
+mod targets;
 #[path = "core/turbulence.rs"]
 mod turbulence;
 #[path = "core/updates.rs"]

@@ -32,7 +32,7 @@ fn bound_client_cannot_roll_back_to_a_volume_that_was_taken_from_her() {
 }
 
 /// Its snapshot of the replaced data has the ID `replaced`.
-fn restore(fleet: &mut Fleet, source: &str) -> Answer {
+pub(crate) fn restore(fleet: &mut Fleet, source: &str) -> Answer {
     let (id, name) = ("replaced".to_owned(), "web".to_owned());
     let reserve = DataCommand::Reserve { id: id.clone(), stack: name.clone(), nodes: Default::default() };
     fleet.apply(Command::Data(reserve)).result.expect("the ID is free");
