@@ -51,6 +51,9 @@ pub struct ReleaseView {
     /// The former release whose version it has brought back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub returns_to: Option<u64>,
+    /// The last ready release before it that has another version: where to go further back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<u64>,
     /// The keys that it has changed, with their services and without their values.
     pub changes: Vec<String>,
 }
@@ -127,6 +130,9 @@ pub struct UndoView {
     pub is_redo: bool,
     /// Other snapshots that its user may mean, by the number of the release before which each was taken.
     pub others: BTreeMap<u64, String>,
+    /// The name of the stack's newest snapshot, if that has newer data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newer: Option<String>,
 }
 
 /// Returns all services of a stack to a former release. Data stays.
@@ -134,7 +140,7 @@ pub struct UndoView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RollbackRequest {
-    /// Its number; default: the last ready one before the present one.
+    /// Its number; default: the last ready one that has another version.
     pub release: Option<u64>,
     /// Only plan it.
     pub dry_run: bool,

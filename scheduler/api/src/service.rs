@@ -117,6 +117,9 @@ pub struct ServiceDetail {
     pub spec: Arc<ServiceSpec>,
     /// Versions that it can go back to.
     pub history: usize,
+    /// The release whose version a rollback of the service brings back, if that release is still kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<u64>,
     /// Its virtual addresses by network.
     pub vips: BTreeMap<String, Vec<std::net::IpAddr>>,
     /// Its tasks.

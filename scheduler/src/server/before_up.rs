@@ -46,16 +46,20 @@ async fn check_automatic_rollback(server: &Server, command: &ApplyStack) -> Resu
 
 /// Refuses the rollback of a service whose former version lacks a path of the host.
 pub(super) async fn check_service_rollback(server: &Server, command: &Command) -> Result<(), ErrorDetail> {
-    let former = server.control.read(|state| match command {
-        Command::RollbackService { stack, service }
-        | Command::PutService(PutService { stack, service, is_rollback: true, .. }) => {
-            let former = state.stacks.get(stack)?.services.get(service)?.history.last()?;
-            let services = [(service.clone(), (*state.revision(former.revision).spec).clone())].into();
-            let mut spec = StackSpec { services, ..StackSpec::default() };
-            spec.move_mounts(&state.folder_moves(stack));
-            Some(spec)
-        }
-        _ => None,
+    let former = server.control.read(|state| {
+        let (stack, service, revision) = match command {
+            Command::RollbackService { stack, service } => {
+                (stack, service, state.service_rollback_target(stack, service).ok()?.revision)
+            }
+            Command::PutService(PutService { stack, service, is_rollback: true, .. }) => {
+                (stack, service, state.previous_settings(stack, service).ok()?.revision)
+            }
+            _ => return None,
+        };
+        let services = [(service.clone(), (*state.revision(revision).spec).clone())].into();
+        let mut spec = StackSpec { services, ..StackSpec::default() };
+        spec.move_mounts(&state.folder_moves(stack));
+        Some(spec)
     });
     let Some(spec) = former else { return Ok(()) };
     check_former_paths(server, &spec, spec.services.keys().collect()).await

@@ -1,5 +1,7 @@
 //! The routes of releases.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::{Path, State as Inject};
 use orch_api::control::{ApplyResponse, Goal};
@@ -8,7 +10,7 @@ use orch_api::release::{
     ReleaseDetail, ReleaseList, ReleaseOriginView, ReleaseState, ReleaseView, RollbackRequest, UndoView,
 };
 use orch_core::plan::Verb;
-use orch_core::{Command, Release, ReleaseOrigin, ReleaseResult, State, Undo};
+use orch_core::{Command, Release, ReleaseOrigin, ReleaseResult, Releases, State, Undo};
 use orch_spec::snapshot::Cause;
 
 use super::placement::unknown_to_a_manager;
@@ -20,7 +22,7 @@ pub(super) fn require_support(state: &State) -> Result<(), Refused> {
     if state.has_releases() { Ok(()) } else { Err(unknown_to_a_manager("releases")) }
 }
 
-fn view(state: &State, release: &Release) -> ReleaseView {
+fn view(state: &State, stack: &str, release: &Release) -> ReleaseView {
     let (result, error) = match &release.result {
         ReleaseResult::Deploying(_) => (ReleaseState::Deploying, None),
         ReleaseResult::Ready => (ReleaseState::Ready, None),
@@ -35,7 +37,6 @@ fn view(state: &State, release: &Release) -> ReleaseView {
         ReleaseOrigin::Rollback | ReleaseOrigin::FailureAction => ReleaseOriginView::Rollback,
         ReleaseOrigin::Restore => ReleaseOriginView::Restore,
     };
-    let snapshot = release.snapshot.as_ref().and_then(|id| state.snapshots.get(id)).filter(|it| it.is_listed());
     ReleaseView {
         number: release.number,
         index: release.index,
@@ -45,9 +46,36 @@ fn view(state: &State, release: &Release) -> ReleaseView {
         created_at: time(release.created_at),
         initiator: release.initiator.clone(),
         source: release.source.clone(),
-        snapshot: snapshot.map(|it| it.name.clone()),
+        snapshot: snapshot_name(state, release),
         returns_to: release.returns_to,
+        earlier: state.release_before(stack, release).map(|it| it.number),
         changes: release.changes.clone(),
+    }
+}
+
+fn snapshot_name(state: &State, release: &Release) -> Option<String> {
+    let snapshot = state.snapshots.get(release.snapshot.as_ref()?)?;
+    if snapshot.is_listed() { Some(snapshot.name.clone()) } else { None }
+}
+
+fn undo_view(state: &State, stack: &str, releases: &Releases, Undo { snapshot, release }: Undo<'_>) -> UndoView {
+    let attempts = || releases.kept.iter().filter(|it| it.snapshot.is_some() && it.returns_to.is_none());
+    let first_attempt = releases.first_attempt().map(|(_, next)| next);
+    let further_back = attempts().rfind(|it| Some(it.number) <= release);
+    let mut others = BTreeMap::new();
+    for other in [first_attempt, attempts().next_back(), further_back].into_iter().flatten() {
+        if let Some(name) = snapshot_name(state, other).filter(|name| *name != snapshot.name) {
+            others.insert(other.number, name);
+        }
+    }
+    let newer = state.newest_data(stack).filter(|it| it.created_at > snapshot.created_at);
+    UndoView {
+        snapshot: snapshot.name.clone(),
+        created_at: time(snapshot.created_at),
+        release,
+        is_redo: snapshot.cause == Cause::Restore,
+        newer: newer.map(|it| it.name.clone()).filter(|name| others.values().all(|other| other != name)),
+        others,
     }
 }
 
@@ -57,21 +85,11 @@ pub(super) async fn list(Inject(server): Injected, Path(stack): Path<String>) ->
         let Some(own) = state.releases.get(&stack) else {
             return state.stacks.get(&stack).map(|_| Json::default()).ok_or_else(|| not_found("stack", &stack));
         };
-        let first = own.first_attempt().map(|(_, next)| next);
-        let attempts =
-            first.into_iter().chain(own.kept.iter().rfind(|it| it.snapshot.is_some() && it.returns_to.is_none()));
-        let others = Vec::from_iter(attempts.filter_map(|it| Some((it.number, view(state, it).snapshot?))));
-        let undo = |Undo { snapshot, release }| UndoView {
-            others: others.into_iter().filter(|(_, name)| *name != snapshot.name).collect(),
-            snapshot: snapshot.name.clone(),
-            created_at: time(snapshot.created_at),
-            release,
-            is_redo: snapshot.cause == Cause::Restore,
-        };
+        let undo = if state.is_undoing(&stack) { None } else { state.undo(&stack).ok() };
         Ok(Json(ReleaseList {
-            releases: own.kept.iter().rev().map(|release| view(state, release)).collect(),
-            rollback: own.last_ready().map(|(ready, _)| ready.number),
-            undo: state.undo(&stack).ok().filter(|_| !state.is_undoing(&stack)).map(undo),
+            releases: own.kept.iter().rev().map(|release| view(state, &stack, release)).collect(),
+            rollback: state.rollback_target(&stack, None).ok().map(|target| target.number),
+            undo: undo.map(|undo| undo_view(state, &stack, own, undo)),
             taken_back_images: own.taken_back_images().map(|(_, image, _)| image.clone()).collect(),
         }))
     })
@@ -89,7 +107,7 @@ pub(super) async fn inspect(
         let versions = || release.services.iter();
         let spec = |id| state.revision(id).spec.without_log_credentials();
         Ok(Json(ReleaseDetail {
-            release: view(state, release),
+            release: view(state, &stack, release),
             images: versions().map(|(name, it)| (name.clone(), it.image_id.clone())).collect(),
             services: versions().map(|(name, it)| (name.clone(), spec(it.revision))).collect(),
         }))

@@ -33,7 +33,10 @@ pub(super) async fn services(Inject(server): Injected, query: Asked<ServiceQuery
 pub(super) async fn service(Inject(server): Injected, Path(name): Path<String>) -> Reply<ServiceDetail> {
     server.control.read(|state| {
         let (stack, service) = find(state, &name)?;
-        detail(state, &stack, &service).map(Json).ok_or_else(|| not_found("service", &name))
+        let detail = detail(state, &stack, &service).ok_or_else(|| not_found("service", &name))?;
+        let target = state.service_rollback_target(&stack, &service).ok();
+        let release = target.and_then(|version| state.release_with(&stack, &service, version));
+        Ok(Json(ServiceDetail { rollback: release.map(|it| it.number), ..detail }))
     })
 }
 
@@ -54,6 +57,7 @@ pub(super) fn detail(state: &State, stack: &str, name: &str) -> Option<ServiceDe
         service,
         spec: Arc::new(revision.spec.without_log_credentials()),
         history: record.history.len(),
+        rollback: None,
         vips,
         tasks: tasks.into_iter().map(|task| view::task(state, task)).collect(),
         definition: None,
@@ -132,7 +136,7 @@ fn changed(applied: &ServiceSpec, request: &ServiceUpdate) -> Result<ServiceSpec
 pub(super) async fn rollback(Inject(server): Injected, Path(name): Path<String>) -> Reply<ApplyResponse> {
     let (stack, service) = server.control.read(|state| find(state, &name))?;
     let former = server.control.read(|state| {
-        Some(state.revision(state.stacks.get(&stack)?.services.get(&service)?.history.last()?.revision).spec.clone())
+        Some(state.revision(state.service_rollback_target(&stack, &service).ok()?.revision).spec.clone())
     });
     former.iter().try_for_each(|former| crate::shared_binds::check_service(&server.control, &stack, None, former))?;
     let (index, answer) = propose_with(&server, Command::RollbackService { stack, service }, Some(Goal::Ready)).await?;

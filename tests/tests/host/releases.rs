@@ -57,6 +57,27 @@ fn undo_after_down_and_up_returns_to_the_version_and_the_data_before_the_down() 
 }
 
 #[test]
+fn each_way_back_says_where_it_goes_and_how_to_go_on() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    for version in ["1", "2", "3", "4"] {
+        up(&host, version);
+        host.exec("db", &format!("echo data-{version} >/data/f"));
+    }
+    host.invoke(&["up", "--wait", "--force-recreate"]).env("V", "4").run().ok();
+    let notes = ["returns to release 3", "for the data from before release 3", "for the newest saved data"];
+    host.orch(&["undo"]).ok().says(&notes);
+    assert_eq!(seen(&host), "3 data-3");
+    host.orch(&["rollback"]).ok().says(&["runs the version of release 3 already", "`orch rollback 2`"]);
+    host.orch(&["service", "rollback", "shop_db"]).ok().says(&["version of release 2;", "version of release 1"]);
+    assert_eq!(seen(&host), "2 data-3");
+    host.orch(&["down"]).ok();
+    host.orch(&["undo"]).code(1).says(&["the removal of stack shop", "`orch rollback 6` brings it back"]);
+    host.orch(&["rollback", "6"]).ok();
+    assert_eq!(seen(&host), "2 data-3");
+}
+
+#[test]
 fn undo_finds_the_good_version_after_a_retry_and_does_not_redo_a_failed_one() {
     let host = Host::with_busybox();
     host.stack(

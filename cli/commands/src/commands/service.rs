@@ -310,8 +310,19 @@ async fn update(settings: &Settings, client: &Client, args: ServiceUpdateArgs) -
 }
 
 async fn rollback(settings: &Settings, client: &Client, wait: ServiceWait, service: &str) -> Result<()> {
-    let found = get(client, service).await?.service;
+    let ServiceDetail { service: found, rollback, .. } = get(client, service).await?;
     let done = client.call(&routes::ROLL_BACK_SERVICE, [&found.id], &()).await?;
+    let id = &found.id;
+    let version = |release: Option<u64>| match release {
+        Some(number) => format!("its version of release {number}"),
+        None => "the version before".to_owned(),
+    };
+    printer::message(&format!("rolling service {id} back to {}; its data stays as it is", version(rollback)));
+    if let Ok(after) = get(client, id).await
+        && after.history > 0
+    {
+        printer::message(&format!("note: another `orch service rollback {id}` goes on to {}", version(after.rollback)));
+    }
     wait_for_update(settings, client, wait, &found.stack, BTreeSet::from([found.name]), done).await
 }
 

@@ -27,7 +27,7 @@ pub struct Rollback {
     /// Seconds to wait until all services are running and healthy (exit code 124)
     #[arg(long, value_name = "SECONDS")]
     pub wait_timeout: Option<u64>,
-    /// The number of the release; default: the last ready one before the present one
+    /// The number of the release; default: the last ready one that has another version
     #[arg(value_parser = number)]
     pub release: Option<u64>,
 }

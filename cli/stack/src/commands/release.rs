@@ -1,7 +1,6 @@
 //! `release` and `rollback`.
 
 use anyhow::Result;
-use orch_api::client::ClientError;
 use orch_api::control::Goal;
 use orch_api::release::{ReleaseView, RollbackRequest};
 use orch_api::routes;
@@ -18,7 +17,8 @@ use crate::stack_file;
 
 /// `release`.
 pub async fn run(settings: &Settings, command: ReleaseCommand) -> Result<Exit> {
-    let (stack, client) = (stack_file::name_to_change(settings)?, connect(settings)?);
+    let stack = stack_file::name_to_change(settings)?;
+    let client = connect(settings)?;
     match command {
         ReleaseCommand::Ls { list } => {
             let format = Format::parse(&list.format)?;
@@ -45,31 +45,37 @@ fn cells(release: &ReleaseView) -> Vec<String> {
         release.initiator.clone(),
         release.result.as_str().to_owned(),
         release.source.clone().unwrap_or_default(),
-        release.snapshot.as_ref().map_or("", |_| "snapshot").to_owned(),
+        if release.snapshot.is_some() { "snapshot" } else { "" }.to_owned(),
         Vec::from_iter(returns.into_iter().chain(release.changes.clone())).join("; "),
     ]
 }
 
 /// `rollback`.
 pub async fn rollback(settings: &Settings, args: Rollback) -> Result<Exit> {
-    let (stack, client) = (stack_file::name_to_change(settings)?, connect(settings)?);
-    let send = async || -> Result<_, ClientError> {
-        let release = args.release.or(client.call(&routes::RELEASES, [&stack], &()).await?.rollback);
-        let request = RollbackRequest { release, dry_run: settings.dry_run };
-        Ok((release.unwrap_or_default(), client.call(&routes::ROLL_BACK_STACK, [&stack], &request).await?))
-    };
-    let (number, applied) = send().await.map_err(explain_old_agent)?;
-    printer::message(&match () {
-        () if applied.plan.operations.is_empty() && applied.plan.settings.is_empty() => {
-            format!("stack {stack} runs the version of release {number} already")
-        }
-        () if settings.dry_run => format!("would roll stack {stack} back to release {number}"),
-        () => format!("rolling stack {stack} back to release {number}; its data stays as it is"),
-    });
+    let stack = stack_file::name_to_change(settings)?;
+    let client = connect(settings)?;
+    let list = client.call(&routes::RELEASES, [&stack], &()).await.map_err(explain_old_agent)?;
+    let request = RollbackRequest { release: args.release.or(list.rollback), dry_run: settings.dry_run };
+    let applied = client.call(&routes::ROLL_BACK_STACK, [&stack], &request).await.map_err(explain_old_agent)?;
+    let number = request.release.unwrap_or_default();
+    if applied.plan.operations.is_empty() && applied.plan.settings.is_empty() {
+        printer::message(&format!("stack {stack} runs the version of release {number} already"));
+    } else if settings.dry_run {
+        printer::message(&format!("would roll stack {stack} back to release {number}"));
+    } else {
+        printer::message(&format!("rolling stack {stack} back to release {number}; its data stays as it is"));
+    }
+    if let Some(earlier) = list.releases.iter().find(|it| it.number == number).and_then(|it| it.earlier) {
+        printer::message(&format!("note: to go further back, use `orch rollback {earlier}`"));
+    }
     printer::warnings(&applied.warnings);
     if settings.dry_run {
-        applied.plan.settings.iter().for_each(|change| printer::line(change));
-        applied.plan.operations.iter().for_each(|operation| printer::line(&operation.to_string()));
+        for change in &applied.plan.settings {
+            printer::line(change);
+        }
+        for operation in &applied.plan.operations {
+            printer::line(&operation.to_string());
+        }
         return Ok(Exit::Done);
     }
     let what = Follow::new(&stack, None, Goal::Ready, applied).within(args.wait_timeout).showing_plan();

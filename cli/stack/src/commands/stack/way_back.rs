@@ -37,7 +37,7 @@ pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<Str
             age(undo)
         ));
     }
-    // It is the way back itself.
+    // A release that has returned to the target is the way back itself.
     let ready = rollback.filter(|ready| own.returns_to != Some(*ready) && *ready < own.number)?;
     let with_data = undo.filter(|undo| undo.release == Some(ready));
     let with_data =
@@ -63,10 +63,12 @@ pub(crate) fn describe(undo: &UndoView) -> String {
         undo.snapshot,
         age(undo)
     );
-    let other =
-        |(number, name)| format!("note: for the data from before release {number}, use `orch snapshot restore {name}`");
-    Vec::from_iter([said].into_iter().chain(undo.others.iter().map(other))).join(
-        "
-",
-    )
+    let mut lines = vec![said];
+    for (number, name) in &undo.others {
+        lines.push(format!("note: for the data from before release {number}, use `orch snapshot restore {name}`"));
+    }
+    if let Some(name) = &undo.newer {
+        lines.push(format!("note: for the newest saved data, use `orch snapshot restore {name}`"));
+    }
+    lines.join("\n")
 }
