@@ -61,12 +61,11 @@ pub use state::{
 };
 pub use state::{
     AnonymousVolume, AuthorityCommand, Availability, BackupCommand, BackupFailure, BackupSchedule, Backups,
-    ClusterSettings, CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, IdMap, Initiator, JobRun,
-    MadeBackup, Member, MemberChange, MemberRefusal, MemberRole, Members, MeshPort, Network, NetworkDefinition,
-    NetworkPhase, Node, NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation,
-    Revision, RevisionId, Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service,
-    Serving, SlotReplacement, Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove,
-    VolumeMoveEnd, Wait, state_word,
+    ClusterSettings, CopiedFiles, Event, EventRing, FileObject, Former, IdMap, Initiator, JobRun, MadeBackup, Member,
+    MemberChange, MemberRefusal, MemberRole, Members, MeshPort, Network, NetworkDefinition, NetworkPhase, Node,
+    NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation, Revision, RevisionId,
+    Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service, Serving, SlotReplacement,
+    Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove, VolumeMoveEnd, Wait, state_word,
 };
 pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use state::{

@@ -73,7 +73,8 @@ pub use stack_data::{
     BackupRecord, Exchange, KnownBackup, KnownFolder, PausedSchedule, RestoreKind, RestoreSummary, Restoring,
     ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
-pub use task::{Crash, Draining, HandOver, Serving, Task, state_word};
+pub(crate) use task::{AnonymousVolumes, Departure, Draining, HandOver, NewTask, Order, Phase, Presence, Start, Stop};
+pub use task::{Crash, Serving, Task, state_word};
 pub(crate) use task::{holder_of, reservation_holder, vip_holder};
 pub use task_index::TaskIndex;
 pub use tasks::Tasks;
@@ -282,6 +283,14 @@ impl State {
         if let Some(stack) = self.stacks.get_mut(&task.stack) {
             stack.note_settled(task, false);
         }
+    }
+
+    /// Makes a transition of a task outside a plan. The caller has the task's stack settled.
+    pub(crate) fn change_task(&mut self, id: &TaskId, transition: impl FnOnce(&mut Task)) {
+        let Some(task) = self.tasks.get_mut(id) else { return };
+        transition(task);
+        task.changed = self.index;
+        self.mark_unsettled(id);
     }
 
     /// The specification that a task was made from.

@@ -6,6 +6,7 @@ pub(crate) mod availability;
 pub(crate) mod crash;
 pub(crate) mod dependency;
 pub(crate) mod faulty;
+mod former;
 pub(crate) mod gate;
 pub(crate) mod job;
 pub mod lease;

@@ -60,5 +60,7 @@ mod updates;
 mod volumes;
 #[path = "core/ways_back.rs"]
 mod ways_back;
+#[path = "core/witness.rs"]
+mod witness;
 #[path = "core/world.rs"]
 mod world;

@@ -204,7 +204,7 @@ struct Asked {
 /// The tasks that were assigned to a node.
 fn assigned<'s>(state: &'s State, node: &NodeId) -> impl Iterator<Item = &'s Task> + use<'s> {
     let tasks = state.nodes.get(node).map(|known| known.tasks.iter()).into_iter().flatten();
-    tasks.filter_map(|id| state.tasks.get(id)).filter(|task| task.assigned.is_some())
+    tasks.filter_map(|id| state.tasks.get(id)).filter(|task| task.assigned().is_some())
 }
 
 /// Whether a node may have an image: a worker needs a task with it, or the replica of such a task's volume.
@@ -357,8 +357,12 @@ mod tests {
     #[test]
     fn worker_may_pull_images_of_its_own_tasks_and_a_manager_all() {
         let mut state = State::new("c");
-        let mut task = Task { id: "t".into(), image_id: "sha256:a".to_owned(), ..Task::default() };
-        (task.node, task.assigned) = (Some("n".into()), Some(DesiredTask::Running));
+        let mut stored = serde_json::to_value(Task::default()).unwrap();
+        stored["told"] = serde_json::to_value(DesiredTask::Running).unwrap();
+        let mut task: Task = serde_json::from_value(stored).unwrap();
+        task.id = "t".into();
+        task.image_id = "sha256:a".to_owned();
+        task.node = Some("n".into());
         state.nodes.get_or_insert_with(&"n".into(), Default::default).tasks.insert("t".into());
         state.nodes.insert("m".into(), Default::default());
         state.tasks.insert(task.id.clone(), task);

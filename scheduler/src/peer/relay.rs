@@ -160,7 +160,9 @@ mod tests {
     #[test]
     fn task_is_found_by_name_id_or_container_id_prefix() {
         let mut state = State::new("c");
-        let mut task = Task { id: "t1".into(), container_name: "web-a-1".to_owned(), ..Task::default() };
+        let mut task = Task::default();
+        task.id = "t1".into();
+        task.container_name = "web-a-1".to_owned();
         task.node = Some("n2".into());
         task.status.container = "0123456789abcdef".to_owned();
         state.tasks.insert(task.id.clone(), task);

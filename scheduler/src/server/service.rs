@@ -202,8 +202,8 @@ fn explain(state: &State, task: &Task) -> TaskExplanation {
 /// The explanation in one sentence.
 fn summary(state: &State, task: &Task, explanation: &Explanation) -> String {
     let name = &task.container_name;
-    if !task.blocked.is_empty() {
-        return format!("{name} cannot start: {}", task.blocked);
+    if task.is_blocked() {
+        return format!("{name} cannot start: {}", task.blocked());
     }
     let note = &task.status.note;
     if let Some(node) = task.node.as_ref().filter(|_| !note.is_empty()) {
@@ -220,8 +220,8 @@ fn summary(state: &State, task: &Task, explanation: &Explanation) -> String {
         let was = view::state_word(task.status.state);
         return format!("{name} was {was} on {host}, which is down{only}");
     }
-    if !task.waiting.is_empty() {
-        let waits: Vec<&str> = task.waiting.iter().map(|wait| wait.text.as_str()).collect();
+    if !task.waits().is_empty() {
+        let waits: Vec<&str> = task.waits().iter().map(|wait| wait.text.as_str()).collect();
         return format!("{name} waits for {}", waits.join(" and "));
     }
     let Some(node) = &task.node else { return format!("{name} has no node: {explanation}") };

@@ -231,24 +231,19 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// Whether it is to be restarted.
-fn again(task: &Task) -> bool {
-    task.desired == DesiredTask::Running && task.desired_generation > task.status.restart_generation
-}
-
 /// A task's present status: the result of an earlier run no longer counts once the task is to be restarted.
 fn present(task: &Task) -> TaskStatus {
     let mut status = TaskStatus { task: task.id.clone(), ..task.status.clone() };
-    if status.state == TaskState::Pending && task.assigned.is_some() {
+    if status.state == TaskState::Pending && task.assigned().is_some() {
         status.state = TaskState::Assigned;
     }
-    if again(task) && matches!(status.state, TaskState::Exited | TaskState::Failed | TaskState::Created) {
-        status.state = if task.waiting.is_empty() { TaskState::Assigned } else { TaskState::Pending };
+    if task.awaits_restart() && matches!(status.state, TaskState::Exited | TaskState::Failed | TaskState::Created) {
+        status.state = if task.waits().is_empty() { TaskState::Assigned } else { TaskState::Pending };
         status.error.clear();
         status.error_code = None;
         status.exit_code = None;
     }
-    if task.unconfirmed_stop.is_some() {
+    if task.has_unconfirmed_stop() {
         status.state = TaskState::Stopping;
     }
     status
@@ -265,7 +260,7 @@ pub(crate) fn down_node<'s>(state: &'s State, task: &Task) -> Option<&'s str> {
 /// wait, since every node has its own.
 fn waits_for_node(state: &State, task: &Task, spec: &ServiceSpec) -> Option<WaitView> {
     let host = down_node(state, task)?;
-    if spec.deploy.mode.is_global() || task.desired == DesiredTask::Removed {
+    if spec.deploy.mode.is_global() || task.desired() == DesiredTask::Removed {
         return None;
     }
     let has_volumes = !state.revision(task.revision).volumes.is_empty();
@@ -312,16 +307,16 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
         image_id: task.image_id.clone(),
         spec_hash: revision.public_hash(),
         up_to_date: current == Some(task.revision),
-        desired: task.desired,
-        again: again(task),
+        desired: task.desired(),
+        again: task.awaits_restart(),
         status: TaskStatus { health: if is_unreachable { Health::None } else { task.status.health }, ..present(task) },
         waiting_on: task
-            .waiting
+            .waits()
             .iter()
             .map(|w| WaitView { kind: w.kind.clone(), on: w.on.clone(), text: w.text.clone() })
             .chain(waits_for_node(state, task, &revision.spec))
             .collect(),
-        blocked: task.blocked.clone(),
+        blocked: task.blocked().to_owned(),
         networks,
         ports: task.ports().to_vec(),
         created_at: task.created_at,

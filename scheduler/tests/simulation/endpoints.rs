@@ -52,7 +52,7 @@ pub(crate) fn names_are_right(state: &State, assignment: &Assignment) {
             for address in [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)].into_iter().flatten() {
                 // A task and its predecessor share one address, and the better one of them answers there.
                 let best = standing.entry((endpoint.network.as_str(), address)).or_default();
-                *best = task.serving.max(*best);
+                *best = task.serving().max(*best);
             }
         }
     }

@@ -670,11 +670,11 @@ impl World {
         for task in state.tasks.values() {
             let name = &task.container_name;
             if task.is_retiring() {
-                return Some(format!("{name} is not removed: {:?}", task.waiting));
+                return Some(format!("{name} is not removed: {:?}", task.waits()));
             }
             // A task does not start when a user removes what it waits for. The last `up` starts all such tasks, except orphans.
             let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
-            if task.desired == DesiredTask::Created && !task.released && service.is_some_and(|it| it.orphan) {
+            if task.desired() == DesiredTask::Created && !task.is_told_to_run() && service.is_some_and(|it| it.orphan) {
                 continue;
             }
             let agent = self.fleet.agents.iter().find(|agent| Some(&agent.name) == task.node.as_ref());
@@ -748,7 +748,7 @@ impl World {
         let state = self.leading().expect("N3: there is a leader");
         assert_eq!(state.nodes[&name].state, NodeState::Suspect, "N3: {name} has been cut off for two seconds");
         let serves =
-            state.tasks.values().any(|task| task.node.as_ref() == Some(&name) && task.serving == Serving::Ready);
+            state.tasks.values().any(|task| task.node.as_ref() == Some(&name) && task.serving() == Serving::Ready);
         assert!(!serves && !self.sends_needlessly_to(&name), "N3: connections go to {name}, which is cut off");
         let next = self.now + 700 * MS;
         self.run_until(next);

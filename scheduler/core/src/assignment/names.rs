@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use orch_assignment::{Row, Topic};
 use orch_spec::id::NetworkName;
-use orch_spec::task::{DesiredTask, Health, TaskState};
+use orch_spec::task::{Health, TaskState};
 
 use super::task::TaskInputs;
 use crate::network::tables::Tables;
@@ -80,14 +80,13 @@ fn write_rows((network, name): &Name, added: Vec<Option<IpAddr>>, removed: Vec<O
 /// The rank of a task's own addresses; `None` = it is not reachable by its names.
 fn rank(TaskInputs { task, stack, .. }: &TaskInputs) -> Option<Rank> {
     if stack.is_cluster {
-        return match task.serving {
+        return match task.serving() {
             Serving::No | Serving::Leaving => None,
             Serving::Unready => Some(Rank::Running),
             Serving::Ready => Some(Rank::Healthy),
         };
     }
-    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused)
-        && matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused));
+    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused) && task.is_told_to_run();
     runs.then_some(if task.status.health == Health::Unhealthy { Rank::Running } else { Rank::Healthy })
 }
 

@@ -1,6 +1,8 @@
 //! The part of one task in the assignments.
 //!
-//! It follows from [`TaskInputs`] alone, whose methods cannot see the state. So what was derived from equal inputs is never outdated.
+//! That part follows from [`TaskInputs`] alone, whose methods cannot see the state. So what was derived from equal inputs is never outdated.
+
+mod former;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,7 +16,6 @@ use orch_spec::task::DesiredTask;
 
 use crate::network::endpoint;
 use crate::network::tables::Rows;
-use crate::rules;
 use crate::state::{Network, Revision, Service, Serving, Stack, State, Task};
 use crate::task::{pre_start, restart};
 
@@ -51,7 +52,7 @@ pub(super) struct TaskInputs {
     own_targets: Vec<OwnTarget>,
     /// No task of its service is ready. A busy node may also become suspect, so healthy tasks on such nodes are better than none.
     is_last: bool,
-    /// It must not run on its node: for example, not on whatever that has under the name of a volume whose data is elsewhere.
+    /// The task must not run on its node: for example, not on whatever that has under the name of a volume whose data is elsewhere.
     must_stop: bool,
     bequeaths_volumes: bool,
     image_digest: Option<String>,
@@ -97,12 +98,13 @@ pub(super) struct ServiceInputs {
 }
 
 impl StackInputs {
-    /// It is `former` if that is unchanged, so no comparison reads it.
-    pub(super) fn new(state: &State, record: &Stack, former: Option<Arc<Self>>) -> Arc<Self> {
-        let (is_cluster, is_copy) = (state.is_cluster(), record.data.copy.is_some());
+    /// Returns `known` if that is unchanged, so that no comparison reads it.
+    pub(super) fn new(state: &State, record: &Stack, known: Option<Arc<Self>>) -> Arc<Self> {
+        let is_cluster = state.is_cluster();
+        let is_copy = record.data.copy.is_some();
         let copy_links = if is_copy { copy_links(state, &record.name) } else { BTreeMap::new() };
         let stack = Arc::new(Self { is_cluster, is_copy, files: Arc::new(record.files.clone()), copy_links });
-        former.filter(|former| *former == stack).unwrap_or(stack)
+        known.filter(|known| *known == stack).unwrap_or(stack)
     }
 }
 
@@ -114,7 +116,8 @@ impl ServiceInputs {
         name: &str,
         is_awaited: bool,
     ) -> Self {
-        let (key, record) = (endpoint::service_key(&of_stack.name, name), of_stack.services.get(name));
+        let key = endpoint::service_key(&of_stack.name, name);
+        let record = of_stack.services.get(name);
         let networks = record.into_iter().flat_map(|it| state.revision(it.revision).networks.values());
         let networks = networks.filter_map(|it| state.networks.get(it));
         Self {
@@ -124,7 +127,7 @@ impl ServiceInputs {
             is_awaited,
             is_last: state
                 .service_tasks(&of_stack.name, name)
-                .all(|task| task.one_off || task.serving != Serving::Ready),
+                .all(|task| task.one_off || task.serving() != Serving::Ready),
             networks: networks.map(|it| (it.name.clone(), (it.stack.clone(), vips(it, &key)))).collect(),
             key,
         }
@@ -137,7 +140,9 @@ fn vips(network: &Network, service_key: &str) -> [Option<IpAddr>; 2] {
 
 impl TaskInputs {
     pub(super) fn new(state: &State, of_service: &ServiceInputs, task: &Arc<Task>) -> Self {
-        let (service, stack, revision) = (of_service.record.as_ref(), &of_service.stack, state.revision(task.revision));
+        let service = of_service.record.as_ref();
+        let stack = &of_service.stack;
+        let revision = state.revision(task.revision);
         let updates = service.and_then(|it| it.auto_updates.as_ref());
         let endpoints =
             Vec::from_iter(task.endpoints().iter().map(|it| EndpointInputs::new(state, of_service, task, it)));
@@ -149,8 +154,7 @@ impl TaskInputs {
             task: Shared(task.clone()),
             revision: Shared(revision.clone()),
             stack: stack.clone(),
-            // Former rules rewrite revisions.
-            is_self_contained: state.follows(rules::ADMISSION)
+            is_self_contained: !former::rewrites_revisions(state)
                 && !task.is_retiring()
                 && revision.volumes.is_empty()
                 && revision.spec.pre_start.is_empty()
@@ -162,9 +166,9 @@ impl TaskInputs {
                 .filter(|it| it.revision != task.revision)
                 .map(|it| endpoint::own_targets(&it.mesh_ports, &revision.spec))
                 .unwrap_or_default(),
-            is_last: of_service.is_last && task.serving == Serving::Unready,
+            is_last: of_service.is_last && task.serving() == Serving::Unready,
             must_stop: state.has_data_elsewhere(task) || is_unguarded(state, task),
-            bequeaths_volumes: task.assigned == Some(DesiredTask::Removed) && state.bequeaths_volumes(task),
+            bequeaths_volumes: task.assigned() == Some(DesiredTask::Removed) && state.bequeaths_volumes(task),
             image_digest: updates.and_then(|it| Some(it.image(&task.image_id)?.digest.clone())),
             route_ports: state.route_ports(task),
             pre_start: pre_start::steps(state, task),
@@ -172,14 +176,15 @@ impl TaskInputs {
         }
     }
 
-    /// Whether these are still the inputs of a task whose [`ServiceInputs`] are unchanged. It reads neither the task nor the state.
+    /// Whether these are still the inputs of a task whose [`ServiceInputs`] are unchanged. The check reads neither the task nor the state.
     pub(super) fn are_current(&self, task: &Arc<Task>) -> bool {
         self.is_self_contained && Arc::ptr_eq(&self.task.0, task)
     }
 
     /// Its rows as an endpoint and as a backend.
     pub(super) fn rows(&self) -> Rows {
-        let (task, mut rows) = (&*self.task, Rows::default());
+        let task = &*self.task;
+        let mut rows = Rows::default();
         for (endpoint, inputs) in task.endpoints().iter().zip(&self.endpoints) {
             let rows = rows.of_network(&endpoint.network);
             rows.extend(inputs.remote_addresses.into_iter().filter_map(|ip| endpoint::remote(task, endpoint, ip?)));
@@ -196,7 +201,9 @@ impl TaskInputs {
     /// What its node gets, if anything.
     pub(super) fn assignment(&self) -> Option<TaskAssignment> {
         let Self { task, revision, stack, .. } = self;
-        let assigned = task.assigned.filter(|_| !task.cleared)?;
+        let orders = task.orders()?;
+        let must_stop = self.must_stop && orders.desired != DesiredTask::Removed;
+        let can_sleep = !task.one_off && !revision.spec.deploy.mode.is_job();
         Some(TaskAssignment {
             id: task.id.clone(),
             stack: task.stack.clone(),
@@ -208,19 +215,13 @@ impl TaskInputs {
             spec_hash: revision.public_hash(),
             image_id: task.image_id.clone(),
             image_digest: self.image_digest.clone(),
-            desired: if assigned != DesiredTask::Removed && self.must_stop { DesiredTask::Stopped } else { assigned },
-            restart_generation: task.assigned_generation,
+            desired: if must_stop { DesiredTask::Stopped } else { orders.desired },
             default_restart: self.default_restart,
-            stop_timeout: task.stop_timeout,
-            stop_signal: task.stop_signal.clone(),
-            remove_volumes: task.remove_volumes,
             network: self.network(),
             pid_of: task.pid_of.clone(),
             ipc_of: task.ipc_of.clone(),
             volumes: revision.volumes.clone(),
             files: revision.files.clone(),
-            renew_anonymous_volumes: task.renew_anonymous_volumes,
-            anonymous_volumes_of: task.anonymous_volumes_of.clone(),
             bequeaths_volumes: self.bequeaths_volumes,
             one_off: task.one_off,
             // A single host restarts containers as Docker does.
@@ -228,13 +229,11 @@ impl TaskInputs {
             in_cluster: stack.is_cluster,
             needs_devices: revision.needs_devices,
             sends_logs: revision.sends_logs,
-            lease_ms: revision.lease_ms.filter(|_| !task.one_off),
+            lease_ms: if task.one_off { None } else { revision.lease_ms },
             route_ports: self.route_ports.clone(),
-            idle_ms: revision.idle_ms.filter(|_| !task.one_off && !revision.spec.deploy.mode.is_job()),
-            unconfirmed_stop: task.unconfirmed_stop,
-            wakes: task.wakes.unwrap_or(0),
+            idle_ms: if can_sleep { revision.idle_ms } else { None },
             pre_start: self.pre_start,
-            ..TaskAssignment::default()
+            ..orders
         })
     }
 
@@ -245,20 +244,26 @@ impl TaskInputs {
         let own = &self.stack.copy_links;
         let links = endpoints[shared].links.iter();
         let links = Vec::from_iter(links.filter_map(|(alias, target)| Some((alias.clone(), own.get(target)?.clone()))));
-        endpoints.iter_mut().for_each(|endpoint| endpoint.links.extend(own.clone().into_iter().chain(links.clone())));
+        for endpoint in endpoints {
+            endpoint.links.extend(own.clone());
+            endpoint.links.extend(links.clone());
+        }
         network
     }
 }
 
 impl EndpointInputs {
     fn new(state: &State, of_service: &ServiceInputs, task: &Task, endpoint: &EndpointAssignment) -> Self {
-        let (service, stack) = (of_service.record.as_ref(), &of_service.stack);
-        let (network, revision) =
-            (state.networks.get(&endpoint.network), service.map(|it| state.revision(it.revision)));
+        let stack = &of_service.stack;
+        let network = state.networks.get(&endpoint.network);
+        let revision = of_service.record.as_ref().map(|service| state.revision(service.revision));
         let has_vip = revision.is_none_or(|it| it.spec.deploy.endpoint_mode != Some(EndpointMode::Dnsrr));
         Self {
             is_shared_with_original: stack.is_copy && network.is_some_and(|it| it.stack != task.stack),
-            vips: network.filter(|_| has_vip).map_or([None; 2], |it| vips(it, &of_service.key)),
+            vips: match network {
+                Some(network) if has_vip => vips(network, &of_service.key),
+                Some(_) | None => [None; 2],
+            },
             is_balanced: stack.is_cluster
                 && revision.is_some_and(|it| it.networks.values().any(|it| *it == endpoint.network)),
             remote_addresses: endpoint::remote_addresses(state, task, endpoint),
@@ -274,7 +279,8 @@ fn is_unguarded(state: &State, task: &Task) -> bool {
 
 /// On a network that a copy shares with its original, the names of services mean the copy's own.
 fn copy_links(state: &State, copy: &str) -> BTreeMap<String, String> {
-    let (original, mut own) = (state.original_of(copy), BTreeMap::new());
+    let original = state.original_of(copy);
+    let mut own = BTreeMap::new();
     let mut nodes = state.stack_tasks(copy).filter_map(|task| state.nodes.get(task.node.as_ref()?));
     let has_old_node = nodes.any(|node| !node.has_ability(NodeFacts::REPLICA_LINKS));
     // Also those of services that only the original runs.
@@ -285,9 +291,12 @@ fn copy_links(state: &State, copy: &str) -> BTreeMap<String, String> {
         let aliases = spec.networks.values().flat_map(|attachment| &attachment.aliases).chain(&spec.hostname);
         let aliases = aliases.chain(&spec.container_name).cloned();
         own.extend(aliases.map(|alias| (alias, format!("{name}.{copy}"))));
-        let of_swarm =
-            [original, copy].map(|stack| format!("{stack}_{name}")).into_iter().filter(|_| state.is_cluster());
-        for alias in of_swarm.chain([name.clone(), format!("{name}.{original}")]) {
+        let mut names = vec![name.clone(), format!("{name}.{original}")];
+        if state.is_cluster() {
+            // Swarm's names.
+            names.extend([original, copy].map(|stack| format!("{stack}_{name}")));
+        }
+        for alias in names {
             own.insert(format!("tasks.{alias}"), format!("tasks.{name}.{copy}"));
             own.insert(alias, format!("{name}.{copy}"));
         }

@@ -106,7 +106,7 @@ impl<'s> Effects<'s> {
             let present =
                 self.state.tasks.get(&task.id).filter(|it| it.has_process() && self.state.is_on_down_node(it))?;
             let host = self.state.hostname(present.node.as_ref()?);
-            ((present.desired, present.desired_generation) != (task.desired, task.desired_generation))
+            ((present.desired(), present.desired_generation()) != (task.desired(), task.desired_generation()))
                 .then(|| format!("node {host} is down: its containers may keep running as they are until it returns"))
         };
         self.records.tasks.values().filter_map(warning).collect()

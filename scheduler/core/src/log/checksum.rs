@@ -180,7 +180,7 @@ mod tests {
         }
         for number in 0..tasks {
             let id = crate::state::identity::task_id("c", 1, number.into());
-            state.tasks.insert(id.clone(), Task { id, ..Task::default() });
+            state.tasks.get_or_insert_with(&id, Task::default).id = id.clone();
         }
         state
     }

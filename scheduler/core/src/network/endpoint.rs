@@ -14,11 +14,11 @@ use orch_assignment::{
 };
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{EndpointMode, ServiceSpec};
-use orch_spec::task::{DesiredTask, Health, TaskState};
+use orch_spec::task::{Health, TaskState};
 
 use crate::network::tables::Rows;
 use crate::state::identity;
-use crate::state::{MeshPort, Network, Node, NodeState, Reservation, Serving, State, Task, Timer};
+use crate::state::{Departure, MeshPort, Network, Node, NodeState, Reservation, Serving, State, Task, Timer};
 
 /// How long a task waits at most for nodes to drain it, milliseconds: 1.5 times the time until an unreachable node becomes suspect, after
 /// which it no longer counts.
@@ -37,31 +37,36 @@ const VNIS_PER_CLUSTER: u32 = 1 << 16;
 
 /// Whether a task may receive connections.
 pub(crate) fn serving(state: &State, task: &Task) -> Serving {
-    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused)
-        && matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
-        && task.draining.is_none();
     let node = task.node.as_ref().map_or(NodeState::Down, |node| state.node_state(node));
-    let has_run = matches!(task.status.state, TaskState::Running | TaskState::Paused | TaskState::Stopping);
-    if node == NodeState::Down || !runs {
-        let drains = task.draining.is_some() && has_run && node != NodeState::Down;
-        return if drains { Serving::Leaving } else { Serving::No };
+    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused);
+    if node == NodeState::Down {
+        Serving::No
+    } else if task.draining().is_some() {
+        if runs || task.status.state == TaskState::Stopping { Serving::Leaving } else { Serving::No }
+    } else if !runs || !task.is_told_to_run() {
+        Serving::No
+    } else if is_healthy(task) && node == NodeState::Ready {
+        Serving::Ready
+    } else {
+        Serving::Unready
     }
-    if is_healthy(task) && node == NodeState::Ready { Serving::Ready } else { Serving::Unready }
 }
 
 fn is_healthy(task: &Task) -> bool {
     task.status.state == TaskState::Running && matches!(task.status.health, Health::None | Health::Healthy)
 }
 
-/// Whether a task must be drained before it is stopped.
-pub(crate) fn must_drain(state: &State, task: &Task) -> bool {
-    !task.unordered
-        && task.has_process()
-        && if task.endpoints().is_empty() {
-            state.revision(task.revision).is_on_host() && state.is_routed(task)
-        } else {
-            state.has_overlay() || state.is_routed(task)
-        }
+/// Whether a stop or restart must wait for load balancers. The wait ends a moment after all nodes have confirmed, or at its time limit.
+pub(crate) fn needs_drain(state: &State, task: &Task) -> bool {
+    let is_drained = task.draining().is_some_and(|draining| draining.deadline <= state.time);
+    if task.is_killed() || !task.has_process() || is_drained {
+        return false;
+    }
+    if task.endpoints().is_empty() {
+        state.revision(task.revision).is_on_host() && state.is_routed(task)
+    } else {
+        state.has_overlay() || state.is_routed(task)
+    }
 }
 
 /// How long a task waits at most for nodes to drain it, milliseconds. Requests of the ingress get its grace period.
@@ -70,14 +75,9 @@ pub(crate) fn drain_limit(state: &State, task: &Task) -> u64 {
         return DRAIN_CONFIRMATION_LIMIT_MS;
     }
     let of_file = state.revision(task.revision).spec.stop_grace_period.map(|time| time.as_millis());
-    let grace = task.stop_timeout.map(|seconds| seconds.saturating_mul(1000)).or(of_file);
+    let grace = task.stop_timeout().map(|seconds| seconds.saturating_mul(1000)).or(of_file);
     let grace = grace.map_or(DEFAULT_STOP_GRACE_MS, |ms| u64::try_from(ms).unwrap_or(MAX_REQUEST_WAIT_MS));
     if state.has_overlay() { grace.max(DRAIN_CONFIRMATION_LIMIT_MS) } else { grace }
-}
-
-/// Whether a task may be stopped: all nodes confirmed its draining a moment ago, or the time limit has passed.
-pub(crate) fn is_drained(state: &State, task: &Task) -> bool {
-    task.draining.is_some_and(|draining| draining.deadline <= state.time)
 }
 
 /// What the nodes have confirmed, read once for all tasks that drain. Settling changes no report and no state of a node.
@@ -100,8 +100,9 @@ struct ProxyReports {
 impl ProxyReports {
     fn of(state: &State) -> Self {
         // A proxy outlives its agent, and would send requests to the next task that has the address.
-        let is_silent =
-            |node: &&Node| node.state == NodeState::Suspect && node.ingress.is_some() && state.has_releases();
+        let is_silent = |node: &&Node| {
+            node.state == NodeState::Suspect && node.ingress.is_some() && !former::ignores_silent_proxies(state)
+        };
         let nodes = state.proxy_nodes().chain(state.nodes.values().filter(is_silent));
         let reports = Vec::from_iter(nodes.map(|node| node.ingress.as_ref()));
         Self {
@@ -114,11 +115,11 @@ impl ProxyReports {
 impl Confirmations {
     /// Whether all nodes that could send connections to a task have removed it from load balancing.
     pub(crate) fn has_drained(&mut self, state: &State, task: &Task) -> bool {
-        let Some(draining) = task.draining else { return false };
+        let Some(draining) = task.draining() else { return false };
         if state.has_overlay() && self.oldest_of_senders(state, task) < draining.index {
             return false;
         }
-        if task.serving == Serving::No || !state.is_routed(task) {
+        if task.serving() == Serving::No || !state.is_routed(task) {
             return true;
         }
         let proxies = self.of_proxies.get_or_insert_with(|| ProxyReports::of(state));
@@ -163,12 +164,12 @@ impl State {
         let index = self.index;
         let Some(task) = self.tasks.get(id) else { return false };
         let now = serving(self, task);
-        if now == task.serving {
+        if now == task.serving() {
             return false;
         }
         self.touch_endpoints(id);
         if let Some(task) = self.tasks.get_mut(id) {
-            task.serving = now;
+            task.record_serving(now);
             task.changed = index;
         }
         true
@@ -183,16 +184,15 @@ impl State {
         let mut confirmations = Confirmations::default();
         let mut unconfirmed = Vec::new();
         for task in self.tasks.values() {
-            let ends_sooner = task.draining.is_some_and(|draining| draining.deadline < deadline);
-            let is_told_to_run = matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
-                && task.assigned_generation <= task.status.restart_generation;
-            if ends_sooner && is_told_to_run && !confirmations.has_drained(self, task) {
+            let ends_sooner = task.draining().is_some_and(|draining| draining.deadline < deadline);
+            let still_runs = task.is_told_to_run() && !task.is_start_under_way();
+            if ends_sooner && still_runs && !confirmations.has_drained(self, task) {
                 unconfirmed.push(task.id.clone());
             }
         }
         for id in unconfirmed {
-            if let Some(draining) = self.tasks.get_mut(&id).and_then(|task| task.draining.as_mut()) {
-                draining.deadline = deadline;
+            if let Some(task) = self.tasks.get_mut(&id) {
+                task.move_drain_deadline(deadline);
             }
             self.set_timer(deadline, Timer::Task(id));
         }
@@ -200,9 +200,10 @@ impl State {
 
     /// Before a network is removed: see [`Node::stale_subnets`].
     pub(crate) fn note_stale_subnets(&mut self, name: &NetworkName) {
-        let Some(network) = self.networks.get(name).filter(|_| self.follows(crate::rules::STALE_SUBNETS)) else {
+        if former::records_no_stale_subnets(self) {
             return;
-        };
+        }
+        let Some(network) = self.networks.get(name) else { return };
         for node in self.nodes.values_mut().filter(|it| it.state != NodeState::Ready && it.applied < self.mesh_changed)
         {
             node.stale_subnets.extend(network.pool4.as_ref().map(|pool| pool.subnet));
@@ -238,11 +239,15 @@ impl State {
         };
         let names: BTreeSet<&NetworkName> = self.stack_tasks(stack).flat_map(Task::networks).collect();
         for network in names.into_iter().filter_map(|name| self.networks.get(name)) {
-            network.nodes.iter().for_each(|node| want(node, network.endpoints_changed));
+            for node in &network.nodes {
+                want(node, network.endpoints_changed);
+            }
         }
         let services = self.stacks.get(stack).into_iter().flat_map(|stack| stack.services.values());
         if services.into_iter().any(|service| !service.mesh_ports.is_empty()) {
-            self.nodes.keys().for_each(|node| want(node, self.mesh_changed));
+            for node in self.nodes.keys() {
+                want(node, self.mesh_changed);
+            }
         }
         wanted
     }
@@ -284,14 +289,17 @@ impl State {
 
 /// Adds the services and published ports of a stack, without their backends.
 pub(crate) fn add_services(state: &State, stack: &str, rows: &mut Rows) {
-    let Some(record) = state.stacks.get(stack).filter(|_| state.has_overlay()) else { return };
+    if !state.has_overlay() {
+        return;
+    }
+    let Some(record) = state.stacks.get(stack) else { return };
     for (name, service) in &record.services {
         let revision = state.revision(service.revision);
         let mode = revision.spec.deploy.endpoint_mode.unwrap_or(EndpointMode::Vip);
         for network in revision.networks.values() {
             let vip = state.networks.get(network).and_then(|network| network.vips.get(&service_key(stack, name)));
             let vips = vip.into_iter().flat_map(|vip| [vip.ipv4.map(IpAddr::V4), vip.ipv6.map(IpAddr::V6)]).flatten();
-            let vips: Vec<IpAddr> = vips.filter(|_| mode == EndpointMode::Vip).collect();
+            let vips: Vec<IpAddr> = if mode == EndpointMode::Vip { vips.collect() } else { Vec::new() };
             rows.of_network(network).push(Row::Service(Box::new(ServiceAssignment {
                 network: network.clone(),
                 stack: stack.to_owned(),
@@ -322,16 +330,17 @@ pub(crate) fn backends(
     is_last: bool,
     own_targets: &[OwnTarget],
 ) -> Vec<Row> {
-    let Some(node) = task.node.as_ref().filter(|_| !task.one_off && task.serving != Serving::No) else {
+    if task.one_off || task.serving() == Serving::No {
         return Vec::new();
-    };
+    }
+    let Some(node) = &task.node else { return Vec::new() };
     let mut endpoints = task.endpoints().iter();
     let endpoint = match network {
         Some(network) => endpoints.find(|endpoint| endpoint.network == *network),
         None => endpoints.next(),
     };
     let addresses = endpoint.into_iter().flat_map(|one| [one.ipv4.map(IpAddr::V4), one.ipv6.map(IpAddr::V6)]).flatten();
-    let ready = task.serving == Serving::Ready || is_last && task.serving == Serving::Unready && is_healthy(task);
+    let ready = task.serving() == Serving::Ready || is_last && task.serving() == Serving::Unready && is_healthy(task);
     let row = |backend| Row::Backend(task.stack.clone(), task.service.clone(), (task.slot, task.sequence), backend);
     addresses
         .map(|address| row(Backend { address, node: node.clone(), ready, own_targets: own_targets.to_vec() }))
@@ -342,7 +351,10 @@ pub(crate) fn backends(
 pub(crate) fn own_targets(ports: &[MeshPort], own: &ServiceSpec) -> Vec<OwnTarget> {
     let differing = |port: &MeshPort| {
         let targets = Vec::from_iter(own.ports.iter().filter(|it| port.fits(it)).map(|it| it.target));
-        let target = *targets.first().filter(|_| !targets.contains(&port.target))?;
+        if targets.contains(&port.target) {
+            return None;
+        }
+        let target = *targets.first()?;
         Some(OwnTarget { host_ip: port.host_ip, published: port.published, protocol: port.protocol.clone(), target })
     };
     ports.iter().filter_map(differing).collect()
@@ -352,19 +364,19 @@ pub(crate) fn own_targets(ports: &[MeshPort], own: &ServiceSpec) -> Vec<OwnTarge
 pub(crate) fn remote_addresses(state: &State, task: &Task, endpoint: &EndpointAssignment) -> [Option<IpAddr>; 2] {
     // A task that takes over from another has the same addresses, and does not exist before the other is removed.
     let exists =
-        task.assigned.is_some() && !task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
-    let Some(network) = state.networks.get(&endpoint.network).filter(|_| exists && state.has_overlay()) else {
+        |task: &Task| task.assigned().is_some() && !task.takes_over().is_some_and(|old| state.tasks.contains_key(old));
+    if !state.has_overlay() || !exists(task) {
         return [None; 2];
-    };
+    }
+    let Some(network) = state.networks.get(&endpoint.network) else { return [None; 2] };
     // The task serves until its replacement may start, however many have been planned since.
     let waits_in_slot = |other: &Task| {
-        let has_former = other.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former));
         (&other.stack, &other.service, other.slot) == (&task.stack, &task.service, task.slot)
-            && (other.assigned.is_none() || has_former)
+            && !exists(other)
             && task.has_process()
-            && !task.lost
+            && task.departure() != Departure::Lost
     };
-    let is_successor = |other: &Task| other.takes_over.as_ref() == Some(&task.id) || waits_in_slot(other);
+    let is_successor = |other: &Task| other.takes_over() == Some(&task.id) || waits_in_slot(other);
     let is_own = |address: &IpAddr| {
         let holder =
             network.pools().find_map(|pool| pool.held.get(address)).and_then(|it| it.as_str().strip_prefix("task:"));
@@ -428,7 +440,8 @@ pub(crate) fn add_nodes(state: &State, rows: &mut Rows) {
 
 /// What connects the nodes of a network, without its rows and a node's own address.
 pub(crate) fn overlay(state: &State, network: &Network, changes_mtu: bool) -> Option<OverlayAssignment> {
-    let (vni, udp_port) = (network.vni?, state.cluster_settings.as_ref()?.overlay_port);
+    let vni = network.vni?;
+    let udp_port = state.cluster_settings.as_ref()?.overlay_port;
     Some(OverlayAssignment { vni, udp_port, changes_mtu, ..OverlayAssignment::default() })
 }
 

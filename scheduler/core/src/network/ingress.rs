@@ -10,7 +10,7 @@ use orch_assignment::{
 };
 use orch_spec::ingress::{Route, Tls, host, image_port};
 use orch_spec::model::{ContentBytes, NetworkMode};
-use orch_spec::task::{DesiredTask, TaskState};
+use orch_spec::task::TaskState;
 
 use crate::error::{Clash, Missing, Refusal};
 use crate::operation::{Changes, Moment};
@@ -130,7 +130,7 @@ pub(crate) fn add_stack<'s>(
         let answers = state.node_state(&node) == NodeState::Ready;
         Some(row(Backend::new(state.routed_address(task)?, node, answers)))
     };
-    let running = state.stack_tasks(stack).filter(|task| task.serving != Serving::No && state.is_routed(task));
+    let running = state.stack_tasks(stack).filter(|task| task.serving() != Serving::No && state.is_routed(task));
     rows.extend(running.filter_map(container));
     let routes = with_logins(state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect());
     let certificates = state.stack_routes(stack).filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)));
@@ -374,7 +374,7 @@ impl State {
         };
         let tasks = || self.service_tasks(stack, service).filter(&is_selected).filter(|task| !is_proxy(task));
         // As for published ports, healthy tasks on suspect nodes are better than none.
-        let best = if tasks().any(|task| task.serving == Serving::Ready) { Serving::Ready } else { Serving::Unready };
+        let best = if tasks().any(|task| task.serving() == Serving::Ready) { Serving::Ready } else { Serving::Unready };
         let backend = |task: &Task| {
             let (own, revision) = (way(task), self.revision(task.revision));
             let port = own.port.or_else(|| image_port(task.status.image_ports.as_ref()?).ok())?;
@@ -391,13 +391,12 @@ impl State {
         };
         let is_expected = |task: &Task| {
             let has_ended = matches!(task.status.state, TaskState::Exited | TaskState::Failed) && !task.status.again;
-            matches!(task.desired, DesiredTask::Running | DesiredTask::Paused)
-                && (!has_ended || task.desired_generation > task.status.restart_generation)
+            task.is_wanted() && (!has_ended || task.has_unreported_start())
         };
         let is_rolling =
             self.stacks.get(stack).and_then(|it| it.services.get(service)).is_some_and(|it| it.is_rolling());
         let ready =
-            tasks().filter(|task| task.serving == best && task.status.state == TaskState::Running && task.is_ready());
+            tasks().filter(|task| task.serving() == best && task.status.state == TaskState::Running && task.is_ready());
         (is_rolling || tasks().any(is_expected), ready.filter_map(backend).collect())
     }
 

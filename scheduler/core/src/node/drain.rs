@@ -11,33 +11,30 @@ use crate::task::prospect::Prospect;
 /// A task on a node that is to be drained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrainedTask {
-    /// The task.
     pub task: TaskId,
-    /// Its container's name.
     pub container: String,
-    /// What happens to it.
     pub fate: Fate,
 }
 
 /// What a drain does to a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
-    /// It is replaced on this node.
+    /// The task is replaced on this node.
     Moves(NodeId),
-    /// It stops, and its replacement waits.
+    /// The task stops, and its replacement waits.
     Waits {
         /// Why no node takes it.
         why: String,
         /// Volumes whose data is only on the drained node.
         volumes: Vec<String>,
     },
-    /// It is removed without a replacement: its service has a task on every node.
+    /// The task is removed without a replacement: its service has a task on every node.
     Ends,
-    /// It continues until it exits: `orch run` has started it.
+    /// The task continues until it exits: `orch run` has started it.
     Stays,
 }
 
-/// Whether a container has ended, and does not run again by itself. It keeps its log and exit code on its node, and a drain does not wait for it.
+/// Whether a container has ended, and does not run again by itself. Such a container keeps its log and exit code on its node, and a drain does not wait for it.
 pub fn has_ended(state: &State, task: &Task) -> bool {
     let has_finished = matches!(state.prospect(task), Prospect::Finished(_)) && !task.is_retiring();
     job::has_stopped(&task.status) && (task.one_off || job::is_task(state, task) || has_finished)
@@ -47,8 +44,15 @@ pub fn has_ended(state: &State, task: &Task) -> bool {
 fn after(state: &State, commands: Vec<Command>) -> State {
     let mut changed = state.clone();
     for command in commands {
-        let (now_ms, time_ms) = (state.time, Some(state.time));
-        let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator: None, goal: None, command };
+        let entry = Entry {
+            now_ms: state.time,
+            time_ms: Some(state.time),
+            nonce: 0,
+            request: None,
+            initiator: None,
+            goal: None,
+            command,
+        };
         let _ = changed.apply(changed.index + 1, &entry);
     }
     changed
@@ -83,7 +87,7 @@ pub fn plan(state: &State, node: &NodeId) -> Vec<DrainedTask> {
             Some(next) if next.id == task.id => Fate::Stays,
             Some(next) => match &next.node {
                 Some(node) => Fate::Moves(node.clone()),
-                None => Fate::Waits { why: next.unplaced.clone(), volumes: state.pinning_volumes(task) },
+                None => Fate::Waits { why: next.unplaced().to_owned(), volumes: state.pinning_volumes(task) },
             },
         }
     };

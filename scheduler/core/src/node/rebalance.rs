@@ -4,6 +4,8 @@
 //! Each move makes the distribution more even by the order that placement uses: branches of spread preferences, tasks of the service, all
 //! tasks. None of these gets worse for the sake of a later one, so the moves end. The new task is ready before the old one stops.
 
+mod former;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ use crate::operation::{Changes, Moment};
 use crate::plan::{self, Relocation};
 use crate::rules;
 use crate::settle::Settling;
-use crate::state::{Node, State, Task};
+use crate::state::{Departure, Node, Presence, State, Task};
 use crate::task::gate::{self, Cache};
 use crate::task::place::{NodeCheck, domains, local_volumes};
 
@@ -27,13 +29,10 @@ const LEAST_DIFFERENCE: usize = 2;
 /// A move of a task to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskMove {
-    /// The task.
     pub task: TaskId,
-    /// Its container's name.
     pub container: String,
-    /// Its node.
     pub from: NodeId,
-    /// The node that gets its replacement.
+    /// The node that gets the replacement.
     pub to: NodeId,
 }
 
@@ -113,7 +112,8 @@ fn gain(
 ) -> Option<Gain> {
     let present = |id: &NodeId| check.present_on(id);
     let all = from.1.tasks.len().saturating_sub(to.1.tasks.len());
-    let (source, target) = (domains(keys, from.0, from.1), domains(keys, to.0, to.1));
+    let source = domains(keys, from.0, from.1);
+    let target = domains(keys, to.0, to.1);
     if let Some(level) = (0..keys.len()).find(|level| source[*level] != target[*level]) {
         let tasks_in = |branch: &[String]| -> usize {
             let inside = |(id, node): &(&NodeId, &Node)| domains(keys, id, node).starts_with(branch);
@@ -135,7 +135,7 @@ fn why_fixed(state: &State, task: &Task, cache: &mut Cache) -> Option<&'static s
     let revision = state.revision(task.revision);
     let stack = state.stacks.get(&task.stack)?;
     let is_joined = || state.stack_tasks(&task.stack).any(|other| other.namespace_parents().any(|id| *id == task.id));
-    if !task.is_replica() || task.desired != DesiredTask::Running || task.unavailable_since.is_some() {
+    if !task.is_replica() || task.desired() != DesiredTask::Running || task.presence() != Presence::Available {
         Some("it does not run or is not ready")
     } else if stack.removing.is_some() || stack.services.get(&task.service).is_none_or(|service| service.is_rolling()) {
         Some("its service is being updated")
@@ -151,7 +151,10 @@ fn why_fixed(state: &State, task: &Task, cache: &mut Cache) -> Option<&'static s
         Some("it shares a namespace with another container")
     } else if !plan::can_overlap(state, &revision.spec) {
         Some("two containers cannot have its name, address or port")
-    } else if state.tracks_requests() && !task.ungated && gate::lacks_dependency(state, task, cache) {
+    } else if !former::moves_without_dependencies(state)
+        && !task.ignores_dependencies()
+        && gate::lacks_dependency(state, task, cache)
+    {
         Some("a new container would wait for a service that it depends on")
     } else {
         None
@@ -181,10 +184,11 @@ impl State {
             None => obstacle().map(|obstacle| format!("the node {}", obstacle.on_one())),
         };
         if let Some(why) = why {
-            let (name, host) = (&task.container_name, &node.facts.hostname);
+            let name = &task.container_name;
+            let host = &node.facts.hostname;
             return Err(SpecFault::Options(format!("{name} cannot move to {host}: {why}")).into());
         }
-        let relocation = Relocation { task: id.clone(), lost: false, beside: true, by: None };
+        let relocation = Relocation { task: id.clone(), departure: Departure::Planned, beside: true };
         let planned = plan::plan_relocations(self, &task.stack, &[relocation], &BTreeMap::new(), &[], moment)?;
         let (admitted, _) = admit(self, Origin::Request, None, planned)?;
         self.copy_records(moment, admitted, None, changes);

@@ -1,6 +1,8 @@
 //! Reports of nodes. A report describes the current status, so applying it twice changes nothing, but repeats an event
 //! of dropped log lines.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_assignment::NodeReport;
@@ -63,12 +65,15 @@ impl State {
                 }
                 NodeReport::Applied { version } => {
                     if let Some(node) = self.nodes.get_mut(node).filter(|node| node.applied < *version) {
-                        (node.applied, marks.confirms_drains) = (*version, true);
+                        node.applied = *version;
+                        marks.confirms_drains = true;
                         node.stale_subnets.clear();
                     }
                 }
                 NodeReport::Ingress(report) => {
-                    self.nodes.get_mut(node).into_iter().for_each(|node| node.ingress = Some(report.clone()));
+                    if let Some(node) = self.nodes.get_mut(node) {
+                        node.ingress = Some(report.clone());
+                    }
                     marks.confirms_drains = true;
                 }
                 _ => {}
@@ -76,7 +81,9 @@ impl State {
         }
         self.settle_marks(moment, marks, changes);
         for (node, turn) in turns {
-            self.nodes.get_mut(node).into_iter().for_each(|node| node.last_report = turn);
+            if let Some(node) = self.nodes.get_mut(node) {
+                node.last_report = turn;
+            }
         }
         Ok(())
     }
@@ -89,9 +96,15 @@ impl State {
         if marks.confirms_drains {
             settling.confirm_drains();
         }
-        marks.touched.iter().for_each(|id| settling.mark_task(id));
-        marks.failing.iter().for_each(|stack| settling.mark_relocation(stack));
-        marks.removed.iter().for_each(|id| settling.remove_task(id));
+        for id in &marks.touched {
+            settling.mark_task(id);
+        }
+        for stack in &marks.failing {
+            settling.mark_relocation(stack);
+        }
+        for id in &marks.removed {
+            settling.remove_task(id);
+        }
         settling.run();
     }
 
@@ -141,49 +154,27 @@ impl State {
         marks: &mut Marks,
         changes: &mut Changes,
     ) {
-        let index = self.index;
-        let (mut touched, mut frees_resources) = (Vec::new(), false);
-        // A manager of an earlier version would drop this field.
-        let removes_stopped = self.follows(crate::rules::AS_COMPOSE);
-        let keeps_anonymous_volumes = self.follows_stamps();
-        let keeps_reason = self.follows(crate::rules::TYPED_REASONS);
-        let keeps_memory_kills = self.follows(crate::rules::PROBLEMS);
+        let mut touched = Vec::new();
+        let mut frees_resources = false;
         for status in statuses {
-            let Some(task) = self.tasks.get_mut(&status.task) else { continue };
-            // Ignore tasks that are not assigned to this node.
-            if task.node.as_ref() != Some(node) || task.assigned.is_none() || task.cleared || task.status == *status {
-                continue;
-            }
-            let former = std::mem::replace(&mut task.status, status.clone());
-            if task.status.confirmed_stop.take() == task.unconfirmed_stop {
-                task.unconfirmed_stop = None;
-            }
-            task.status.anonymous_volumes.retain(|_| keeps_anonymous_volumes);
-            task.status.reason.take_if(|_| !keeps_reason);
-            task.status.memory_kill_at.take_if(|_| !keeps_memory_kills);
-            task.changed = index;
-            if task.remove_ended
-                && (task.desired == DesiredTask::Running || removes_stopped && task.desired == DesiredTask::Stopped)
-                && status.state == TaskState::Exited
-            {
-                (task.desired, task.remove_volumes) = (DesiredTask::Removed, true);
-            }
-            let changes_use = job::has_stopped(status) != job::has_stopped(&former);
-            frees_resources |= changes_use && self.tasks.get(&status.task).is_some_and(|task| job::is_task(self, task));
-            if status.container.is_empty() && !former.anonymous_volumes.is_empty() {
-                self.record_anonymous_volumes(&status.task, &former.anonymous_volumes);
+            let Some(old) = self.store_status(node, status) else { continue };
+            let id = &status.task;
+            let changes_use = job::has_stopped(status) != job::has_stopped(&old);
+            frees_resources |= changes_use && job::is_task(self, &self.tasks[id]);
+            if status.container.is_empty() && !old.anonymous_volumes.is_empty() {
+                self.record_anonymous_volumes(id, &old.anonymous_volumes);
                 changes.objects = true;
             }
-            self.refresh_availability(&status.task);
-            self.note_crash(&status.task, &former);
-            if status.image_ports != former.image_ports {
-                self.touch_endpoints(&status.task);
+            self.refresh_availability(id);
+            self.note_crash(id, &old);
+            if status.image_ports != old.image_ports {
+                self.touch_endpoints(id);
             }
-            if self.note_failure(moment, &status.task, &former) {
-                marks.failing.extend(self.tasks.get(&status.task).map(|task| task.stack.clone()));
+            if self.note_failure(moment, id, &old) {
+                marks.failing.insert(self.tasks[id].stack.clone());
             }
-            self.status_events(moment, &former, status);
-            touched.push(status.task.clone());
+            self.status_events(moment, &old, status);
+            touched.push(id.clone());
         }
         if frees_resources {
             self.recount_usage(node);
@@ -194,10 +185,35 @@ impl State {
         marks.touched.extend(touched);
     }
 
+    /// Returns the former status; `None` if this one is no news, or if the node has no container of the task.
+    fn store_status(&mut self, node: &NodeId, reported: &TaskStatus) -> Option<TaskStatus> {
+        let task = self.tasks.get(&reported.task)?;
+        let is_on_node = task.node.as_ref() == Some(node) && task.assigned().is_some() && !task.is_cleared();
+        if !is_on_node || task.status == *reported {
+            return None;
+        }
+        let is_over = match task.desired() {
+            DesiredTask::Running => true,
+            DesiredTask::Stopped => !former::keeps_stopped_one_off(self),
+            DesiredTask::Created | DesiredTask::Paused | DesiredTask::Removed => false,
+        };
+        let mut status = reported.clone();
+        former::drop_unknown_fields(self, &mut status);
+        let task = self.tasks.get_mut(&reported.task)?;
+        let old = task.record_status(status);
+        task.changed = self.index;
+        // `run --rm`.
+        if task.remove_ended && is_over && reported.state == TaskState::Exited {
+            task.retire();
+            task.remove_volumes(true);
+        }
+        Some(old)
+    }
+
     /// Records the events between two statuses of a task.
     fn status_events(&mut self, moment: Moment, old: &TaskStatus, new: &TaskStatus) {
         let id = &new.task;
-        let had_died = self.follows(crate::rules::ONE_DIE_EVENT)
+        let had_died = !former::repeats_die_event(self)
             && old.finished_at.is_some()
             && old.finished_at >= new.started_at
             && !old.sleeping;
@@ -221,16 +237,13 @@ impl State {
         }
         if new.started_at.is_some() && new.started_at != old.started_at {
             let is_woken = (old.sleeping || has_slept) && new.restart_generation == old.restart_generation;
-            emit(
-                if is_woken {
-                    "wake"
-                } else if old.started_at.is_some() {
-                    "restart"
-                } else {
-                    "start"
-                },
-                &[],
-            );
+            if is_woken {
+                emit("wake", &[]);
+            } else if old.started_at.is_some() {
+                emit("restart", &[]);
+            } else {
+                emit("start", &[]);
+            }
         }
         if new.health != old.health && new.health != Health::None {
             let health = match new.health {

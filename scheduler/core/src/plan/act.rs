@@ -9,11 +9,11 @@ use orch_spec::task::{DesiredTask, TaskState};
 use super::draft::Draft;
 use super::order::{order_stops, order_task};
 use super::replicas::{self, Cascade};
-use super::{Moment, OperationId, Planned, Verb, global, task};
-use crate::error::{Missing, Refusal, SpecFault, Unmet};
+use super::task::{self, former};
+use super::{Moment, OperationId, Planned, Verb, global};
+use crate::error::{Missing, ProtectionFault, Refusal, SpecFault, Unmet};
 use crate::log::command::{Act, Action, SetTaskDesired};
 use crate::operation::Targets;
-use crate::rules;
 use crate::state::{State, Task};
 use crate::task::dependency::{self, needs};
 use crate::task::job;
@@ -34,27 +34,32 @@ pub(super) fn plan_selected(state: &State, request: &Act, is_whole: bool, moment
     let mut draft = Draft::new(state, &request.stack, moment);
     draft.timeout = request.timeout;
     let services = if is_whole { stack.tasks.keys().cloned().collect() } else { request.services.clone() };
-    draft.take_back_failed_updates(|next, former| {
+    draft.take_back_failed_updates(|next, old| {
         let mut dependencies = state.revision(next.revision).spec.depends_on.keys();
         // A start gives the update another try, and so does a restart of what has failed.
         let is_retry = request.action == Action::Start
-            || request.action == Action::Restart && (next.released || dependencies.any(|it| services.contains(it)));
+            || request.action == Action::Restart
+                && (next.is_released() || dependencies.any(|it| services.contains(it)));
         let is_selected = services.contains(&next.service) && !is_retry;
-        is_selected || request.tasks.contains(&former.id) || request.tasks.contains(&next.id) && !is_retry
+        is_selected || request.tasks.contains(&old.id) || request.tasks.contains(&next.id) && !is_retry
     });
     let is_meant = |task: &Task| services.contains(&task.service) || request.tasks.contains(&task.id);
     if matches!(request.action, Action::Stop | Action::Kill) || request.action == Action::Remove && request.stop {
         draft.end_hand_overs(is_meant);
     }
     let mut tasks = selected(&draft, request, &services)?;
-    let leaving = state.stack_tasks(&request.stack).filter_map(|it| draft.task(&it.id));
-    let leaving = Vec::from_iter(leaving.filter(|it| it.is_retiring() && is_meant(it) && state.has_releases()));
-    cover_leaving_tasks(state, request, &leaving, &mut tasks)?;
-    if request.action == Action::Pause && state.follows(rules::NODE_ABILITIES) {
+    if !former::actions_ignore_leaving_tasks(state) {
+        let planned = state.stack_tasks(&request.stack).filter_map(|task| draft.task(&task.id));
+        let leaving = Vec::from_iter(planned.filter(|task| task.is_retiring() && is_meant(task)));
+        cover_leaving_tasks(state, request, &leaving, &mut tasks)?;
+    }
+    if request.action == Action::Pause && !former::any_node_can_pause(state) {
         check_freezers(&draft, request, &tasks)?;
     }
-    for task in tasks.iter().filter_map(|id| state.tasks.get(id)).filter(|_| request.action == Action::Restart) {
-        check_restartable(state, task)?;
+    if request.action == Action::Restart {
+        for task in tasks.iter().filter_map(|id| state.tasks.get(id)) {
+            check_restartable(state, task)?;
+        }
     }
     match request.action {
         Action::Start => start(&mut draft, request, tasks)?,
@@ -99,17 +104,20 @@ fn targets(draft: &Draft<'_>, request: &Act, mut services: Vec<String>, is_whole
     let changed = || draft.task_operations.keys().filter_map(|id| draft.task(id));
     let starts = matches!(request.action, Action::Start | Action::Restart);
     let mut tasks: Vec<&Task> = request.tasks.iter().filter_map(|id| draft.task(id)).collect();
-    match request.action {
-        Action::Pause | Action::Unpause => (services, tasks) = (Vec::new(), changed().collect()),
-        Action::Remove if !request.stop => (services, tasks) = (Vec::new(), changed().collect()),
+    let skips_some =
+        matches!(request.action, Action::Pause | Action::Unpause) || request.action == Action::Remove && !request.stop;
+    if skips_some {
+        services.clear();
+        tasks = changed().collect();
+    } else if starts && !tasks.is_empty() {
         // A job that runs again gets a new task.
-        _ if starts && !tasks.is_empty() => {
-            tasks = tasks.into_iter().chain(changed()).filter(|it| !it.is_retiring()).collect()
-        }
+        tasks.extend(changed());
+        tasks.retain(|task| !task.is_retiring());
+    } else if starts && !is_whole && !request.implicit {
         // Dependencies that are started, and dependents that are restarted.
-        _ if starts && !is_whole && !request.implicit => services.extend(changed().map(|task| task.service.clone())),
-        _ if starts => services.retain(|name| draft.stack.is_of_file(name)),
-        _ => {}
+        services.extend(changed().map(|task| task.service.clone()));
+    } else if starts {
+        services.retain(|name| draft.stack.is_of_file(name));
     }
     let tasks = tasks.into_iter().map(|task| (task.id.clone(), task.container_name.clone())).collect();
     Targets { tasks, ..Targets::of_services(&request.stack, services) }
@@ -122,7 +130,8 @@ fn check_freezers(draft: &Draft<'_>, request: &Act, tasks: &[TaskId]) -> Result<
     for task in paused {
         let node = task.node.as_ref().and_then(|node| draft.state.nodes.get(node));
         if let Some(node) = node.filter(|node| node.facts.lists(NodeFacts::MISSING_CONTROLLERS, "freezer")) {
-            let (service, host) = (&task.service, &node.facts.hostname);
+            let service = &task.service;
+            let host = &node.facts.hostname;
             let why =
                 format!("cannot pause service {service}: pausing needs control groups, and orch has none on {host}");
             return Err(SpecFault::Options(why).into());
@@ -145,11 +154,11 @@ fn selected(draft: &Draft<'_>, request: &Act, services: &[String]) -> Result<Vec
         // One-offs belong to the user who runs them: only `kill` affects them too.
         let with_one_offs = match request.action {
             Action::Kill => true,
-            Action::Remove | Action::Stop => !draft.state.follows(rules::LEAVE_ONE_OFFS),
+            Action::Remove | Action::Stop => former::stop_takes_one_offs(draft.state),
             Action::Start | Action::Restart | Action::Pause | Action::Unpause => false,
         };
-        let kills_removed = request.action == Action::Kill && draft.state.follows(rules::CONFIRMED_STOPS);
-        let is_present = |task: &Task| !task.is_retiring() || kills_removed && task.hand_over.is_none();
+        let kills_removed = request.action == Action::Kill && !former::stop_leaves_pending_starts(draft.state);
+        let is_present = |task: &Task| !task.is_retiring() || kills_removed && task.hand_over().is_none();
         let tasks =
             draft.tasks_of(service).into_iter().filter(|task| is_present(task) && (with_one_offs || !task.one_off));
         found.extend(tasks.map(|task| task.id.clone()));
@@ -159,11 +168,17 @@ fn selected(draft: &Draft<'_>, request: &Act, services: &[String]) -> Result<Vec
     Ok(found)
 }
 
+/// The selected `tasks` if a user has named them or their services, else none.
+fn named_tasks(request: &Act, is_implicit: bool, tasks: &[TaskId]) -> BTreeSet<TaskId> {
+    if is_implicit || request.services.is_empty() && request.tasks.is_empty() {
+        return BTreeSet::new();
+    }
+    tasks.iter().cloned().collect()
+}
+
 /// Starts tasks and their dependencies, in dependency order.
 fn start(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Result<(), Refusal> {
-    let is_implicit = request.implicit && draft.state.follows(rules::IMPLICIT_START);
-    let are_named = !(is_implicit || request.services.is_empty() && request.tasks.is_empty());
-    let named: BTreeSet<TaskId> = tasks.iter().filter(|_| are_named).cloned().collect();
+    let named = named_tasks(request, request.implicit && !former::start_names_all_services(draft.state), &tasks);
     if !request.no_deps {
         add_dependencies(draft, &mut tasks);
     }
@@ -173,21 +188,22 @@ fn start(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Result
         if !named.contains(&id) && service.is_some_and(|service| service.is_former_run(&task.service)) {
             continue;
         }
-        if task.status.sleeping && task.desired == DesiredTask::Running {
-            *draft.task_mut(&id).wakes.get_or_insert(0) += 1;
+        if task.status.sleeping && task.desired() == DesiredTask::Running {
+            draft.task_mut(&id).wake();
             draft.task_operation(Verb::Start, &id, "it sleeps");
             continue;
         }
         let spec = &draft.revision(task.revision).spec;
         // A completed job runs again only when it is named.
-        let is_asked = named.contains(&id) || draft.state.follows(rules::START_EXITED) && !spec.deploy.mode.is_job();
+        let is_asked =
+            named.contains(&id) || !former::start_leaves_exited_tasks(draft.state) && !spec.deploy.mode.is_job();
         let repeat = || (is_asked && replicas::stays_exited(task)).then(|| "it had exited (0)".to_owned());
         if let Some(cause) = replicas::start_cause(task, replicas::completes(spec)).or_else(repeat) {
             if job::needs_successor(draft.state, task) {
                 replicas::rerun(draft, &id, request.no_deps, &cause)?;
                 continue;
             }
-            replicas::start(draft, &id, request.no_deps);
+            draft.task_mut(&id).start(request.no_deps);
             let operation = draft.task_operation(Verb::Start, &id, cause);
             order_task(draft, &id, operation);
         }
@@ -218,9 +234,7 @@ fn add_dependencies(draft: &Draft<'_>, tasks: &mut Vec<TaskId>) {
 
 /// Restarts tasks in dependency order, and dependents with `restart: true`.
 fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Result<(), Refusal> {
-    let is_implicit = request.implicit && draft.state.follows(rules::REQUEST_RESULTS);
-    let are_named = !(is_implicit || request.services.is_empty() && request.tasks.is_empty());
-    let named: BTreeSet<TaskId> = tasks.iter().filter(|_| are_named).cloned().collect();
+    let named = named_tasks(request, request.implicit && !former::restart_reruns_jobs(draft.state), &tasks);
     let mut cascade = Cascade::default();
     cascade.restarted.extend(tasks.iter().filter_map(|id| draft.task(id)).map(|task| task.service.clone()));
     if !request.no_deps {
@@ -230,7 +244,7 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
     for id in in_order(draft, tasks)? {
         let Some(task) = draft.task(&id) else { continue };
         let has_ended = draft.stack.services.get(&task.service).is_some_and(|it| it.is_former_run(&task.service));
-        if has_ended && !named.contains(&id) && draft.state.tracks_requests() {
+        if has_ended && !named.contains(&id) && !former::restart_reruns_jobs(draft.state) {
             continue;
         }
         let ungated = request.no_deps || needs_stopped_task(draft, task, &restarted);
@@ -241,19 +255,16 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
             }
             continue;
         }
-        let operation = match task.desired {
+        let operation = match task.desired() {
             DesiredTask::Removed => continue,
-            DesiredTask::Running if !task.released => continue,
-            DesiredTask::Running | DesiredTask::Paused => {
-                draft.task_mut(&id).desired = DesiredTask::Running;
-                replicas::restart(draft, &id, "")
-            }
+            DesiredTask::Running if !task.is_released() => continue,
+            DesiredTask::Running | DesiredTask::Paused => replicas::restart(draft, &id, ""),
             DesiredTask::Created | DesiredTask::Stopped => {
-                replicas::start(draft, &id, ungated);
+                draft.task_mut(&id).start(ungated);
                 draft.task_operation(Verb::Start, &id, "")
             }
         };
-        draft.task_mut(&id).ungated = ungated;
+        draft.task_mut(&id).ignore_dependencies(ungated);
         order_task(draft, &id, operation);
     }
     Ok(())
@@ -263,7 +274,7 @@ fn restart(draft: &mut Draft<'_>, request: &Act, mut tasks: Vec<TaskId>) -> Resu
 fn needs_stopped_task(draft: &Draft<'_>, task: &Task, restarted: &BTreeSet<TaskId>) -> bool {
     let stays_stopped = |other: &Task| other.is_replica() && other.is_kept_stopped() && !restarted.contains(&other.id);
     let mut dependencies = draft.revision(task.revision).spec.depends_on.keys();
-    draft.state.follows(rules::AS_COMPOSE)
+    !former::restart_waits_for_stopped_dependency(draft.state)
         && dependencies.any(|name| draft.tasks_of(name).into_iter().any(stays_stopped))
 }
 
@@ -277,7 +288,7 @@ fn add_followers(draft: &Draft<'_>, tasks: &mut Vec<TaskId>, cascade: &mut Casca
             let running = draft
                 .tasks_of(&service)
                 .into_iter()
-                .filter(|task| task.is_replica() && task.desired == DesiredTask::Running);
+                .filter(|task| task.is_replica() && task.desired() == DesiredTask::Running);
             let followers: Vec<TaskId> = running
                 .filter(|task| replicas::restart_cause(&draft.revision(task.revision).spec, cascade).is_some())
                 .map(|task| task.id.clone())
@@ -310,29 +321,23 @@ fn in_order(draft: &Draft<'_>, tasks: Vec<TaskId>) -> Result<Vec<TaskId>, Refusa
 
 /// Actions that need no order, except that dependents stop first.
 fn plan_each(draft: &mut Draft<'_>, request: &Act, tasks: &[TaskId]) {
+    let state = draft.state;
     let mut downs: Vec<(TaskId, OperationId)> = Vec::new();
     for id in tasks {
-        let Some(task) = draft.task(id) else { continue };
-        let Some(verb) = operation_for(draft.state, task, request) else { continue };
-        let stays_removed = task.is_retiring() && draft.state.follows(rules::CONFIRMED_STOPS);
+        let Some(verb) = draft.task(id).and_then(|task| operation_for(state, task, request)) else { continue };
         let task = draft.task_mut(id);
         match request.action {
-            Action::Pause => task.desired = DesiredTask::Paused,
-            Action::Unpause => task.desired = DesiredTask::Running,
+            Action::Pause => task.pause(),
+            Action::Unpause => task.unpause(),
             Action::Remove => {
-                task.desired = DesiredTask::Removed;
-                task.remove_volumes = request.remove_volumes;
-                task.stop_timeout = request.timeout.or(task.stop_timeout);
+                task.retire();
+                task.remove_volumes(request.remove_volumes);
+                task.set_stop_timeout(request.timeout.or(task.stop_timeout()));
             }
-            Action::Stop | Action::Kill => {
-                stop(task, request);
-                if stays_removed {
-                    (task.desired, task.hand_over) = (DesiredTask::Removed, None);
-                }
-            }
+            Action::Stop | Action::Kill => stop(state, task, request),
             Action::Start | Action::Restart => {}
         }
-        let takes_data = verb == Verb::Remove && task.remove_volumes && !task.status.anonymous_volumes.is_empty();
+        let takes_data = verb == Verb::Remove && task.removes_volumes() && !task.status.anonymous_volumes.is_empty();
         let operation = draft.task_operation(verb, id, if takes_data { "with its anonymous volumes" } else { "" });
         if matches!(request.action, Action::Stop | Action::Remove) {
             downs.push((id.clone(), operation));
@@ -350,56 +355,62 @@ pub(super) fn applies_to(state: &State, task: &Task, request: &Act) -> bool {
 
 /// The operation for this task; `None` = the action does not apply to it.
 fn operation_for(state: &State, task: &Task, request: &Act) -> Option<Verb> {
-    let runs =
-        task.desired == DesiredTask::Running && !matches!(task.status.state, TaskState::Exited | TaskState::Failed);
+    let is_to_run = task.desired() == DesiredTask::Running;
+    let is_paused = task.desired() == DesiredTask::Paused;
+    let runs = is_to_run && !matches!(task.status.state, TaskState::Exited | TaskState::Failed);
+    let may_have_process = runs && task.is_released() || is_paused || task.has_process();
     // The status is that of the last run until the next one is reported.
-    let will_run = state.follows(rules::CONFIRMED_STOPS)
-        && task.desired == DesiredTask::Running
-        && (runs || task.status.again || task.desired_generation > task.status.restart_generation);
-    let ends_grace_period = state.follows(rules::CONFIRMED_STOPS) && request.timeout == Some(0) && task.has_process();
-    let has_overtaken_stop = task.assigned == Some(DesiredTask::Running) && task.has_process() && state.has_releases();
-    match request.action {
-        Action::Stop if will_run || ends_grace_period && task.desired == DesiredTask::Stopped => Some(Verb::Stop),
-        Action::Kill if will_run => Some(Verb::Kill),
-        Action::Pause if runs && (task.released || has_overtaken_stop) => Some(Verb::Pause),
-        Action::Unpause if task.desired == DesiredTask::Paused => Some(Verb::Unpause),
-        Action::Stop if runs || task.desired == DesiredTask::Paused => Some(Verb::Stop),
-        Action::Kill if (runs && task.released) || task.desired == DesiredTask::Paused || task.has_process() => {
-            Some(Verb::Kill)
+    let will_run = is_to_run && (runs || task.status.again || task.has_unreported_start());
+    let reaches_pending = !former::stop_leaves_pending_starts(state);
+    let (verb, applies) = match request.action {
+        Action::Stop => {
+            let ends_grace_period =
+                task.desired() == DesiredTask::Stopped && task.has_process() && request.timeout == Some(0);
+            (Verb::Stop, runs || is_paused || reaches_pending && (will_run || ends_grace_period))
         }
-        Action::Remove
-            if request.stop
-                || !(runs && task.released || task.desired == DesiredTask::Paused || task.has_process()) =>
-        {
-            Some(Verb::Remove)
+        Action::Kill => (Verb::Kill, may_have_process || reaches_pending && will_run),
+        Action::Pause => {
+            let has_overtaken_stop = task.assigned() == Some(DesiredTask::Running)
+                && task.has_process()
+                && !former::pause_needs_released_task(state);
+            (Verb::Pause, runs && (task.is_released() || has_overtaken_stop))
         }
-        _ => None,
-    }
+        Action::Unpause => (Verb::Unpause, is_paused),
+        Action::Remove => (Verb::Remove, request.stop || !may_have_process),
+        Action::Start | Action::Restart => return None,
+    };
+    applies.then_some(verb)
 }
 
-fn stop(task: &mut Task, request: &Act) {
-    // A task that is waiting for its first start has nothing to stop: its start is cancelled.
-    task.desired = if task.released || task.was_started() { DesiredTask::Stopped } else { DesiredTask::Created };
-    task.stop_timeout = request.timeout;
-    task.stop_signal.clone_from(&request.signal);
+fn stop(state: &State, task: &mut Task, request: &Act) {
+    let stays_removed = task.is_retiring() && !former::stop_leaves_pending_starts(state);
     if request.action == Action::Kill {
-        task.unordered = true;
         let signal = request.signal.clone().unwrap_or_else(|| "SIGKILL".to_owned());
         let is_kill = matches!(signal.to_ascii_uppercase().as_str(), "SIGKILL" | "KILL" | "9");
+        task.kill();
         // Other signals than SIGKILL have no timeout by default: the user chose them instead of SIGKILL.
-        task.stop_timeout = request.timeout.or(Some(if is_kill { 0 } else { -1 }));
-        task.stop_signal = Some(signal);
+        task.set_stop_timeout(request.timeout.or(Some(if is_kill { 0 } else { -1 })));
+        task.set_stop_signal(Some(signal));
+    } else {
+        task.stop();
+        task.set_stop_timeout(request.timeout);
+        task.set_stop_signal(request.signal.clone());
+    }
+    if stays_removed {
+        task.retire();
+        task.end_hand_over();
     }
 }
 
 /// Sets the desired state of one task.
 pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Moment) -> Result<Planned, Refusal> {
-    let (id, missing) = (&request.task, || Missing::Task(request.task.to_string()));
+    let id = &request.task;
+    let missing = || Missing::Task(id.to_string());
     let named = state.tasks.get(id).ok_or_else(missing)?;
     let mut draft = Draft::new(state, &named.stack, moment);
     draft.timeout = request.timeout;
-    draft.take_back_failed_updates(|next, former| {
-        former.id == *id || next.id == *id && request.desired != DesiredTask::Running
+    draft.take_back_failed_updates(|next, old| {
+        old.id == *id || next.id == *id && request.desired != DesiredTask::Running
     });
     if matches!(request.desired, DesiredTask::Stopped | DesiredTask::Removed) {
         draft.end_hand_overs(|task| task.id == *id);
@@ -409,46 +420,45 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
         return if named.is_retiring() { Err(missing().into()) } else { Ok(draft.finish()) };
     }
     match request.desired {
-        DesiredTask::Running if task.desired == DesiredTask::Paused => {
-            draft.task_mut(id).desired = DesiredTask::Running;
+        DesiredTask::Running if task.desired() == DesiredTask::Paused => {
+            draft.task_mut(id).unpause();
             draft.task_operation(Verb::Unpause, id, "");
         }
         DesiredTask::Running => {
             let is_done = replicas::completes(&draft.revision(task.revision).spec);
             if let Some(cause) = replicas::start_cause(task, is_done) {
-                let ungated = task.ungated;
+                let ungated = task.ignores_dependencies();
                 if job::needs_successor(state, task) {
                     replicas::rerun(&mut draft, id, ungated, &cause)?;
                     return Ok(draft.finish());
                 }
-                replicas::start(&mut draft, id, ungated);
+                draft.task_mut(id).start(ungated);
                 draft.task_operation(Verb::Start, id, cause);
             }
         }
-        DesiredTask::Created if task.was_started() || task.released => {
+        DesiredTask::Created if task.was_started() || task.is_released() => {
             let text = format!("container {} has already been started; stop or remove it instead", task.container_name);
             return Err(SpecFault::Options(text).into());
         }
-        desired if desired == task.desired => draft.end_grace_period(id),
-        DesiredTask::Created => draft.task_mut(id).desired = DesiredTask::Created,
+        desired if desired == task.desired() => draft.end_grace_period(id),
+        DesiredTask::Created => draft.task_mut(id).cancel_start(),
         DesiredTask::Paused => {
-            draft.task_mut(id).desired = DesiredTask::Paused;
+            draft.task_mut(id).pause();
             draft.task_operation(Verb::Pause, id, "");
         }
         DesiredTask::Stopped => {
             let task = draft.task_mut(id);
-            task.desired =
-                if task.released || task.was_started() { DesiredTask::Stopped } else { DesiredTask::Created };
-            task.stop_timeout = request.timeout;
-            task.stop_signal.clone_from(&request.signal);
+            task.stop();
+            task.set_stop_timeout(request.timeout);
+            task.set_stop_signal(request.signal.clone());
             draft.task_operation(Verb::Stop, id, "");
         }
         DesiredTask::Removed => {
             let task = draft.task_mut(id);
-            task.desired = DesiredTask::Removed;
-            task.remove_volumes = request.remove_volumes;
-            task.stop_timeout = request.timeout;
-            task.stop_signal.clone_from(&request.signal);
+            task.retire();
+            task.remove_volumes(request.remove_volumes);
+            task.set_stop_timeout(request.timeout);
+            task.set_stop_signal(request.signal.clone());
             draft.task_operation(Verb::Remove, id, "");
             let named = std::slice::from_ref(id);
             global::mark_emptied(&mut draft, named, named);
@@ -459,11 +469,11 @@ pub(crate) fn plan_desired(state: &State, request: &SetTaskDesired, moment: Mome
 }
 
 /// Refuses to restart a container that its node would not start again: an older version has created it without its `x-egress`.
-fn check_restartable(state: &State, task: &Task) -> Result<(), crate::error::ProtectionFault> {
+fn check_restartable(state: &State, task: &Task) -> Result<(), ProtectionFault> {
     let revision = state.revision(task.revision);
-    if state.follows(rules::EGRESS) && revision.spec.limits_egress() && !revision.limits_egress {
+    if !former::ignores_egress(state) && revision.spec.limits_egress() && !revision.limits_egress {
         let why = "an older orch has created its containers without their `x-egress`; run `orch up`".to_owned();
-        return Err(crate::error::ProtectionFault::Egress { service: task.service.clone(), why });
+        return Err(ProtectionFault::Egress { service: task.service.clone(), why });
     }
     Ok(())
 }

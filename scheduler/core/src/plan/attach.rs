@@ -34,7 +34,7 @@ pub(crate) fn plan_attach(state: &State, request: &AttachTask, moment: Moment) -
     }
     let record = draft.network_mut(&network.name);
     record.users.insert(task.id.clone());
-    if task.assigned.is_some() {
+    if task.assigned().is_some() {
         record.nodes.extend(task.node.clone());
     }
     let endpoint = EndpointAssignment {

@@ -7,150 +7,170 @@ use orch_spec::id::TaskId;
 use orch_spec::task::{DesiredTask, TaskState};
 
 use super::draft::Draft;
+use super::task::former;
 use super::{Moment, Planned};
-use crate::state::{HandOver, RolloutState, State, Task};
+use crate::state::{Departure, HandOver, RolloutState, State, Task};
 use crate::task::gate;
 
-/// The task that an update has created in the place of one that still has its process.
-fn replacement<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    let is_paused = task.is_retiring() && task.has_process() && task.assigned == Some(DesiredTask::Paused);
-    let is_updated = task.hand_over.is_some() && !task.lost && task.hand_over_by.is_none();
-    let next = (is_updated && (task.still_serves() || is_paused)).then(|| state.slot_replica(task))?;
-    next.filter(|next| task.generation < next.generation)
-}
-
-/// The same in the place of a serving task.
+/// The task that an update has created in the place of one that still serves, or is paused.
 fn successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    replacement(state, task).filter(|_| task.still_serves())
+    let is_updated = task.departure() == Departure::Planned && task.hand_over().is_some();
+    let is_paused = task.has_process() && task.assigned() == Some(DesiredTask::Paused);
+    if !is_updated || !task.still_serves() && !is_paused {
+        return None;
+    }
+    state.slot_replica(task).filter(|next| task.generation < next.generation)
 }
 
-/// The replacement of an update that a task waits for: it has started beside the task and is not ready, or cannot be created.
+fn successor_of_serving<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
+    if task.still_serves() { successor(state, task) } else { None }
+}
+
+/// The successor that a task waits for: it has started beside the task and is not ready, or cannot be created.
 fn awaited_successor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    match task.hand_over? {
-        HandOver::Ready => successor(state, task).filter(|next| !next.is_ready()),
-        HandOver::Prepared => replacement(state, task).filter(|next| next.status.state == TaskState::Failed),
+    match task.hand_over()? {
+        HandOver::Ready => successor_of_serving(state, task).filter(|next| !next.is_ready()),
+        HandOver::Prepared => successor(state, task).filter(|next| next.status.state == TaskState::Failed),
     }
 }
 
-/// The replacement that a task waits for in vain, and the reason.
+/// The successor that a task waits for in vain, and the reason.
 fn failed_successor<'s>(state: &'s State, task: &Task) -> Option<(&'s Task, String)> {
-    let own_failure = || {
-        let next = awaited_successor(state, task)?;
-        if task.hand_over == Some(HandOver::Prepared) {
-            return Some((next, format!("{} could not be created", next.container_name)));
+    if !task.is_retiring() || former::takes_no_update_back(state) {
+        return None;
+    }
+    if let Some(blocked) = gate::blocked_successor(state, task) {
+        return Some(blocked);
+    }
+    let next = awaited_successor(state, task)?;
+    match task.hand_over()? {
+        HandOver::Prepared => Some((next, format!("{} could not be created", next.container_name))),
+        // The successor may still get ready, unless its update is paused.
+        HandOver::Ready => {
+            let update = state.stacks.get(&task.stack)?.services.get(&task.service)?.rollout.as_ref()?;
+            if update.state == RolloutState::Paused { Some((next, update.message.clone())) } else { None }
         }
-        // With `start-first` it may still get ready, unless its update is paused.
-        let update = state.stacks.get(&task.stack)?.services.get(&task.service)?.rollout.as_ref()?;
-        (update.state == RolloutState::Paused).then(|| (next, update.message.clone()))
-    };
-    (task.is_retiring() && state.has_releases()).then(|| gate::blocked_successor(state, task).or_else(own_failure))?
+    }
 }
 
-/// By the ID of a replacement: the task that serves in its place, and why.
+/// By the ID of a successor: the task that serves in its place, and why.
 type Pairs = BTreeMap<TaskId, (TaskId, String)>;
 
 fn pairs<'s>(state: &'s State, stack: &'s str, find: impl Fn(&Task) -> Option<(&'s Task, String)>) -> Pairs {
-    let pair = |former: &Task| find(former).map(|(next, why)| (next.id.clone(), (former.id.clone(), why)));
+    let pair = |old: &Task| find(old).map(|(next, why)| (next.id.clone(), (old.id.clone(), why)));
     state.stack_tasks(stack).filter_map(pair).collect()
 }
 
-/// Takes back the failed replacements of the serving tasks that must leave their nodes, and those that would wait for a move which
+/// Takes back the failed successors of the serving tasks that must leave their nodes, and those that would wait for a move which
 /// waits for the serving task.
 pub(crate) fn plan_before_relocation(state: &State, stack: &str, moment: Moment) -> Option<Planned> {
-    let leaves = |former: &Task| {
-        state.is_on_down_node(former) || state.is_on_drained_node(former) || state.must_follow_volume(former)
-    };
-    let behind_move = |former: &Task| {
-        let next = successor(state, former).filter(|next| !next.released)?;
-        Some((next, format!("a move of volume {} has interrupted it", state.volume_to_copy(former)?.name)))
-    };
-    let failed = pairs(state, stack, |former| {
-        failed_successor(state, former).filter(|_| leaves(former)).or_else(|| behind_move(former))
+    let failed = pairs(state, stack, |old| {
+        if let Some(failed) = failed_successor(state, old)
+            && (state.is_on_down_node(old) || state.is_on_drained_node(old) || state.must_follow_volume(old))
+        {
+            return Some(failed);
+        }
+        let next = successor_of_serving(state, old).filter(|next| !next.is_released())?;
+        Some((next, format!("a move of volume {} has interrupted it", state.volume_to_copy(old)?.name)))
     });
     plan_unattended(state, stack, failed, moment)
 }
 
-/// Takes back the replacements of a paused update that have not started, and lack nothing. They would stop healthy replicas.
+/// Takes back the successors of a paused update that have not started, and lack nothing. They would stop healthy replicas.
 pub(crate) fn plan_after_pause(state: &State, stack: &str, service: &str, moment: Moment) -> Option<Planned> {
     let failed = &state.stacks.get(stack)?.services.get(service)?.rollout.as_ref()?.failed;
-    let unstarted = pairs(state, stack, |former| {
-        let next =
-            successor(state, former).filter(|it| it.service == service && !it.released && !it.is_kept_stopped())?;
+    let unstarted = pairs(state, stack, |old| {
+        let next = successor_of_serving(state, old)?;
+        if next.service != service || next.is_released() || next.is_kept_stopped() {
+            return None;
+        }
         let is_held = failed.contains(&next.id)
-            || !next.ungated && gate::lacks_dependency(state, next, &mut gate::Cache::default());
-        (!is_held).then(|| (next, String::new()))
+            || !next.ignores_dependencies() && gate::lacks_dependency(state, next, &mut gate::Cache::default());
+        if is_held { None } else { Some((next, String::new())) }
     });
     plan_unattended(state, stack, unstarted, moment)
 }
 
 fn plan_unattended(state: &State, stack: &str, pairs: Pairs, moment: Moment) -> Option<Planned> {
-    let mut draft = (!pairs.is_empty()).then(|| Draft::new(state, stack, moment))?;
+    if pairs.is_empty() {
+        return None;
+    }
+    let mut draft = Draft::new(state, stack, moment);
     draft.take_back(pairs);
     Some(draft.finish_unattended())
 }
 
 impl Draft<'_> {
-    /// `is_meant` gets a replacement, and the task that serves in its place. A migration that hangs counts as failed for a user who acts.
+    /// `is_meant` gets a successor, and the task that serves in its place. A migration that hangs counts as failed for a user who acts.
     pub(super) fn take_back_failed_updates(&mut self, is_meant: impl Fn(&Task, &Task) -> bool) {
-        let (state, stack) = (self.state, self.stack.name.clone());
-        self.take_back(pairs(state, &stack, |former| {
-            let found = failed_successor(state, former).or_else(|| gate::migrating_successor(state, former));
-            found.filter(|(next, _)| is_meant(next, former))
-        }));
+        let state = self.state;
+        let failed = pairs(state, &self.stack.name, |old| {
+            let found = failed_successor(state, old).or_else(|| gate::migrating_successor(state, old));
+            found.filter(|(next, _)| is_meant(next, old))
+        });
+        self.take_back(failed);
     }
 
     /// The `held` tasks do not start, so those that they were to replace go on serving.
     pub(super) fn take_back_held_updates(&mut self, held: &[TaskId]) {
-        let (state, stack) = (self.state, self.stack.name.clone());
-        self.take_back(pairs(state, &stack, |former| {
-            let waiting = || Some((gate::updating_successor(state, former)?, "a dependency was removed".to_owned()));
-            failed_successor(state, former).or_else(waiting).filter(|(next, _)| held.contains(&next.id))
-        }));
+        let state = self.state;
+        let waiting = pairs(state, &self.stack.name, |old| {
+            let updating = || Some((gate::updating_successor(state, old)?, "a dependency was removed".to_owned()));
+            failed_successor(state, old).or_else(updating).filter(|(next, _)| held.contains(&next.id))
+        });
+        self.take_back(waiting);
     }
 
-    /// Before a stop of the `is_meant` tasks. A stopped replacement never gets ready, so no task may keep waiting for it: an update is
+    /// Before a stop of the `is_meant` tasks. A stopped successor never gets ready, so no task may keep waiting for it: an update is
     /// taken back, and any other task that is meant goes.
     pub(super) fn end_hand_overs(&mut self, is_meant: impl Fn(&Task) -> bool) {
-        let (state, stack) = (self.state, self.stack.name.clone());
-        if !state.has_releases() {
+        let state = self.state;
+        if former::takes_no_update_back(state) {
             return;
         }
-        self.take_back(pairs(state, &stack, |former| {
-            let next = awaited_successor(state, former)?;
-            (is_meant(former) || is_meant(next))
-                .then(|| (next, format!("it was stopped before {} was ready", next.container_name)))
+        let stack = self.stack.name.clone();
+        self.take_back(pairs(state, &stack, |old| {
+            let next = awaited_successor(state, old).filter(|next| is_meant(old) || is_meant(next))?;
+            Some((next, format!("it was stopped before {} was ready", next.container_name)))
         }));
-        for former in
-            state.stack_tasks(&stack).filter(|it| it.is_retiring() && !state.is_on_down_node(it) && is_meant(it))
-        {
-            if self.task(&former.id).is_some_and(Task::is_retiring) {
-                self.task_mut(&former.id).hand_over = None;
-                let next = state.slot_replica(former).filter(|it| it.spares_former);
-                next.into_iter().for_each(|next| self.task_mut(&next.id).spares_former = false);
+        for old in state.stack_tasks(&stack) {
+            let is_leaving = old.is_retiring() && self.task(&old.id).is_some_and(Task::is_retiring);
+            if !is_leaving || state.is_on_down_node(old) || !is_meant(old) {
+                continue;
+            }
+            self.task_mut(&old.id).end_hand_over();
+            if let Some(next) = state.slot_replica(old).filter(|next| next.spares_former()) {
+                self.task_mut(&next.id).spare_former(false);
             }
         }
     }
 
     fn take_back(&mut self, pairs: Pairs) {
-        for (next, (former, why)) in pairs {
+        for (next, (old, why)) in pairs {
             self.retire(&next);
-            let task = self.task_mut(&former);
-            (task.desired, task.hand_over) = (task.assigned.unwrap_or(DesiredTask::Running), None);
+            let task = self.task_mut(&old);
+            task.stay(task.assigned().unwrap_or(DesiredTask::Running));
             let service = task.service.clone();
             // An active update would replace the task again.
-            let update = self.stack.services.get_mut(&service).and_then(|it| it.rollout.as_mut());
-            update.filter(|it| it.state.is_active()).into_iter().for_each(|it| it.pause(self.moment.now_ms, &why));
+            if let Some(update) = self.stack.services.get_mut(&service).and_then(|service| service.rollout.as_mut())
+                && update.state.is_active()
+            {
+                update.pause(self.moment.now_ms, &why);
+            }
         }
     }
 
     /// Warns of the services whose tasks the plan starts in a former version.
     pub(super) fn warn_of_former_versions(&mut self) {
-        let is_former = |task: &&Task| {
-            let service = self.stack.services.get(&task.service).filter(|it| !it.is_rolling());
-            task.is_replica() && service.is_some_and(|it| task.generation < it.generation)
+        if former::takes_no_update_back(self.state) {
+            return;
+        }
+        let is_outdated = |task: &&Task| {
+            let service = self.stack.services.get(&task.service).filter(|service| !service.is_rolling());
+            task.is_replica() && service.is_some_and(|service| task.generation < service.generation)
         };
-        let started = self.task_operations.keys().filter_map(|id| self.task(id)).filter(is_former);
-        for name in Vec::from_iter(started.filter(|_| self.state.has_releases()).map(|task| task.service.clone())) {
+        let started = self.task_operations.keys().filter_map(|id| self.task(id)).filter(is_outdated);
+        for name in Vec::from_iter(started.map(|task| task.service.clone())) {
             self.warn_once(format!(
                 "service {name} runs its former version, because its update has failed; `orch up` tries that again"
             ));

@@ -102,7 +102,7 @@ fn check_tasks(state: &State, request: &Act, precondition: &Precondition) -> Res
     }
     let of_services = request.services.iter().flat_map(|name| state.service_tasks(&request.stack, name));
     let mut all = of_services.filter(|task| !task.one_off).chain(named()).filter(|_| precondition.is_not_paused);
-    all.find(|task| task.desired == DesiredTask::Paused)
+    all.find(|task| task.desired() == DesiredTask::Paused)
         .map_or(Ok(()), |it| Err(Unmet::Paused(it.container_name.clone())))
 }
 

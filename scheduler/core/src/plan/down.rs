@@ -7,6 +7,7 @@ use orch_spec::request::{DownOptions, Selected};
 
 use super::draft::Draft;
 use super::order::order_stops;
+use super::task::former;
 use super::{Moment, OperationId, Planned, ResourceKind, Verb};
 use crate::error::{Missing, Refusal};
 use crate::log::command::Down;
@@ -20,7 +21,7 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
     let mut selected =
         Selected { services: request.services.iter().cloned().collect(), is_whole, ..Selected::default() };
     let mut kept = Vec::new();
-    if let Some(stack) = stack.filter(|_| is_whole) {
+    if is_whole && let Some(stack) = stack {
         let is_kept = |name: &String| !request.remove_orphans && stack.services.get(name).is_some_and(|it| it.orphan);
         kept = stack.services.keys().filter(|name| is_kept(name)).cloned().collect();
         selected.services =
@@ -29,9 +30,11 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
     if is_whole && request.volumes {
         selected.volumes = own_volumes(state, &request.stack).map(|volume| volume.name.clone()).collect();
     }
-    let left = state.anonymous_volumes(&request.stack).map(|(.., it)| &it.service).filter(|_| request.volumes);
-    let is_meant = |name: &&String| if is_whole { !kept.contains(name) } else { selected.services.contains(*name) };
-    selected.left_volumes = left.filter(is_meant).cloned().collect();
+    if request.volumes {
+        let left = state.anonymous_volumes(&request.stack).map(|(.., volume)| &volume.service);
+        let is_meant = |name: &&String| if is_whole { !kept.contains(name) } else { selected.services.contains(*name) };
+        selected.left_volumes = left.filter(is_meant).cloned().collect();
+    }
     let options = DownOptions { volumes: request.volumes, images: None, timeout: request.timeout };
     check_exists(state, &request.stack, request.volumes)?;
     if stack.is_none() {
@@ -79,40 +82,48 @@ pub(super) fn plan_selected(
     draft.check_services(&selected.services)?;
     let is_run =
         |(name, service): &(&String, &Service)| service.job(name).is_some_and(|job| selected.services.contains(job));
-    let runs = draft.stack.services.iter().filter(is_run).filter(|_| !selected.is_whole).map(|(name, _)| name);
-    let services: BTreeSet<String> = runs.chain(&selected.services).cloned().collect();
+    let mut services = selected.services.clone();
+    if !selected.is_whole {
+        services.extend(draft.stack.services.iter().filter(is_run).map(|(name, _)| name.clone()));
+    }
     let downs = remove_tasks(&mut draft, &services, |name| options.volumes && !selected.keep_volumes.contains(name));
     let takes_all_data = options.volumes
         && selected.keep_volumes.is_empty()
         && own_volumes(state, stack).all(|volume| selected.volumes.contains(&volume.name));
-    let former = draft.stack.removing;
+    let earlier = draft.stack.removing;
     if selected.is_whole {
-        draft.stack.removing = Some(Removing { volumes: takes_all_data || former.is_some_and(|it| it.volumes) });
-        if former.is_none() {
+        draft.stack.removing = Some(Removing { volumes: takes_all_data || earlier.is_some_and(|it| it.volumes) });
+        if earlier.is_none() {
             remove_networks(&mut draft, &downs);
         }
     } else {
-        services.iter().for_each(|service| drop(draft.stack.services.remove(service)));
+        draft.stack.services.retain(|name, _| !services.contains(name));
         let is_empty = draft.stack.services.is_empty()
             && draft.stack.tasks.keys().all(|name| draft.tasks_of(name).iter().all(|it| it.is_retiring()));
-        if draft.stack.is_implicit && is_empty && former.is_none() {
+        if draft.stack.is_implicit && is_empty && earlier.is_none() {
             draft.stack.removing = Some(Removing { volumes: false });
             remove_networks(&mut draft, &downs);
         }
     }
-    let (mut volumes, mut notes) = (BTreeSet::new(), Vec::new());
+    let mut volumes = BTreeSet::new();
+    let mut notes = Vec::new();
     if selected.is_whole && takes_all_data {
-        volumes = remove_volumes(&mut draft, &selected.volumes, &downs, former.is_some_and(|it| it.volumes));
+        volumes = remove_volumes(&mut draft, &selected.volumes, &downs, earlier.is_some_and(|it| it.volumes));
     } else if !selected.volumes.is_empty() {
         let others =
             state.stacks.values().filter(|other| other.name != stack).flat_map(|other| other.services.values());
-        let staying = draft.stack.services.values().filter(|_| !selected.is_whole);
+        let mut staying: Vec<&Service> = others.collect();
+        if !selected.is_whole {
+            staying.extend(draft.stack.services.values());
+        }
         let mounted: BTreeSet<&String> =
-            others.chain(staying).flat_map(|it| state.revision(it.revision).volumes.values()).collect();
+            staying.iter().flat_map(|service| state.revision(service.revision).volumes.values()).collect();
         let (kept, free): (BTreeSet<_>, BTreeSet<_>) =
             selected.volumes.iter().cloned().partition(|it| mounted.contains(it));
         notes.extend(kept.iter().map(|name| format!("volume {name} is kept for another service")));
-        free.iter().try_for_each(|name| state.check_not_exchanged(name))?;
+        for name in &free {
+            state.check_not_exchanged(name)?;
+        }
         volumes = remove_volumes(&mut draft, &free, &downs, false);
         draft.records.removed_volumes.clone_from(&volumes);
     }
@@ -135,15 +146,17 @@ fn remove_tasks(
             if draft.task(&id).is_some_and(|task| task.is_retiring()) {
                 draft.end_grace_period(&id);
                 // The task of a service that was removed before is no part of this request.
-                let is_meant =
-                    draft.stack.services.contains_key(service) && draft.state.follows(crate::rules::ANONYMOUS_VOLUMES);
+                let is_meant = draft.stack.services.contains_key(service)
+                    && !former::down_keeps_volumes_of_leaving_tasks(draft.state);
                 if is_meant && takes_volumes(service) {
-                    draft.task_mut(&id).remove_volumes = true;
+                    draft.task_mut(&id).remove_volumes(true);
                 }
                 continue;
             }
             draft.retire(&id);
-            draft.task_mut(&id).remove_volumes |= takes_volumes(service);
+            if takes_volumes(service) {
+                draft.task_mut(&id).remove_volumes(true);
+            }
             downs.push((id.clone(), draft.task_operation(Verb::Remove, &id, "")));
         }
     }
@@ -153,7 +166,8 @@ fn remove_tasks(
 
 /// Removes the anonymous volumes that former containers of these services have left. Returns their names.
 fn remove_left_volumes(draft: &mut Draft<'_>, services: &BTreeSet<String>) -> BTreeSet<String> {
-    let (state, stack) = (draft.state, draft.stack.name.clone());
+    let state = draft.state;
+    let stack = draft.stack.name.clone();
     // A stack with a time to live takes only its own data with it.
     let since = draft.stack.data.expires_at.map_or(0, |_| draft.stack.data.expiring_since);
     for (node, name, volume) in state.anonymous_volumes(&stack) {
@@ -198,7 +212,8 @@ fn remove_volumes(
     downs: &[(TaskId, OperationId)],
     is_repeated: bool,
 ) -> BTreeSet<String> {
-    let (state, mut removed) = (draft.state, BTreeSet::new());
+    let state = draft.state;
+    let mut removed = BTreeSet::new();
     for volume @ Volume { name, users, error, .. } in names.iter().filter_map(|name| state.volumes.get(name)) {
         let staying = users.iter().filter_map(|id| draft.task(id)).filter(|task| !task.is_retiring());
         let staying: Vec<String> = staying.map(|task| task.container_name.clone()).collect();
@@ -211,7 +226,9 @@ fn remove_volumes(
         if is_repeated {
             continue;
         }
-        state.volume_leftovers(name).into_iter().for_each(|warning| draft.warn(warning));
+        for warning in state.volume_leftovers(name) {
+            draft.warn(warning);
+        }
         // Retry a removal that failed earlier.
         if !error.is_empty() {
             draft.volume_mut(name).error.clear();

@@ -1,5 +1,7 @@
 //! The future state: the current one, overlaid with what the plan has decided so far.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -9,9 +11,8 @@ use orch_spec::task::DesiredTask;
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
 use crate::error::Missing;
 use crate::operation::{Answer, Targets};
-use crate::rules;
 use crate::state::identity;
-use crate::state::{Network, Revision, RevisionId, Stack, State, Task, TaskIndex, Tasks, Volume};
+use crate::state::{Network, Phase, Revision, RevisionId, Stack, State, Task, TaskIndex, Tasks, Volume};
 use crate::task::gate;
 
 /// New and changed records; executing a plan copies them into the state.
@@ -33,15 +34,17 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// Stores a changed form of a specification. A stored one is never rewritten, as it was under former rules: tasks and the history refer to it.
+    /// Stores a changed form of a specification. A stored one is never rewritten: tasks and the history refer to it.
     pub(crate) fn revise(&mut self, state: &State, id: RevisionId, revision: Revision) -> RevisionId {
         let stored = state.revisions.get(&id);
         if stored.is_some_and(|stored| **stored == revision) {
             return id;
         }
-        let is_new = stored.is_some() && state.follows(rules::ADMISSION);
-        self.revision_sequence += u64::from(is_new);
-        let id = if is_new { RevisionId(self.revision_sequence) } else { id };
+        let mut id = id;
+        if stored.is_some() && !former::rewrites_revisions(state) {
+            self.revision_sequence += 1;
+            id = RevisionId(self.revision_sequence);
+        }
         self.revisions.insert(id, Arc::new(revision));
         id
     }
@@ -77,7 +80,7 @@ pub(crate) struct Draft<'s> {
     pub(crate) recreates: bool,
     /// For a restore or a rollback: image ids by service.
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
-    /// It is a restore, and so replaces all containers at once.
+    /// The plan is a restore, and so replaces all containers at once.
     pub(crate) replaces_data: bool,
     /// The services whose new tasks count as completed.
     pub(crate) completed: BTreeSet<String>,
@@ -131,7 +134,7 @@ impl<'s> Draft<'s> {
     }
 
     pub(crate) fn finish(mut self) -> Planned {
-        if self.state.follows(rules::AS_COMPOSE) {
+        if !former::removal_starts_dependents(self.state) {
             self.hold_dependents();
         }
         self.finish_unattended()
@@ -169,18 +172,18 @@ impl<'s> Draft<'s> {
         let mut cache = gate::Cache::default();
         let waits = |task: &&Task| {
             let mut required = self.revision(task.revision).spec.depends_on.iter().filter(|(_, it)| it.required);
-            task.desired == DesiredTask::Running
-                && !task.released
-                && !task.ungated
+            task.desired() == DesiredTask::Running
+                && !task.is_released()
+                && !task.ignores_dependencies()
                 && !self.started.contains(&task.service)
                 && required.any(|(name, _)| removed.contains(name))
-                && (!self.state.has_releases()
+                && (former::holds_all_waiting_dependents(self.state)
                     || gate::lacks_dependency(self.state, &self.state.tasks[&task.id], &mut cache))
         };
         let tasks = self.state.stack_tasks(&self.stack.name).filter_map(|task| self.task(&task.id));
         let held = Vec::from_iter(tasks.filter(waits).map(|task| task.id.clone()));
         for id in &held {
-            self.task_mut(id).desired = DesiredTask::Created;
+            self.task_mut(id).cancel_start();
         }
         self.take_back_held_updates(&held);
     }
@@ -191,12 +194,16 @@ impl<'s> Draft<'s> {
         let removed = removed.filter_map(|task| self.state.tasks.get(&task.id)).filter(|task| task.is_replica());
         for task in Vec::from_iter(removed) {
             if self.state.serving_predecessor(task).is_some() {
-                self.task_mut(&task.id).is_passed_over = true;
+                self.task_mut(&task.id).pass_over();
             }
-            if self.state.has_releases() && !self.slot_tasks(&task.service, task.slot).any(Task::is_replica) {
-                // They must not wait for the task that a later plan gives their slot.
-                let slot = self.state.slot_tasks(&task.stack, &task.service, task.slot);
-                slot.filter(|it| it.hand_over.is_some()).for_each(|it| self.task_mut(&it.id).hand_over = None);
+            let is_slot_gone = !self.slot_tasks(&task.service, task.slot).any(Task::is_replica);
+            if is_slot_gone && !former::hand_over_outlives_slot(self.state) {
+                // The old tasks must not wait for the task that a later plan gives their slot.
+                for old in self.state.slot_tasks(&task.stack, &task.service, task.slot) {
+                    if old.hand_over().is_some() {
+                        self.task_mut(&old.id).end_hand_over();
+                    }
+                }
             }
         }
         self.records.stack = Some(self.stack);
@@ -315,10 +322,8 @@ impl<'s> Draft<'s> {
 
     /// Adds an operation on a container.
     pub(crate) fn task_operation(&mut self, verb: Verb, task: &TaskId, cause: impl Into<String>) -> OperationId {
-        let (name, service) = match self.task(task) {
-            Some(task) => (task.container_name.clone(), task.service.clone()),
-            None => (String::new(), String::new()),
-        };
+        let name = self.task(task).map(|task| task.container_name.clone()).unwrap_or_default();
+        let service = self.task(task).map(|task| task.service.clone()).unwrap_or_default();
         let operation = Operation {
             verb,
             kind: ResourceKind::Container,
@@ -339,21 +344,20 @@ impl<'s> Draft<'s> {
     pub(crate) fn retire(&mut self, id: &TaskId) {
         let timeout = self.timeout;
         let task = self.task_mut(id);
-        task.desired = DesiredTask::Removed;
+        task.retire();
         if timeout.is_some() {
-            task.stop_timeout = timeout;
+            task.set_stop_timeout(timeout);
         }
     }
 
     /// Lets a timeout of 0 end the grace period of a task that is stopping already.
     pub(crate) fn end_grace_period(&mut self, id: &TaskId) {
-        let is_stopping =
-            |task: &Task| matches!(task.desired, DesiredTask::Stopped | DesiredTask::Removed) && task.has_process();
+        let is_stopping = |task: &Task| matches!(task.phase(), Phase::Stop(_)) && task.has_process();
         if self.timeout == Some(0)
-            && self.state.follows(rules::CONFIRMED_STOPS)
+            && !former::grace_period_is_final(self.state)
             && self.task(id).is_some_and(is_stopping)
         {
-            self.task_mut(id).stop_timeout = Some(0);
+            self.task_mut(id).set_stop_timeout(Some(0));
         }
     }
 }

@@ -9,7 +9,7 @@ use super::Verb;
 use super::desired::{DesiredService, RecreateReason};
 use super::draft::Draft;
 use super::order::order_task;
-use super::task::{self, Blueprint};
+use super::task::{self, Blueprint, former};
 use crate::error::{Refusal, SpecFault};
 use crate::state::{Availability, State, Task};
 use crate::task::job;
@@ -36,9 +36,10 @@ pub(super) fn remove_surplus(
             let stays = node.availability != Availability::Drain && place::meets(draft.state, spec, home, node);
             (stays || has_ended) && !covered.contains(*home)
         });
-        match meant {
-            Some((home, _)) => drop(covered.insert(home.clone())),
-            None => drop(surplus.insert(id.clone())),
+        if let Some((home, _)) = meant {
+            covered.insert(home.clone());
+        } else {
+            surplus.insert(id.clone());
         }
     }
     present.retain(|(id, _)| !surplus.contains(id));
@@ -64,7 +65,8 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
     for (node, number) in lacking {
         // A global task has its node's number as its slot; one of the former replicas has that slot on another node.
         if taken.contains(&u32::from(number)) {
-            let (of, what) = (format!("service {}", desired.service), "a change to `mode: global`".to_owned());
+            let of = format!("service {}", desired.service);
+            let what = "a change to `mode: global`".to_owned();
             let hint = "remove its containers first: `orch rm -s SERVICE`";
             return Err(SpecFault::Unsupported { of, what, hint }.into());
         }
@@ -75,7 +77,8 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
     }
     let count = u32::try_from(draft.replicas_of(desired.service).len()).unwrap_or(u32::MAX);
     if let Some(record) = draft.stack.services.get_mut(desired.service) {
-        (record.replicas, record.is_emptied) = (count, false);
+        record.replicas = count;
+        record.is_emptied = false;
     }
     Ok(())
 }
@@ -83,17 +86,23 @@ pub(super) fn add_missing(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -
 /// After a user's removal of tasks: marks the global services that have none left. A single container that is to run is replaced.
 pub(super) fn mark_emptied(draft: &mut Draft<'_>, removed: &[TaskId], named: &[TaskId]) {
     let state = draft.state;
+    if former::global_service_has_no_memory(state) {
+        return;
+    }
     let is_replaced = |task: &Task| named.contains(&task.id) && !task.is_kept_stopped() && !job::has_ended(state, task);
     let tasks = removed.iter().filter_map(|id| state.tasks.get(id)).filter(|it| !it.one_off && !is_replaced(it));
-    let is_global = |task: &&Task| state.revision(task.revision).spec.deploy.mode.is_global() && state.has_releases();
+    let is_global = |task: &&Task| state.revision(task.revision).spec.deploy.mode.is_global();
     for name in BTreeSet::from_iter(tasks.filter(is_global).map(|task| &task.service)) {
         let is_empty = draft.replicas_of(name).is_empty();
-        draft.stack.services.get_mut(name).into_iter().for_each(|service| service.is_emptied = is_empty);
+        if let Some(service) = draft.stack.services.get_mut(name) {
+            service.is_emptied = is_empty;
+        }
     }
 }
 
-/// The only node of the task that replaces `former`. One of a service that becomes global stays where it is.
-pub(super) fn bound(state: &State, spec: &ServiceSpec, former: &Task) -> Option<NodeId> {
-    let is_global = spec.deploy.mode.is_global() && state.places_tasks() && state.has_releases();
-    former.bound.clone().or(former.node.clone().filter(|_| is_global))
+/// The only node of the task that replaces `old`. A task of a service that becomes global stays where it is.
+pub(super) fn bound(state: &State, spec: &ServiceSpec, old: &Task) -> Option<NodeId> {
+    let is_global =
+        spec.deploy.mode.is_global() && state.places_tasks() && !former::global_service_has_no_memory(state);
+    if is_global { old.bound.clone().or(old.node.clone()) } else { old.bound.clone() }
 }

@@ -36,7 +36,9 @@ pub(crate) fn plan(state: &State, request: &StartRun, former: &[TaskId], moment:
     }
     let name = add(&mut draft, job, spec, &version, service.replicas, *scheduled_at)?;
     for id in draft.replicas_of(&name) {
-        draft.task_mut(&id).after.extend(former.iter().cloned());
+        for old in former {
+            draft.task_mut(&id).add_predecessor(old.clone());
+        }
     }
     task::check_ports(&mut draft)?;
     let mut planned = draft.finish();

@@ -43,7 +43,7 @@ fn running_version(
     let service = draft.stack.services.get(name).filter(|service| !service.is_rolling())?;
     let tasks = Vec::from_iter(draft.replicas_of(name).iter().filter_map(|id| draft.task(id)));
     let gets_new_container =
-        |task: &&Task| task.cleared || planned.spec.deploy.mode.is_job() && !state.has_completed(task);
+        |task: &&Task| task.is_cleared() || planned.spec.deploy.mode.is_job() && !state.has_completed(task);
     if planned.spec.is_scheduled() || tasks.len() < replicas as usize || tasks.iter().any(gets_new_container) {
         return None;
     }

@@ -90,7 +90,7 @@ pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
     let has_container = |slot| state.slot_tasks(&stack, service, slot).any(|it| !it.status.container.is_empty());
     let returns = |task: &&Task| {
         let is_new = task.is_replica() && !state.tasks.contains_key(&task.id);
-        is_new && !task.renew_anonymous_volumes && !has_container(task.slot)
+        is_new && !task.has_new_volumes() && !has_container(task.slot)
     };
     let new: Vec<&Task> = draft.tasks_of(service).into_iter().filter(returns).collect();
     let Some(first) = new.first() else { return };

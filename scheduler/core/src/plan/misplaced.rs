@@ -4,7 +4,6 @@
 //! mention it.
 
 use orch_spec::id::{NodeId, TaskId};
-use orch_spec::task::DesiredTask;
 
 use super::Verb;
 use super::desired::DesiredService;
@@ -21,7 +20,7 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
         let revision = draft.revision(desired.revision);
         let mut check: Option<NodeCheck<'_>> = None;
         let tasks = kept.iter().filter_map(|id| draft.task(id));
-        for task in tasks.filter(|task| matches!(task.desired, DesiredTask::Running | DesiredTask::Paused)) {
+        for task in tasks.filter(|task| task.is_wanted()) {
             let Some((home, node)) = task.node.as_ref().and_then(|home| draft.state.nodes.get_key_value(home)) else {
                 continue;
             };

@@ -7,7 +7,6 @@ use orch_spec::id::TaskId;
 use super::draft::Draft;
 use super::{OperationId, ResourceKind};
 use crate::task::dependency::namespace_services;
-use crate::task::gate;
 
 /// A container comes after its networks and volumes, its dependencies, and the containers that it replaces.
 pub(crate) fn order_task(draft: &mut Draft<'_>, id: &TaskId, operation: OperationId) {
@@ -16,10 +15,10 @@ pub(crate) fn order_task(draft: &mut Draft<'_>, id: &TaskId, operation: Operatio
     let networks = revision.networks.values().map(|name| (ResourceKind::Network, name.0.clone()));
     let volumes = revision.volumes.values().map(|name| (ResourceKind::Volume, name.clone()));
     let objects = networks.chain(volumes).filter_map(|key| draft.object_operations.get(&key).copied());
-    let gates = revision.spec.depends_on.keys().map(String::as_str).filter(|_| !task.ungated);
+    let gates = revision.spec.depends_on.keys().map(String::as_str).filter(|_| !task.ignores_dependencies());
     let services = gates.chain(namespace_services(&revision.spec));
     let services = services.filter_map(|service| draft.service_operations.get(service)).flatten().copied();
-    let former = task.after.iter().filter_map(|former| draft.task_operations.get(former).copied());
+    let former = task.predecessors().iter().filter_map(|former| draft.task_operations.get(former).copied());
     let before: Vec<_> = objects.chain(services).chain(former).collect();
     for first in before {
         draft.plan.order(first, operation);
@@ -48,7 +47,7 @@ pub(crate) fn order_stops(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]
                 // The order passes through exited containers, as in the gate.
                 None => {
                     let tasks = draft.tasks_of(&service);
-                    let ended = tasks.iter().filter(|task| gate::has_exited(task));
+                    let ended = tasks.iter().filter(|task| task.has_exited());
                     needed.extend(ended.flat_map(|task| draft.revision(task.revision).spec.depends_on.keys()).cloned());
                 }
             }

@@ -137,7 +137,7 @@ impl<'s> Write<'s> {
         // As in Swarm, a new service does not get the anonymous volumes that a removed one of its name has left.
         if self.is_new && !self.draft.state.slot_homes(stack, name).is_empty() {
             for id in self.draft.replicas_of(name) {
-                self.draft.task_mut(&id).renew_anonymous_volumes = true;
+                self.draft.task_mut(&id).renew_volumes();
             }
         }
         Ok(())

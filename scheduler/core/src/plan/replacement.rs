@@ -7,23 +7,26 @@ use orch_spec::model::{ServiceSpec, UpdateOrder};
 use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
-use super::task::{self, Blueprint, Succession};
+use super::task::{self, Blueprint, Succession, former};
 use super::{Moment, Planned};
 use crate::error::{Refusal, SpecFault};
-use crate::rules;
-use crate::state::{HandOver, State};
+use crate::state::{Departure, HandOver, State, Task};
 use crate::task::dependency::{self, namespace_services};
 
 /// A task that must be replaced on another node, or in other namespaces.
 #[derive(Debug, Clone)]
 pub(crate) struct Relocation {
     pub(crate) task: TaskId,
-    /// Its node is down.
-    pub(crate) lost: bool,
+    pub(crate) departure: Departure,
     /// The replacement starts before the task stops.
     pub(crate) beside: bool,
-    /// When it is removed at the latest, with or without a replacement.
-    pub(crate) by: Option<u64>,
+}
+
+impl Relocation {
+    /// The task stops without a wait for its replacement.
+    pub(crate) fn at_once(task: &Task) -> Self {
+        Self { task: task.id.clone(), departure: Departure::Planned, beside: false }
+    }
 }
 
 /// Whether a new task can run beside the old one of its slot: not if both need the same name, address or port, or the service
@@ -64,61 +67,44 @@ pub(crate) fn plan_slots(
     let Some(record) = draft.stack.services.get(service).cloned() else { return Ok((draft.finish(), made)) };
     let spec = draft.revision(record.revision).spec.clone();
     let joined = joined_tasks(&draft, service, slots);
-    let succession = match order {
-        _ if !joined.is_empty() => Succession::After,
-        UpdateOrder::StartFirst if can_overlap(state, &spec) => Succession::Beside,
+    let usual = if !joined.is_empty() {
+        Succession::After
+    } else if order == UpdateOrder::StartFirst && can_overlap(state, &spec) {
+        Succession::Beside
+    } else if spec.container_name.is_some() {
         // Even a stopped container keeps its name.
-        _ if spec.container_name.is_some() => Succession::After,
-        _ => Succession::TakesOver,
+        Succession::After
+    } else {
+        Succession::TakesOver
     };
+    let renews_volumes = record.generation > 0 && record.renewing_generation == record.generation;
     for slot in slots {
-        let former = draft.slot_tasks(service, *slot).rfind(|task| task.is_replica());
-        let Some(former) = former.cloned() else { continue };
-        let mut leftovers = state.slot_tasks(stack, service, *slot).filter(|it| it.hand_over.is_some());
-        let is_paused =
-            former.desired == DesiredTask::Paused || leftovers.any(|it| it.assigned == Some(DesiredTask::Paused));
-        let succession = match succession {
-            _ if !state.has_releases() => succession,
-            // Its stop must not wait for a replacement.
-            _ if former.is_kept_stopped() => Succession::After,
-            // It serves nothing, and no command could unpause it while it waits.
-            Succession::Beside if is_paused => Succession::TakesOver,
-            _ => succession,
-        };
-        draft.retire(&former.id);
-        let retired = draft.task_mut(&former.id);
-        retired.hand_over = match succession {
+        let Some(old) = draft.slot_tasks(service, *slot).rfind(|task| task.is_replica()).cloned() else { continue };
+        let succession = succession_in_slot(state, &old, usual);
+        draft.retire(&old.id);
+        draft.task_mut(&old.id).hand_over_when(match succession {
             Succession::After => None,
             Succession::TakesOver => Some(HandOver::Prepared),
             Succession::Beside => Some(HandOver::Ready),
+        });
+        let blueprint = Blueprint {
+            service,
+            slot: *slot,
+            one_off: false,
+            revision: record.revision,
+            image_id: &record.image_id,
+            generation: record.generation,
+            former: Some(old.id.clone()),
+            succession,
+            bound: super::global::bound(state, &spec, &old),
+            container_name: None,
+            desired: desired_after_update(state, &old),
+            ungated: old.ignores_dependencies(),
+            // Two tasks that run at the same time must not share an anonymous volume.
+            renew_anonymous_volumes: succession == Succession::Beside || renews_volumes,
         };
-        let id = task::add(
-            &mut draft,
-            Blueprint {
-                service,
-                slot: *slot,
-                one_off: false,
-                revision: record.revision,
-                image_id: &record.image_id,
-                generation: record.generation,
-                former: Some(former.id.clone()),
-                succession,
-                bound: super::global::bound(state, &spec, &former),
-                container_name: None,
-                // A paused container would never become ready.
-                desired: match former.desired {
-                    DesiredTask::Paused if state.follows(rules::REQUEST_RESULTS) => DesiredTask::Running,
-                    // A task that is stopped from its beginning would get no container.
-                    DesiredTask::Stopped if state.has_releases() => DesiredTask::Created,
-                    desired => desired,
-                },
-                ungated: former.ungated,
-                // Two tasks that run at the same time must not share an anonymous volume.
-                renew_anonymous_volumes: succession == Succession::Beside
-                    || record.generation > 0 && record.renewing_generation == record.generation,
-            },
-        )?;
-        draft.task_mut(&id).spares_former = state.has_releases();
+        let id = task::add(&mut draft, blueprint)?;
+        draft.task_mut(&id).spare_former(!former::spares_no_task(state));
         made.push((*slot, id));
     }
     relocate(&mut draft, &joined)?;
@@ -126,9 +112,35 @@ pub(crate) fn plan_slots(
     Ok((draft.finish(), made))
 }
 
+/// How an update replaces `old`, if it replaces a running task in the `usual` way.
+fn succession_in_slot(state: &State, old: &Task, usual: Succession) -> Succession {
+    if former::update_ignores_stops_and_pauses(state) {
+        return usual;
+    }
+    // The stop of a task must not wait for a replacement.
+    if old.is_kept_stopped() {
+        return Succession::After;
+    }
+    let mut leftovers = state.slot_tasks(&old.stack, &old.service, old.slot).filter(|task| task.hand_over().is_some());
+    let is_paused =
+        old.desired() == DesiredTask::Paused || leftovers.any(|task| task.assigned() == Some(DesiredTask::Paused));
+    // A paused task serves nothing, and no command could unpause it while it waits.
+    if usual == Succession::Beside && is_paused { Succession::TakesOver } else { usual }
+}
+
+fn desired_after_update(state: &State, old: &Task) -> DesiredTask {
+    match old.desired() {
+        // A paused container would never become ready.
+        DesiredTask::Paused if !former::update_keeps_pause(state) => DesiredTask::Running,
+        // A task that is stopped from its beginning would get no container.
+        DesiredTask::Stopped if !former::update_ignores_stops_and_pauses(state) => DesiredTask::Created,
+        desired => desired,
+    }
+}
+
 /// The tasks that end with those of these slots, since they join their namespaces, also by way of others.
 fn joined_tasks(draft: &Draft<'_>, service: &str, slots: &[u32]) -> Vec<Relocation> {
-    if !draft.state.follows(rules::JOINED_UPDATES) || !has_joined_containers(draft, service) {
+    if former::update_leaves_joined_tasks(draft.state) || !has_joined_containers(draft, service) {
         return Vec::new();
     }
     let ids = draft.stack.services.keys().flat_map(|name| draft.replicas_of(name));
@@ -137,7 +149,7 @@ fn joined_tasks(draft: &Draft<'_>, service: &str, slots: &[u32]) -> Vec<Relocati
     let mut joined = Vec::new();
     while let Some(parent) = parents.pop() {
         for task in others.extract_if(.., |it| it.namespace_parents().any(|id| *id == parent.id)) {
-            joined.push(Relocation { task: task.id.clone(), lost: false, beside: false, by: None });
+            joined.push(Relocation::at_once(task));
             parents.push(task);
         }
     }
@@ -167,31 +179,30 @@ pub(crate) fn plan_relocations(
 /// Replaces tasks by new ones of the same specification.
 fn relocate(draft: &mut Draft<'_>, moves: &[Relocation]) -> Result<(), Refusal> {
     for one in in_order(draft, moves)? {
-        let Some(former) = draft.task(&one.task).cloned() else { continue };
+        let Some(old) = draft.task(&one.task).cloned() else { continue };
         draft.retire(&one.task);
         let retired = draft.task_mut(&one.task);
-        retired.lost = one.lost;
-        retired.hand_over = one.beside.then_some(HandOver::Ready);
-        retired.hand_over_by = one.by;
+        retired.depart(one.departure);
+        retired.hand_over_when(one.beside.then_some(HandOver::Ready));
         let blueprint = Blueprint {
-            service: &former.service,
-            slot: former.slot,
+            service: &old.service,
+            slot: old.slot,
             one_off: false,
-            revision: former.revision,
-            image_id: &former.image_id,
-            generation: former.generation,
-            former: Some(former.id.clone()),
+            revision: old.revision,
+            image_id: &old.image_id,
+            generation: old.generation,
+            former: Some(old.id.clone()),
             succession: if one.beside { Succession::Beside } else { Succession::After },
             bound: None,
             container_name: None,
             // The replacement of a stopped task is created, so that it can be started.
-            desired: if former.desired == DesiredTask::Stopped { DesiredTask::Created } else { former.desired },
-            ungated: former.ungated,
-            renew_anonymous_volumes: former.renew_anonymous_volumes,
+            desired: if old.desired() == DesiredTask::Stopped { DesiredTask::Created } else { old.desired() },
+            ungated: old.ignores_dependencies(),
+            renew_anonymous_volumes: old.has_new_volumes(),
         };
         let id = task::add(draft, blueprint)?;
         // Moving a waiting replacement must not stop the container that still serves in its slot.
-        draft.task_mut(&id).spares_former = former.spares_former && !former.released;
+        draft.task_mut(&id).spare_former(old.spares_former() && !old.is_released());
     }
     Ok(())
 }

@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::id::TaskId;
-use orch_spec::model::{RestartCondition, ServiceSpec};
+use orch_spec::model::{FailureAction, RestartCondition, ServiceSpec, UpdateOrder};
 use orch_spec::task::{DesiredTask, TaskState};
 
 use super::desired::{DesiredService, RecreateReason};
 use super::draft::Draft;
 use super::order::order_task;
-use super::task::{self, Blueprint};
+use super::task::{self, Blueprint, former};
 use super::{Verb, diff, global, misplaced, replacement};
 use crate::error::{Refusal, SpecFault};
-use crate::rules;
-use crate::state::{Former, Revision, RevisionId, Rollout, RolloutRules, RolloutState, Service, Task};
+use crate::state::{
+    Departure, Former, Phase, Revision, RevisionId, Rollout, RolloutRules, RolloutState, Service, Start, Task,
+};
 use crate::task::dependency::namespace_services;
 use crate::task::job;
 
@@ -37,69 +38,104 @@ pub(crate) fn plan(draft: &mut Draft<'_>, desired: &DesiredService<'_>, cascade:
         return remove_own_tasks(draft, desired);
     }
     let revision = draft.revision(desired.revision).clone();
-    let mut present: Vec<(TaskId, Option<RecreateReason>)> = Vec::new();
-    let mut changes = Changes::new();
-    keep_serving_tasks(draft, desired, &revision);
-    for id in draft.replicas_of(desired.service) {
-        let reason = recreate_reason(draft, &id, desired, &revision, cascade, &mut changes);
-        present.push((id, reason));
-    }
     let is_global = draft.state.places_tasks() && revision.spec.deploy.mode.is_global();
+    keep_serving_tasks(draft, desired, &revision);
+    let mut present = compare_replicas(draft, desired, &revision, cascade);
     if is_global {
         global::remove_surplus(draft, &revision.spec, &mut present);
     } else {
         scale_down(draft, desired, &mut present);
+        unbind(draft, &present);
     }
     retry_failed_tasks(draft, desired, &mut present);
-    for (id, reason) in &present {
-        if reason.is_some() {
-            super::left_behind::by_replacement(draft, id, &revision);
-        }
-        // It was a task of a global service.
-        if !is_global && draft.state.follows_stamps() && draft.task(id).is_some_and(|task| task.bound.is_some()) {
-            draft.task_mut(id).bound = None;
-        }
+    for (id, _) in present.iter().filter(|(_, reason)| reason.is_some()) {
+        super::left_behind::by_replacement(draft, id, &revision);
     }
-    let follows = restart_cause(&revision.spec, cascade);
-    let mut rolled = Vec::new();
-    let are_all_stopped = skip_rollout_of_stopped(draft, desired, &mut present);
-    let updates_gently = !are_all_stopped && updates_gently(draft, desired, &revision.spec);
-    // Tasks whose namespaces other containers join are replaced at once, unless an automatic update needs its rollback.
-    let may_roll_back = draft.state.follows(rules::JOINED_UPDATES) && tries_image(draft, desired);
-    let uses_rollout = updates_gently && (may_roll_back || !replacement::has_joined_containers(draft, desired.service));
-    let spares_former = updates_gently && draft.state.has_releases();
-    let is_rolling_already = is_rolling_already(draft, desired);
-    if !uses_rollout && present.iter().any(|(_, reason)| reason.is_some()) {
-        record_former(draft, desired);
-    }
-    for (id, reason) in &present {
-        match reason {
-            // The rolling update in progress will replace it.
-            Some(reason) if !reason.at_once && is_rolling_already && is_out_of_date(draft, id, desired) => {}
-            Some(reason) if !reason.at_once && uses_rollout => rolled.push((id.clone(), reason.text.clone())),
-            Some(reason) => {
-                let new = recreate(draft, desired, id, &reason.text)?;
-                draft.task_mut(&new).spares_former = !reason.at_once && spares_former;
-                cascade.recreated.insert(desired.service.to_owned());
-            }
-            None if is_rolling_already && is_out_of_date(draft, id, desired) => {}
-            None => keep(draft, desired, id, follows.as_deref(), cascade),
-        }
-    }
-    if !rolled.is_empty() {
-        begin_rollout(draft, desired, &present, &rolled);
-    }
+    replace_or_keep(draft, desired, &revision.spec, &mut present, cascade)?;
     let kept: Vec<TaskId> = present.iter().filter(|(_, reason)| reason.is_none()).map(|(id, _)| id.clone()).collect();
     misplaced::report_relocations(draft, desired, &kept);
-    if is_global { global::add_missing(draft, desired) } else { scale_up(draft, desired, present.len()) }?;
+    if is_global {
+        global::add_missing(draft, desired)?;
+    } else {
+        scale_up(draft, desired, present.len())?;
+    }
     super::left_behind::by_return(draft, desired.service);
     Ok(())
 }
 
-/// Whether a task has paused the last update of its service. It may look ready between two crashes.
+/// The present replicas, each with the reason to recreate it, if there is one.
+fn compare_replicas(
+    draft: &Draft<'_>,
+    desired: &DesiredService<'_>,
+    revision: &Revision,
+    cascade: &Cascade,
+) -> Vec<(TaskId, Option<RecreateReason>)> {
+    let mut changes = Changes::new();
+    let mut present = Vec::new();
+    for id in draft.replicas_of(desired.service) {
+        let reason = recreate_reason(draft, &id, desired, revision, cascade, &mut changes);
+        present.push((id, reason));
+    }
+    present
+}
+
+/// Frees the tasks of a service that is no longer global from their nodes.
+fn unbind(draft: &mut Draft<'_>, present: &[(TaskId, Option<RecreateReason>)]) {
+    if former::keeps_bound_node(draft.state) {
+        return;
+    }
+    for (id, _) in present {
+        if draft.task(id).is_some_and(|task| task.bound.is_some()) {
+            draft.task_mut(id).bound = None;
+        }
+    }
+}
+
+/// Keeps each present replica, recreates it at once, or leaves it to a rolling update.
+fn replace_or_keep(
+    draft: &mut Draft<'_>,
+    desired: &DesiredService<'_>,
+    spec: &ServiceSpec,
+    present: &mut [(TaskId, Option<RecreateReason>)],
+    cascade: &mut Cascade,
+) -> Result<(), Refusal> {
+    let follows = restart_cause(spec, cascade);
+    let are_all_stopped = skip_rollout_of_stopped(draft, desired, present);
+    let updates_gently = !are_all_stopped && updates_gently(draft, desired, spec);
+    // Tasks whose namespaces other containers join are replaced at once, unless an automatic update needs its rollback.
+    let may_roll_back = !former::update_leaves_joined_tasks(draft.state) && tries_image(draft, desired);
+    let uses_rollout = updates_gently && (may_roll_back || !replacement::has_joined_containers(draft, desired.service));
+    let spares_former = updates_gently && !former::spares_no_task(draft.state);
+    let is_rolling_already = is_rolling_already(draft, desired);
+    if !uses_rollout && present.iter().any(|(_, reason)| reason.is_some()) {
+        record_former(draft, desired);
+    }
+    let mut rolled = Vec::new();
+    for (id, reason) in present.iter() {
+        let awaits_its_turn = is_rolling_already && is_out_of_date(draft, id, desired);
+        match reason {
+            Some(reason) if !reason.at_once && awaits_its_turn => {}
+            Some(reason) if !reason.at_once && uses_rollout => rolled.push((id.clone(), reason.text.clone())),
+            Some(reason) => {
+                let new = recreate(draft, desired, id, &reason.text)?;
+                draft.task_mut(&new).spare_former(!reason.at_once && spares_former);
+                cascade.recreated.insert(desired.service.to_owned());
+            }
+            None if awaits_its_turn => {}
+            None => keep(draft, desired, id, follows.as_deref(), cascade),
+        }
+    }
+    if !rolled.is_empty() {
+        begin_rollout(draft, desired, present, &rolled);
+    }
+    Ok(())
+}
+
+/// Whether a task has paused the last update of its service. Such a task may look ready between two crashes.
 fn has_paused_update(draft: &Draft<'_>, service: &str, id: &TaskId) -> bool {
     let rollout = before(draft, service).and_then(|it| it.rollout.as_ref());
-    draft.state.has_releases() && rollout.is_some_and(|it| it.state == RolloutState::Paused && it.failed.contains(id))
+    !former::paused_update_has_no_culprit(draft.state)
+        && rollout.is_some_and(|it| it.state == RolloutState::Paused && it.failed.contains(id))
 }
 
 /// A paused update goes on with the tasks that have paused it, so that the same failure costs no further replica.
@@ -121,7 +157,7 @@ fn retry_failed_tasks(
 /// Calls off the replacement of tasks that still serve and have the wanted version, as after a migration that has failed.
 fn keep_serving_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>, wanted: &Revision) {
     let state = draft.state;
-    if !state.has_releases() || desired.force || desired.keep || !desired.start {
+    if former::takes_no_update_back(state) || desired.force || desired.keep || !desired.start {
         return;
     }
     let is_wanted = |task: &&Task| {
@@ -131,23 +167,24 @@ fn keep_serving_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>, wante
     for next in
         state.service_tasks(&stack, desired.service).filter(|it| it.is_replica() && !it.is_ready() && !is_wanted(it))
     {
-        let serves = |it: &&Task| it.still_serves() && !it.lost && (it.hand_over.is_some() || next.spares_former);
-        let Some(former) = state.slot_tasks(&next.stack, &next.service, next.slot).filter(serves).rfind(is_wanted)
-        else {
+        let serves = |it: &&Task| {
+            it.still_serves() && it.departure() != Departure::Lost && (it.hand_over().is_some() || next.spares_former())
+        };
+        let Some(old) = state.slot_tasks(&next.stack, &next.service, next.slot).filter(serves).rfind(is_wanted) else {
             continue;
         };
         draft.retire(&next.id);
         draft.task_operation(
             Verb::Remove,
             &next.id,
-            format!("{} has the wanted version, and still runs", former.container_name),
+            format!("{} has the wanted version, and still runs", old.container_name),
         );
         let Some(service) = draft.stack.services.get_mut(desired.service) else { return };
         let generation = service.generation;
         service.rollout = None;
-        let former = draft.task_mut(&former.id);
-        (former.desired, former.hand_over, former.hand_over_by, former.generation) =
-            (DesiredTask::Running, None, None, generation);
+        let old = draft.task_mut(&old.id);
+        old.stay(DesiredTask::Running);
+        old.generation = generation;
     }
 }
 
@@ -155,7 +192,7 @@ fn keep_serving_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>, wante
 fn runs_only_as_scheduled(draft: &Draft<'_>, desired: &DesiredService<'_>) -> bool {
     let is_run =
         draft.stack.services.get(desired.service).is_some_and(|service| service.job(desired.service).is_some());
-    draft.state.follows(rules::JOB_RUNS) && !is_run && draft.revision(desired.revision).spec.is_scheduled()
+    !former::jobs_have_no_runs(draft.state) && !is_run && draft.revision(desired.revision).spec.is_scheduled()
 }
 
 /// Removes the tasks of a service that had no schedule before.
@@ -170,17 +207,17 @@ fn remove_own_tasks(draft: &mut Draft<'_>, desired: &DesiredService<'_>) -> Resu
 /// Whether changes are rolled out: always in a cluster, and elsewhere if the file has an `update_config`, or steps or dependencies of a
 /// site that must succeed before the old tasks stop. Otherwise all tasks are replaced at once, as in Compose.
 fn updates_gently(draft: &Draft<'_>, desired: &DesiredService<'_>, spec: &ServiceSpec) -> bool {
-    (draft.state.has_swarm_defaults()
+    let state = draft.state;
+    if !desired.start || draft.replaces_data || draft.completed.contains(desired.service) || spec.deploy.mode.is_job() {
+        return false;
+    }
+    let is_site_with_dependencies =
+        !spec.depends_on.is_empty() && spec.extensions.contains_key(orch_spec::ingress::KEY);
+    state.has_swarm_defaults()
         || tries_image(draft, desired)
         || spec.deploy.update_config.is_some()
-        || draft.state.has_releases()
-            && !spec.depends_on.is_empty()
-            && spec.extensions.contains_key(orch_spec::ingress::KEY)
-        || draft.state.follows(rules::STEPS_BEFORE_ANY_UPDATE) && has_shared_steps(spec))
-        && desired.start
-        && !draft.replaces_data
-        && !draft.completed.contains(desired.service)
-        && !spec.deploy.mode.is_job()
+        || is_site_with_dependencies && !former::routed_service_is_replaced_at_once(state)
+        || has_shared_steps(spec) && !former::shared_steps_need_update_config(state)
 }
 
 /// Whether a `pre_start` step runs once for the service.
@@ -194,14 +231,17 @@ fn skip_rollout_of_stopped(
     desired: &DesiredService<'_>,
     present: &mut [(TaskId, Option<RecreateReason>)],
 ) -> bool {
-    if !desired.start || !draft.state.follows(rules::STOPPED_IN_UPDATES) || tries_image(draft, desired) {
+    if !desired.start || former::update_rolls_stopped_tasks(draft.state) || tries_image(draft, desired) {
         return false;
     }
     let is_stopped = |id: &TaskId| draft.task(id).is_some_and(Task::is_kept_stopped);
     let are_all_stopped = present.iter().all(|(id, _)| is_stopped(id));
     // The update of the others runs these steps before any new replica.
     let has_steps = has_shared_steps(&draft.revision(desired.revision).spec);
-    for (id, reason) in present.iter_mut().filter(|_| are_all_stopped || !has_steps) {
+    if has_steps && !are_all_stopped {
+        return false;
+    }
+    for (id, reason) in present {
         if let Some(reason) = reason {
             reason.at_once |= is_stopped(id);
         }
@@ -262,7 +302,8 @@ fn begin_rollout(
 ) {
     let last = before(draft, desired.service).and_then(|service| service.rollout.as_ref());
     if let Some(last) = last.filter(|last| last.state == RolloutState::RolledBack) {
-        let (name, why) = (desired.service, &last.message);
+        let name = desired.service;
+        let why = &last.message;
         draft.warn(format!("the last update of service {name} was rolled back ({why}); it is updated again now"));
     }
     let former = record_former(draft, desired);
@@ -271,26 +312,30 @@ fn begin_rollout(
         config => RolloutRules::new(config.as_ref()),
     };
     if tries_image(draft, desired) {
-        (rules.failure_action, rules.max_failures) = (orch_spec::model::FailureAction::Rollback, 0);
+        rules.failure_action = FailureAction::Rollback;
+        rules.max_failures = 0;
     }
-    if rules.order == orch_spec::model::UpdateOrder::StartFirst {
+    if rules.order == UpdateOrder::StartFirst {
         let spec = draft.revision(desired.revision).spec.clone();
         let is_unwatched = draft.is_automatic || draft.restored_images.is_some();
         if is_unwatched && super::has_anonymous_volumes(draft.state, &draft.stack.name, desired.service, &spec) {
-            rules.order = orch_spec::model::UpdateOrder::StopFirst;
+            rules.order = UpdateOrder::StopFirst;
         } else {
             super::left_behind::by_start_first(draft, desired.service, &spec);
         }
     }
-    let (started_at, begun) = (draft.moment.now_ms, draft.state.index);
-    let renews = desired.renew_anonymous_volumes && draft.state.follows_stamps();
-    let is_new = |id: &TaskId| draft.state.has_releases() && !draft.state.tasks.contains_key(id);
+    let started_at = draft.moment.now_ms;
+    let begun = draft.state.index;
+    let renews = desired.renew_anonymous_volumes && !former::anonymous_volumes_belong_to_slot(draft.state);
+    let is_new =
+        |id: &TaskId| !former::update_ignores_recreated_tasks(draft.state) && !draft.state.tasks.contains_key(id);
     let recreated = BTreeSet::from_iter(draft.replicas_of(desired.service).into_iter().filter(is_new));
     let Some(record) = draft.stack.services.get_mut(desired.service) else { return };
     record.generation += 1;
     let generation = record.generation;
     record.renewing_generation = if renews { generation } else { 0 };
-    let [done, total] = [0, rolled.len()].map(|count| u32::try_from(recreated.len() + count).unwrap_or(u32::MAX));
+    let done = u32::try_from(recreated.len()).unwrap_or(u32::MAX);
+    let total = u32::try_from(recreated.len() + rolled.len()).unwrap_or(u32::MAX);
     let rollout = Rollout { started_at, begun, rules, total, done, former, ..Rollout::default() };
     record.rollout = Some(Rollout { recreated: recreated.clone(), ..rollout });
     let in_turn: BTreeSet<&TaskId> = rolled.iter().map(|(id, _)| id).collect();
@@ -306,7 +351,8 @@ fn begin_rollout(
 }
 
 fn check(draft: &Draft<'_>, desired: &DesiredService<'_>) -> Result<(), Refusal> {
-    let (service, spec) = (desired.service.to_owned(), &draft.revision(desired.revision).spec);
+    let service = desired.service.to_owned();
+    let spec = &draft.revision(desired.revision).spec;
     if u64::from(desired.replicas) > MAX_REPLICAS {
         return Err(SpecFault::TooMany { service, wanted: desired.replicas.into(), limit: MAX_REPLICAS }.into());
     }
@@ -365,11 +411,11 @@ fn recreate_reason(
     if is_completed && !(stays_exited(task) && task.status.exit_code == Some(0)) {
         return RecreateReason::at_once("it had completed in that release".to_owned());
     }
-    if task.cleared
+    if task.is_cleared()
         && desired.start
         && !is_completed
         && !job::is_job(draft.state, &new.spec)
-        && draft.state.has_releases()
+        && !former::cleared_task_is_ordinary(draft.state)
     {
         let is_done = !desired.again && (desired.awaited || completes(&new.spec));
         if let Some(cause) = start_cause(task, is_done) {
@@ -443,10 +489,10 @@ fn scale_down(
             let has_other_image = !desired.image_id.is_empty() && task.image_id != desired.image_id;
             has_other_image || task.revision != desired.revision
         };
-        desired.keep && draft.state.follows(rules::AS_COMPOSE) && draft.task(id).is_some_and(differs)
+        desired.keep && !former::scales_down_by_number(draft.state) && draft.task(id).is_some_and(differs)
     };
     let versions = present.iter().filter_map(|(id, _)| draft.task(id)).map(|it| (it.revision, &it.image_id));
-    let is_updating = draft.state.has_releases() && BTreeSet::from_iter(versions).len() > 1;
+    let is_updating = !former::paused_update_has_no_culprit(draft.state) && BTreeSet::from_iter(versions).len() > 1;
     let is_failing = |id: &TaskId| {
         is_updating && (!draft.task(id).is_some_and(Task::is_ready) || has_paused_update(draft, desired.service, id))
     };
@@ -483,8 +529,11 @@ fn recreate(
 
 /// Whether a start or a restart of the task is asked for, which its dependencies can still hold back.
 fn is_gated(task: &Task) -> bool {
-    let is_asked = !task.released || task.desired_generation != task.assigned_generation;
-    task.desired == DesiredTask::Running && !task.ungated && is_asked
+    let is_held = match task.phase() {
+        Phase::Start(Start::Pending | Start::Held | Start::RestartHeld) => true,
+        Phase::Start(Start::Created | Start::Released) | Phase::Stop(_) => false,
+    };
+    is_held && task.desired() == DesiredTask::Running && !task.ignores_dependencies()
 }
 
 /// Keeps a container: updates its specification, and starts it if necessary.
@@ -510,25 +559,27 @@ fn keep(
     let ungates = desired.start
         && desired.ungated
         && !spec.depends_on.is_empty()
-        && draft.state.follows(crate::rules::AS_COMPOSE);
+        && !former::no_deps_leaves_waiting_tasks(draft.state);
     if desired.start
         && let Some(cause) = start_cause(task, is_done)
     {
-        start(draft, id, desired.ungated);
+        draft.task_mut(id).start(desired.ungated);
         let operation = draft.task_operation(Verb::Start, id, cause);
         order_task(draft, id, operation);
     } else if ungates && is_gated(task) {
-        draft.task_mut(id).ungated = true;
+        draft.task_mut(id).ignore_dependencies(true);
         let operation = draft.task_operation(Verb::Start, id, "without its dependencies");
         order_task(draft, id, operation);
     } else if let Some(cause) = follows
-        && task.desired == DesiredTask::Running
-        && task.released
+        && task.desired() == DesiredTask::Running
+        && task.is_released()
         && !is_completed
         && !(job::is_job(draft.state, spec) && job::has_stopped(&task.status))
-        && !(task.cleared && draft.state.has_releases())
+        && (!task.is_cleared() || former::cleared_task_is_ordinary(draft.state))
     {
-        draft.task_mut(id).ungated |= ungates;
+        if ungates {
+            draft.task_mut(id).ignore_dependencies(true);
+        }
         let operation = restart(draft, id, cause);
         order_task(draft, id, operation);
         cascade.restarted.insert(desired.service.to_owned());
@@ -537,13 +588,13 @@ fn keep(
 
 /// Whether a task's container has exited, with no start requested since then.
 pub(crate) fn stays_exited(task: &Task) -> bool {
-    let is_on_its_way = task.desired_generation > task.status.restart_generation || !task.released;
-    task.desired == DesiredTask::Running && !is_on_its_way && task.status.state == TaskState::Exited
+    let is_on_its_way = task.has_unreported_start() || !task.is_released();
+    task.desired() == DesiredTask::Running && !is_on_its_way && task.status.state == TaskState::Exited
 }
 
 /// Why an existing container must be started, if it must; empty for its first start. `is_done`: exit code 0 means completed.
 pub(crate) fn start_cause(task: &Task, is_done: bool) -> Option<String> {
-    match task.desired {
+    match task.desired() {
         DesiredTask::Created => return Some(String::new()),
         DesiredTask::Stopped => return Some("it was stopped".to_owned()),
         DesiredTask::Paused | DesiredTask::Removed => return None,
@@ -551,7 +602,7 @@ pub(crate) fn start_cause(task: &Task, is_done: bool) -> Option<String> {
     }
     // A start is already requested. That includes one that waits for dependencies, unless its node has already failed to start it: nodes do
     // not retry by themselves.
-    if task.desired_generation > task.status.restart_generation {
+    if task.has_unreported_start() {
         return None;
     }
     match (task.status.state, task.status.exit_code) {
@@ -566,7 +617,7 @@ pub(crate) fn start_cause(task: &Task, is_done: bool) -> Option<String> {
 
 /// Why a task of a job that has ended must run again, if it must.
 fn rerun_cause(task: &Task) -> Option<String> {
-    start_cause(task, true).filter(|_| job::has_stopped(&task.status))
+    if job::has_stopped(&task.status) { start_cause(task, true) } else { None }
 }
 
 /// Replaces a task of a job that has ended by a new one.
@@ -594,30 +645,10 @@ pub(crate) fn completes(spec: &ServiceSpec) -> bool {
     spec.deploy.mode.is_job() || policy.is_none_or(|policy| policy.condition != RestartCondition::Any)
 }
 
-/// Requests a start of an existing container.
-pub(crate) fn start(draft: &mut Draft<'_>, id: &TaskId, ungated: bool) {
-    let task = draft.task_mut(id);
-    if task.desired != DesiredTask::Running {
-        task.released = false;
-    }
-    // The first start has generation 0; every later attempt needs a new one.
-    if task.desired != DesiredTask::Created || task.status.state > TaskState::Created {
-        task.desired_generation += 1;
-    }
-    task.desired = DesiredTask::Running;
-    task.ungated = ungated;
-    task.unordered = false;
-    task.stop_timeout = None;
-    task.stop_signal = None;
-}
-
 /// Requests a restart.
 pub(crate) fn restart(draft: &mut Draft<'_>, id: &TaskId, cause: &str) -> super::OperationId {
     let timeout = draft.timeout;
-    let task = draft.task_mut(id);
-    task.desired_generation += 1;
-    task.stop_timeout = timeout;
-    task.stop_signal = None;
+    draft.task_mut(id).restart(timeout);
     draft.task_operation(Verb::Restart, id, cause)
 }
 
@@ -650,12 +681,12 @@ pub(crate) fn plan_followers(
     let follows = restart_cause(&revision.spec, cascade);
     for id in draft.replicas_of(desired.service) {
         let Some(task) = draft.task(&id) else { continue };
-        let (state, own) = (task.desired, task.revision);
+        let start = !task.is_kept_stopped();
+        let own = task.revision;
+        let image_id = task.image_id.clone();
         match recreate_reason(draft, &id, desired, &revision, cascade, &mut Changes::new()) {
             Some(reason) => {
-                // It keeps its own specification, and runs only if it ran before.
-                let start = state != DesiredTask::Created && state != DesiredTask::Stopped;
-                let image_id = draft.task(&id).map(|task| task.image_id.clone()).unwrap_or_default();
+                // The follower keeps its own specification, and runs only if it ran before.
                 let own = DesiredService { revision: own, image_id: &image_id, start, ..*desired };
                 recreate(draft, &own, &id, &reason.text)?;
                 cascade.recreated.insert(desired.service.to_owned());

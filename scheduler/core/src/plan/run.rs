@@ -8,13 +8,12 @@ use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
 use super::order::order_task;
-use super::task::{self, Blueprint, Succession};
+use super::task::{self, Blueprint, Succession, former};
 use super::up::{self, Selection};
 use super::{Moment, Planned, Verb, objects, revision};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::log::command::{RunOneOff, UpOptions};
 use crate::operation::Targets;
-use crate::rules;
 use crate::state::State;
 use crate::state::identity;
 
@@ -53,12 +52,13 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
 /// Only a service has ports on every node. A one-off publishes its ports on its own node, unless its service has them there.
 fn with_own_ports(draft: &mut Draft<'_>, request: &RunOneOff) -> Arc<ServiceSpec> {
     let mut spec = request.one_off.clone();
-    if spec.ports.is_empty() || !draft.state.has_overlay() || !draft.state.follows(rules::ONE_OFF_PORTS) {
+    if spec.ports.is_empty() || !draft.state.has_overlay() || former::one_off_publishes_no_ports(draft.state) {
         return spec;
     }
     let taken = draft.stack.services.get(&request.service).map(|it| it.mesh_ports.clone()).unwrap_or_default();
     for port in Arc::make_mut(&mut spec).ports.iter_mut().filter(|it| it.mode == PublishMode::Ingress) {
-        let (number, protocol) = (port.published.map(|range| range.start), port.protocol.to_string());
+        let number = port.published.map(|range| range.start);
+        let protocol = port.protocol.to_string();
         match taken.iter().find(|it| Some(it.published) == number && it.protocol == protocol) {
             Some(it) => draft
                 .warn(format!("port {} leads to service {}, and not to this container", it.published, request.service)),
@@ -85,13 +85,13 @@ fn applied(state: &State, request: &RunOneOff) -> Result<StackSpec, Refusal> {
 
 fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<orch_spec::id::TaskId, Refusal> {
     let resolved = match (&request.spec, draft.stack.services.get(&request.service)) {
-        // Its names and files are already resolved.
+        // The service's names and files are already resolved.
         (None, Some(service)) => {
             let applied = draft.revision(service.revision);
             crate::state::Revision { spec: Arc::clone(&request.one_off), ..(**applied).clone() }
         }
         _ => {
-            // It gets neither requests nor updates, and may have other ports than its service.
+            // A one-off gets neither requests nor updates, and may have other ports than its service.
             let mut own = (*request.one_off).clone();
             own.extensions.retain(|key, _| {
                 ![orch_spec::ingress::KEY, orch_spec::auto_update::KEY].contains(&key.as_str())
@@ -140,9 +140,10 @@ fn add(draft: &mut Draft<'_>, spec: &StackSpec, request: &RunOneOff) -> Result<o
         renew_anonymous_volumes: false,
     };
     let id = task::add(draft, blueprint)?;
-    let remove_ended = request.remove_ended && draft.state.follows(rules::REMOVE_EXITED);
+    let remove_ended = request.remove_ended && !former::client_removes_one_off(draft.state);
     let task = draft.task_mut(&id);
-    (task.use_aliases, task.remove_ended) = (request.use_aliases, remove_ended);
+    task.use_aliases = request.use_aliases;
+    task.remove_ended = remove_ended;
     let operation = draft.task_operation(Verb::Create, &id, "one-off");
     order_task(draft, &id, operation);
     Ok(id)

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::desired::DesiredService;
 use super::draft::Draft;
 use super::replicas::{self, Cascade};
-use super::{Moment, Planned, task};
+use super::task::{self, former};
+use super::{Moment, Planned};
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::log::command::Scale;
 use crate::operation::Targets;
@@ -23,8 +24,8 @@ pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Pla
     draft.timeout = request.timeout;
     for service in request.services.keys() {
         if !stack.services.contains_key(service) {
-            let (stack_name, has) = (request.stack.clone(), stack.services.keys().cloned().collect());
-            return Err(Missing::Service { stack: stack_name, service: service.clone(), has }.into());
+            let has = stack.services.keys().cloned().collect();
+            return Err(Missing::Service { stack: request.stack.clone(), service: service.clone(), has }.into());
         }
     }
     if state.places_tasks() {
@@ -53,13 +54,12 @@ pub(crate) fn plan(state: &State, request: &Scale, moment: Moment) -> Result<Pla
             graph.insert(name, needed);
         }
     }
-    let order =
-        dependency::sort(&graph).map_err(|services| Refusal::from(crate::error::SpecFault::Cycle { services }))?;
+    let order = dependency::sort(&graph).map_err(|services| Refusal::from(SpecFault::Cycle { services }))?;
     let mut cascade = Cascade::default();
     // A migration that has failed may have done half of its work.
     let has_failed = |name: &String| {
         let mut tasks = state.service_tasks(&stack.name, name).filter(|task| task.is_replica());
-        state.has_releases() && tasks.any(|task| state.is_failed_migration(task))
+        !former::scale_reruns_failed_migration(state) && tasks.any(|task| state.is_failed_migration(task))
     };
     for name in order.into_iter().filter(|name| request.services.contains_key(name) || !has_failed(name)) {
         let service = stack.services[&name].clone();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::{self, When};
-use orch_spec::task::{TaskState, TaskStatus};
 
 use super::Verb;
 use super::draft::Draft;
@@ -61,16 +60,8 @@ pub(super) fn complete_jobs(draft: &mut Draft<'_>) {
     let replicas = draft.completed.iter().flat_map(|name| draft.tasks_of(name)).filter(|task| task.is_replica());
     let replicas = replicas.filter(|task| !draft.state.tasks.contains_key(&task.id));
     for id in replicas.map(|task| task.id.clone()).collect::<Vec<_>>() {
-        let (now, task) = (draft.moment.now_ms, draft.task_mut(&id));
-        (task.cleared, task.assigned_generation) = (true, task.desired_generation);
-        task.status = TaskStatus {
-            task: id,
-            state: TaskState::Exited,
-            exit_code: Some(0),
-            restart_generation: task.desired_generation,
-            finished_at: Some(now),
-            ..TaskStatus::default()
-        };
+        let now_ms = draft.moment.now_ms;
+        draft.task_mut(&id).inherit_completion(now_ms);
     }
 }
 

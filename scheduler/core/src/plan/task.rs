@@ -1,5 +1,7 @@
 //! New tasks: their nodes, names, networks and namespaces.
 
+pub(super) mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,8 +16,9 @@ use super::allocate::{self, Claim};
 use super::draft::Draft;
 use super::objects::is_name;
 use crate::error::{Clash, Missing, Refusal, SpecFault};
-use crate::rules;
-use crate::state::{Availability, HandOver, Revision, RevisionId, State, Task, holder_of};
+use crate::state::{
+    AnonymousVolumes, Availability, Departure, HandOver, NewTask, Revision, RevisionId, State, Task, holder_of,
+};
 
 /// Digits of the task id that are added to a container name that is in use.
 const NAME_SUFFIX_DIGITS: usize = 5;
@@ -56,87 +59,34 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
     let revision = draft.revision(blueprint.revision).clone();
     let spec = &revision.spec;
     check_supported(draft.state, blueprint.service, spec)?;
-    // A person can remove the volume of a service while it has no tasks.
-    let is_gone = |name: &&String| {
-        draft.volume(name).is_none_or(|it| it.removing && it.users.is_empty() && draft.state.follows_stamps())
-    };
-    if let Some(name) = revision.volumes.values().find(is_gone) {
-        return Err(Missing::RemovedVolume { name: name.clone(), service: blueprint.service.to_owned() }.into());
-    }
+    check_volumes(draft, blueprint.service, &revision)?;
     let (id, sequence) = draft.next_task();
-    let overlapping = blueprint.succession != Succession::After;
-    let container_name = match (&blueprint.container_name, &spec.container_name) {
-        (Some(name), _) | (None, Some(name)) => name.clone(),
-        (None, None) => default_name(draft, blueprint.service, blueprint.slot, overlapping.then_some(&id)),
-    };
-    if !is_name(&container_name) {
-        return Err(SpecFault::Name { kind: "container", name: container_name }.into());
-    }
-    let beside = blueprint.succession == Succession::Beside;
-    let former = blueprint.former.clone().filter(|_| !beside);
-    let mut after: BTreeSet<TaskId> = former.iter().cloned().collect();
-    let leftovers = slot_leftovers(draft, blueprint.service, blueprint.slot, blueprint.one_off);
-    if blueprint.succession == Succession::After {
-        // The old tasks would wait for the new one, and the new one for them. One whose node is down may be the only replica, and waits for
-        // nothing.
-        for leftover in &leftovers {
-            let is_lost = |task: &Task| draft.state.is_lost(task) && (task.lost || !draft.state.has_releases());
-            let waits = |task: &Task| task.hand_over.is_some() && task.node.is_some() && !is_lost(task);
-            if draft.task(leftover).is_some_and(waits) {
-                draft.task_mut(leftover).hand_over = None;
-            }
-        }
-    }
-    if beside && draft.state.has_releases() {
-        // An update with `stop-first` has left them. The new task does not wait for their end, so they wait until it is ready.
-        for leftover in &leftovers {
-            if draft
-                .task(leftover)
-                .is_some_and(|it| it.hand_over == Some(HandOver::Prepared) && it.assigned == Some(DesiredTask::Running))
-            {
-                draft.task_mut(leftover).hand_over = Some(HandOver::Ready);
-            }
-        }
-    }
-    after.extend(leftovers);
-    after.extend(name_holder(draft, &container_name, blueprint.service)?);
+    let container_name = container_name(draft, &blueprint, spec, &id)?;
 
-    let network =
-        network(draft, &id, &container_name, &former, blueprint.slot, blueprint.service, &revision, &mut after)?;
-    let (pid_of, ipc_of) = (
-        namespace(draft, blueprint.service, "pid", &spec.pid, blueprint.slot)?,
-        namespace(draft, blueprint.service, "ipc", &spec.ipc, blueprint.slot)?,
-    );
-    let former_node =
-        blueprint.former.as_ref().and_then(|former| draft.task(former)).and_then(|former| former.node.clone());
-    let shared = [
-        &pid_of,
-        &ipc_of,
-        &match &network {
-            TaskNetwork::Task(parent) => Some(parent.clone()),
-            _ => None,
-        },
-    ];
-    let parent = shared
-        .into_iter()
-        .flatten()
-        .next()
-        .and_then(|parent| draft.task(parent))
-        .and_then(|parent| parent.node.clone());
-    // The new task continues the time without an available task in its slot. A new slot counts as unavailable for no one.
-    let unavailable_since = match blueprint.former.as_ref().and_then(|former| draft.task(former)) {
-        Some(former) => former.unavailable_since.unwrap_or(draft.state.time),
-        None => 0,
-    };
-    let continued = blueprint.former.as_ref().and_then(|former| draft.task(former));
-    // A task that is created beside the serving one must not share its volumes.
-    let serving = continued.filter(|_| !overlapping).and_then(|former| draft.state.serving_predecessor(former));
-    let continued =
-        serving.or(continued).filter(|_| !blueprint.renew_anonymous_volumes && draft.state.follows_stamps());
-    let anonymous_volumes_of = continued.and_then(|former| {
-        former.renew_anonymous_volumes.then(|| former.id.clone()).or(former.anonymous_volumes_of.clone())
-    });
-    let task = Task {
+    // A task that runs beside the old one can have neither its addresses nor its resources.
+    let replaced = if blueprint.succession == Succession::Beside { None } else { blueprint.former.clone() };
+    let leftovers = slot_leftovers(draft, blueprint.service, blueprint.slot, blueprint.one_off);
+    fit_hand_overs(draft, &leftovers, blueprint.succession);
+    let mut predecessors: BTreeSet<TaskId> = replaced.iter().cloned().chain(leftovers).collect();
+    predecessors.extend(name_holder(draft, &container_name, blueprint.service)?);
+
+    let network = network(
+        draft,
+        &id,
+        &container_name,
+        &replaced,
+        blueprint.slot,
+        blueprint.service,
+        &revision,
+        &mut predecessors,
+    )?;
+    let pid_of = namespace(draft, blueprint.service, "pid", &spec.pid, blueprint.slot)?;
+    let ipc_of = namespace(draft, blueprint.service, "ipc", &spec.ipc, blueprint.slot)?;
+    let network_of = if let TaskNetwork::Task(owner) = &network { Some(owner) } else { None };
+    let node = first_node(draft, pid_of.as_ref().or(ipc_of.as_ref()).or(network_of), blueprint.former.as_ref());
+
+    let old = blueprint.former.as_ref().and_then(|id| draft.task(id));
+    let task = NewTask {
         id: id.clone(),
         sequence,
         stack: draft.stack.name.clone(),
@@ -146,25 +96,102 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
         container_name,
         revision: blueprint.revision,
         image_id: blueprint.image_id.to_owned(),
-        // In a cluster, placement selects the node when the plan is executed.
-        node: if draft.state.places_tasks() { None } else { parent.or(former_node).or_else(|| choose_node(draft)) },
-        bound: blueprint.bound,
         generation: blueprint.generation,
-        takes_over: former.filter(|_| blueprint.succession == Succession::TakesOver),
-        desired: blueprint.desired,
-        ungated: blueprint.ungated,
-        after,
-        renew_anonymous_volumes: blueprint.renew_anonymous_volumes,
-        anonymous_volumes_of,
-        network: Some(network),
+        node,
+        network,
         pid_of,
         ipc_of,
-        unavailable_since: Some(unavailable_since),
+        desired: blueprint.desired,
+        ignores_dependencies: blueprint.ungated,
+        predecessors,
+        takes_over: if blueprint.succession == Succession::TakesOver { replaced } else { None },
+        anonymous_volumes: anonymous_volumes(draft.state, &blueprint, old),
+        // The new task continues the time without an available task in its slot. A new slot holds no other replica back.
+        unavailable_since: old.map_or(0, |old| old.unavailable_since().unwrap_or(draft.state.time)),
         created_at: draft.moment.now_ms,
-        ..Task::default()
+        bound: blueprint.bound,
     };
-    register(draft, task, &revision.volumes);
+    register(draft, task.into(), &revision.volumes);
     Ok(id)
+}
+
+/// A person can remove the volume of a service while it has no tasks.
+fn check_volumes(draft: &Draft<'_>, service: &str, revision: &Revision) -> Result<(), Missing> {
+    for name in revision.volumes.values() {
+        let is_gone = draft.volume(name).is_none_or(|volume| {
+            volume.removing && volume.users.is_empty() && !former::takes_removed_volumes(draft.state)
+        });
+        if is_gone {
+            return Err(Missing::RemovedVolume { name: name.clone(), service: service.to_owned() });
+        }
+    }
+    Ok(())
+}
+
+fn container_name(
+    draft: &Draft<'_>,
+    blueprint: &Blueprint<'_>,
+    spec: &ServiceSpec,
+    id: &TaskId,
+) -> Result<String, SpecFault> {
+    let name = match (&blueprint.container_name, &spec.container_name) {
+        (Some(name), _) | (None, Some(name)) => name.clone(),
+        (None, None) => {
+            let overlaps = blueprint.succession != Succession::After;
+            default_name(draft, blueprint.service, blueprint.slot, overlaps.then_some(id))
+        }
+    };
+    if is_name(&name) { Ok(name) } else { Err(SpecFault::Name { kind: "container", name }) }
+}
+
+/// Lets the old tasks of a slot wait for what its new task can reach.
+fn fit_hand_overs(draft: &mut Draft<'_>, leftovers: &[TaskId], succession: Succession) {
+    let state = draft.state;
+    for id in leftovers {
+        let Some(old) = draft.task(id) else { continue };
+        match (succession, old.hand_over()) {
+            // The old task would wait for the new one, and the new one for it. But a lost task may be the only replica, and the new one
+            // does not wait for it.
+            (Succession::After, Some(_)) => {
+                let has_failed_over = old.departure() == Departure::Lost || former::any_lost_leftover_waits(state);
+                if old.node.is_some() && !(has_failed_over && state.is_lost(old)) {
+                    draft.task_mut(id).end_hand_over();
+                }
+            }
+            // An update with `stop-first` has left the old task. The new one does not wait for its end, so it serves until that is ready.
+            (Succession::Beside, Some(HandOver::Prepared)) => {
+                if old.assigned() == Some(DesiredTask::Running) && !former::leftovers_keep_hand_over(state) {
+                    draft.task_mut(id).hand_over_when(Some(HandOver::Ready));
+                }
+            }
+            (Succession::TakesOver, _) | (Succession::Beside, Some(HandOver::Ready)) | (_, None) => {}
+        }
+    }
+}
+
+/// The node of a task on a single host. In a cluster, placement selects the node when the plan is executed.
+fn first_node(draft: &mut Draft<'_>, owner: Option<&TaskId>, old: Option<&TaskId>) -> Option<NodeId> {
+    if draft.state.places_tasks() {
+        return None;
+    }
+    let known = [owner, old].into_iter().flatten().find_map(|id| draft.task(id)?.node.clone());
+    known.or_else(|| choose_node(draft))
+}
+
+fn anonymous_volumes(state: &State, blueprint: &Blueprint<'_>, old: Option<&Task>) -> AnonymousVolumes {
+    if blueprint.renew_anonymous_volumes {
+        return AnonymousVolumes::New;
+    }
+    let Some(old) = old else { return AnonymousVolumes::OfSlot };
+    if former::anonymous_volumes_belong_to_slot(state) {
+        return AnonymousVolumes::OfSlot;
+    }
+    match blueprint.succession {
+        // The old task may never have taken over. The data is then with the one that still serves.
+        Succession::After => state.serving_predecessor(old).unwrap_or(old).continued_volumes(),
+        // A task that is created beside the serving one must not share its volumes.
+        Succession::TakesOver | Succession::Beside => old.continued_volumes(),
+    }
 }
 
 /// Refuses unsupported settings before anything is created.
@@ -172,18 +199,22 @@ fn check_supported(state: &State, service: &str, spec: &ServiceSpec) -> Result<(
     let fault = |what: String, hint| SpecFault::Unsupported { of: format!("service {service}"), what, hint };
     for mount in &spec.volumes {
         let kind = match &mount.source {
-            MountSource::Image { .. } if state.follows(rules::MORE_MOUNTS) => continue,
-            MountSource::Image { .. } => "image",
+            MountSource::Image { .. } if former::has_no_image_mounts(state) => "image",
             MountSource::Other { kind, .. } => kind,
-            MountSource::Volume { .. } | MountSource::Bind { .. } | MountSource::Tmpfs { .. } => continue,
+            MountSource::Image { .. }
+            | MountSource::Volume { .. }
+            | MountSource::Bind { .. }
+            | MountSource::Tmpfs { .. } => continue,
         };
         let what = format!("mount type `{kind}` at {}", mount.target);
         return Err(fault(what, "supported types are `bind`, `volume`, `tmpfs` and `image`").into());
     }
-    if spec.userns_mode == orch_spec::model::NamespaceMode::KeepId && !state.follows(rules::KEEP_ID) {
+    if spec.userns_mode == NamespaceMode::KeepId && former::has_no_keep_id(state) {
         return Err(fault("`userns_mode: keep-id`".to_owned(), "upgrade all managers").into());
     }
-    if let Some(device) = spec.devices.iter().find(|device| device.is_cdi() && !state.follows(rules::DEVICES)) {
+    if former::has_no_devices(state)
+        && let Some(device) = spec.devices.iter().find(|device| device.is_cdi())
+    {
         let what = format!("CDI device `{}`", device.source);
         return Err(fault(what, "use the path of a device below /dev").into());
     }
@@ -229,7 +260,8 @@ fn name_holder(draft: &Draft<'_>, name: &str, service: &str) -> Result<Option<Ta
         return Ok(Some(holder.id.clone()));
     }
     let of = |stack: &str, service: &str| format!("service {service} of stack {stack}");
-    let (wants, has) = (of(&draft.stack.name, service), of(&holder.stack, &holder.service));
+    let wants = of(&draft.stack.name, service);
+    let has = of(&holder.stack, &holder.service);
     Err(Clash::ContainerName { name: name.to_owned(), wants, has }.into())
 }
 
@@ -273,11 +305,9 @@ fn namespace(
     }
 }
 
-/// Whether only the node can know this container. It looks for it when it creates the task's.
+/// Whether only the node can know this container. The node looks for it when it creates the task's container.
 fn may_be_standalone(draft: &Draft<'_>, name: &str) -> bool {
-    !draft.state.places_tasks()
-        && draft.state.follows(crate::rules::AS_COMPOSE)
-        && container(draft, "", "", name).is_err()
+    !draft.state.places_tasks() && !former::joins_only_tasks(draft.state) && container(draft, "", "", name).is_err()
 }
 
 /// The replica with the same number, or the first.
@@ -291,16 +321,14 @@ fn parent_task(
     let same = draft.slot_tasks(parent, slot).find(|task| task.is_replica());
     let found = same.or_else(|| draft.tasks_of(parent).into_iter().find(|task| task.is_replica()));
     found.map(|task| task.id.clone()).ok_or_else(|| {
-        let (service, with) = (service.to_owned(), format!("service {parent}"));
-        Missing::Namespace { service, namespace: kind, with }.into()
+        Missing::Namespace { service: service.to_owned(), namespace: kind, with: format!("service {parent}") }.into()
     })
 }
 
 fn container(draft: &Draft<'_>, service: &str, kind: &'static str, name: &str) -> Result<TaskId, Refusal> {
     let found = draft.state.task_named(name).filter(|task| !task.is_retiring());
     found.map(|task| task.id.clone()).ok_or_else(|| {
-        let (service, with) = (service.to_owned(), format!("container {name}"));
-        Missing::Namespace { service, namespace: kind, with }.into()
+        Missing::Namespace { service: service.to_owned(), namespace: kind, with: format!("container {name}") }.into()
     })
 }
 
@@ -315,7 +343,7 @@ fn network(
     revision: &Revision,
     after: &mut BTreeSet<TaskId>,
 ) -> Result<TaskNetwork, Refusal> {
-    let (spec, networks) = (&revision.spec, &revision.networks);
+    let Revision { spec, networks, .. } = revision;
     match &spec.network_mode {
         NetworkMode::None => return Ok(TaskNetwork::None),
         NetworkMode::Host => return Ok(TaskNetwork::Host),
@@ -346,7 +374,7 @@ fn network(
             network: network.clone(),
             ipv4: grant.ipv4,
             ipv6: grant.ipv6,
-            mac: attachment.mac_address.or_else(|| spec.mac_address.clone().filter(|_| order == 0)),
+            mac: if order == 0 { attachment.mac_address.or(spec.mac_address.clone()) } else { attachment.mac_address },
             interface_name: attachment.interface_name,
             gw_priority: attachment.gw_priority,
             links: links.clone(),
@@ -387,8 +415,7 @@ pub(crate) fn check_ports(draft: &mut Draft<'_>) -> Result<(), Refusal> {
     if draft.state.places_tasks() {
         return Ok(());
     }
-    let needs_ports =
-        |task: &&Task| matches!(task.desired, DesiredTask::Running | DesiredTask::Paused) && !task.ports().is_empty();
+    let needs_ports = |task: &&Task| task.is_wanted() && !task.ports().is_empty();
     if !draft.records.tasks.values().any(|task| needs_ports(&task)) {
         return Ok(());
     }
@@ -397,13 +424,13 @@ pub(crate) fn check_ports(draft: &mut Draft<'_>) -> Result<(), Refusal> {
     let mut claims: BTreeMap<(Option<&NodeId>, &str), Claims<'_>> = BTreeMap::new();
     let mut retiring: BTreeMap<(Option<&NodeId>, &str, u16), Vec<&Task>> = BTreeMap::new();
     for task in &all {
-        let holds = task.desired == DesiredTask::Running && task.status.state != TaskState::Exited;
+        let holds = task.desired() == DesiredTask::Running && task.status.state != TaskState::Exited;
         for port in task.ports().iter().filter(|port| port.host_ports != (0, 0)) {
             if task.is_retiring() {
                 for number in port.host_ports.0..=port.host_ports.1 {
                     retiring.entry((task.node.as_ref(), &port.protocol, number)).or_default().push(task);
                 }
-            } else if holds || task.desired == DesiredTask::Paused {
+            } else if holds || task.desired() == DesiredTask::Paused {
                 claims.entry((task.node.as_ref(), &port.protocol)).or_default().push((port, task));
             }
         }
@@ -412,7 +439,7 @@ pub(crate) fn check_ports(draft: &mut Draft<'_>) -> Result<(), Refusal> {
         settle_claims(list)?;
     }
     let mut waits: Vec<(TaskId, TaskId)> = Vec::new();
-    for task in draft.records.tasks.values().filter(|task| task.assigned.is_none()).filter(|task| needs_ports(task)) {
+    for task in draft.records.tasks.values().filter(|task| task.assigned().is_none()).filter(|task| needs_ports(task)) {
         for port in task.ports().iter().filter(|port| port.host_ports != (0, 0)) {
             for number in port.host_ports.0..=port.host_ports.1 {
                 let former = retiring.get(&(task.node.as_ref(), port.protocol.as_str(), number));
@@ -421,7 +448,7 @@ pub(crate) fn check_ports(draft: &mut Draft<'_>) -> Result<(), Refusal> {
         }
     }
     for (task, former) in waits {
-        draft.task_mut(&task).after.insert(former);
+        draft.task_mut(&task).add_predecessor(former);
     }
     Ok(())
 }
@@ -438,7 +465,8 @@ fn settle_claims(claims: &mut Claims<'_>) -> Result<(), Refusal> {
             holders.clone().find(|(other, _)| overlaps(address, *other)).map(|(_, task)| *task)
         };
         let Some(number) = (first..=last).find(|number| holder(*number).is_none()) else {
-            let (protocol, wants) = (port.protocol.clone(), task.container_name.clone());
+            let protocol = port.protocol.clone();
+            let wants = task.container_name.clone();
             return Err(match holder(first) {
                 Some(has) if first == last => {
                     let has = has.container_name.clone();

@@ -42,7 +42,7 @@ fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
     let tasks = node.tasks.iter().chain(&state.unplaced).filter_map(|id| state.tasks.get(id));
     let is_waiting = |task: &&Task| {
         task.is_replica()
-            && task.desired == DesiredTask::Running
+            && task.desired() == DesiredTask::Running
             && task.bound.is_none()
             && !state.prospect(task).has_ended()
             && cause(state, task).as_ref() == Some(name)
@@ -133,7 +133,7 @@ pub(super) fn cause(state: &State, task: &Task) -> Option<String> {
     if let Some(node) = &task.node {
         return lost(state, node);
     }
-    let since = task.missed_since?;
+    let since = task.missed_since()?;
     let is_cause = |node: &&Node| node.state == NodeState::Down && since.abs_diff(node.since) <= LOSS_SPAN_MS;
     state.nodes.values().find(is_cause).map(|node| node.facts.hostname.clone())
 }

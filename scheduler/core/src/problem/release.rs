@@ -48,13 +48,13 @@ fn is_behind(state: &State, (stack, release): (&Stack, &Release), name: &str, no
         return service::failed_run(stack, name).is_some();
     }
     let mut tasks =
-        state.service_tasks(&stack.name, name).filter(|it| it.is_replica() && it.desired == DesiredTask::Running);
+        state.service_tasks(&stack.name, name).filter(|it| it.is_replica() && it.desired() == DesiredTask::Running);
     let update = record.rollout.as_ref().map(|rollout| rollout.state);
     let is_paused = matches!(update, Some(RolloutState::Paused | RolloutState::RollbackPaused));
     // Trouble that begins later is a problem of the service.
     let is_of_release = |since: u64| now.wall_of(since) <= release.created_at.saturating_add(RELEASE_SPAN_MS);
     let is_recent = |crash: &Crash| crash.time.saturating_add(RECOVERY_MS) > now.log && is_of_release(crash.first_time);
-    let is_missing = |task: &Task| !service::is_up(state, task) && task.missed_since.is_none_or(is_of_release);
+    let is_missing = |task: &Task| !service::is_up(state, task) && task.missed_since().is_none_or(is_of_release);
     tasks.any(|task| is_paused || is_missing(task) || task.crashes_of_this_start().any(is_recent))
 }
 

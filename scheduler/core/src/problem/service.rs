@@ -34,7 +34,7 @@ fn problem(kind: ProblemKind, task: &Task, what: &str, since: u64) -> Problem {
 }
 
 fn is_wanted(task: &Task) -> bool {
-    task.desired == DesiredTask::Running
+    task.desired() == DesiredTask::Running
 }
 
 /// A run of a job that will not end by itself: it gets no node, its container fails again and again, or it hangs.
@@ -43,7 +43,7 @@ fn stuck_run(state: &State, stack: &Stack, job: &str, now: Now) -> Option<Proble
     let skips = state.revision(record.revision).spec.overlap() == Overlap::Skip;
     stack.runs(job).filter(|(_, run)| run.is_active()).find_map(|(service, run)| {
         let tasks: Vec<&Task> = state.service_tasks(&stack.name, service).filter(|task| is_wanted(task)).collect();
-        let is_homeless = |task: &&&Task| task.node.is_none() && !task.unplaced.is_empty();
+        let is_homeless = |task: &&&Task| task.node.is_none() && !task.unplaced().is_empty();
         let homeless =
             tasks.iter().find(is_homeless).filter(|_| run.started_at.saturating_add(LONG_GRACE_MS) <= now.wall);
         let why = match (homeless, crashes(&tasks, now)) {
@@ -126,7 +126,7 @@ fn missing(state: &State, stack: &Stack, tasks: &[&Task], now: Now) -> Option<Pr
     // A global service needs no task on a node that is down.
     let is_counted = |task: &&&Task| is_wanted(task) && !(task.bound.is_some() && state.is_on_down_node(task));
     let wanted: BTreeSet<u32> = tasks.iter().filter(is_counted).map(|task| task.slot).collect();
-    let since = |task: &Task| task.missed_since.or(task.unavailable_since).unwrap_or(now.log);
+    let since = |task: &Task| task.missed_since().or(task.unavailable_since()).unwrap_or(now.log);
     let is_overdue = |task: &&&Task| since(task).saturating_add(grace(state, stack, task)) <= now.log;
     let lacking = tasks.iter().filter(is_counted).filter(|task| !served.contains(&task.slot));
     let task = lacking.filter(is_overdue).min_by_key(|task| since(task))?;
@@ -157,10 +157,10 @@ fn grace(state: &State, stack: &Stack, task: &Task) -> u64 {
 fn reason(state: &State, task: &Task) -> String {
     let status = &task.status;
     let why = match (state.prospect(task), &task.node) {
-        (Prospect::Never(Cause::Blocked | Cause::BlockedRestart), _) => format!("cannot start: {}", task.blocked),
-        (_, None) if !task.unplaced.is_empty() => format!("has no node: {}", task.unplaced),
+        (Prospect::Never(Cause::Blocked | Cause::BlockedRestart), _) => format!("cannot start: {}", task.blocked()),
+        (_, None) if !task.unplaced().is_empty() => format!("has no node: {}", task.unplaced()),
         (Prospect::Waits(Awaited::Node), Some(node)) => format!("is on node {}, which is down", state.hostname(node)),
-        (Prospect::Waits(_), _) => format!("waits for {}", task.waiting.first().map_or("others", |wait| &wait.text)),
+        (Prospect::Waits(_), _) => format!("waits for {}", task.waits().first().map_or("others", |wait| &wait.text)),
         _ if status.state == TaskState::Failed => format!("cannot start: {}", status.error),
         _ if status.oom_killed && status.state != TaskState::Running => "was killed for lack of memory".to_owned(),
         (Prospect::Finished(Some(code)), _) => format!("has exited with code {code}"),

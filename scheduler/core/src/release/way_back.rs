@@ -64,7 +64,7 @@ impl State {
         for (name, service) in &mut serving.services {
             let tasks = || self.service_tasks(&stack.name, name).filter(|task| !task.one_off);
             let is_held_back = |task: &Task| {
-                task.generation < service.generation || !task.blocked.is_empty() || self.is_failed_migration(task)
+                task.generation < service.generation || task.is_blocked() || self.is_failed_migration(task)
             };
             let is_updated = tasks().any(|task| task.generation >= service.generation && task.is_ready());
             if !is_updated

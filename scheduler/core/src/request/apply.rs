@@ -349,7 +349,7 @@ impl State {
         // The index of a new stack can be updated here. That of an existing one is shared with the state, and a change would copy it.
         let mut new_stack = records.stack.as_mut().filter(|stack| !self.stacks.contains_key(&stack.name));
         for (id, mut task) in records.tasks.into_entries() {
-            for former in &task.after {
+            for former in task.predecessors() {
                 self.successors.entry(former.clone()).or_default().insert(id.clone());
             }
             match new_stack.as_mut().filter(|stack| stack.name == task.stack) {

@@ -8,7 +8,6 @@ use crate::plan;
 use crate::state::{
     AutoUpdateCommand, AutoUpdateStep, AutoUpdates, Former, RolloutState, Service, Stack, State, TaggedImage,
 };
-use orch_spec::task::DesiredTask;
 
 /// The initiator of its events.
 pub(crate) const INITIATOR: &str = "auto-update";
@@ -81,7 +80,7 @@ impl State {
             && stack.data.copy.is_none()
             && self.check_not_restoring(&stack.name).is_ok()
             && replicas().next().is_some()
-            && replicas().all(|task| task.desired == DesiredTask::Running)
+            && replicas().all(|task| task.desired() == orch_spec::task::DesiredTask::Running)
     }
 
     pub(crate) fn auto_update(

@@ -275,7 +275,7 @@ impl State {
         let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
         for volume in volumes.iter().filter_map(|name| self.volumes.get(name)) {
             let users = volume.users.iter().filter_map(|id| self.tasks.get(id));
-            for task in users.filter(|task| task.is_replica() && !task.cleared) {
+            for task in users.filter(|task| task.is_replica() && !task.is_cleared()) {
                 let obstacle = NodeCheck::new(self, task).without_volumes().obstacle(to, node, None);
                 if let Some(obstacle) = obstacle.filter(|obstacle| !matches!(obstacle, Obstacle::MaxReplicas(_))) {
                     let (name, service) = (volume.name.clone(), task.service.clone());

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use orch_spec::id::TaskId;
 use orch_spec::schedule::Overlap;
-use orch_spec::task::DesiredTask;
 
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::guards::admit::{Origin, admit};
@@ -131,12 +130,11 @@ impl State {
     /// Removes the tasks of a run that another one replaces; its result stays.
     fn replace_run(&mut self, moment: Moment, stack: &str, name: &str) -> Vec<TaskId> {
         let tasks: Vec<TaskId> = self.service_tasks(stack, name).map(|task| task.id.clone()).collect();
-        let index = self.index;
         for id in &tasks {
-            if let Some(task) = self.tasks.get_mut(id) {
-                (task.desired, task.remove_volumes, task.changed) = (DesiredTask::Removed, true, index);
-            }
-            self.mark_unsettled(id);
+            self.change_task(id, |task| {
+                task.retire();
+                task.remove_volumes(true);
+            });
         }
         let run = self.stacks.get(stack).and_then(|stack| stack.services.get(name)).and_then(|s| s.run.clone());
         if let Some(run) = run {

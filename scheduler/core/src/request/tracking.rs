@@ -5,7 +5,10 @@
 
 mod contrary;
 mod exit;
+mod former;
 mod judge;
+
+use std::collections::BTreeSet;
 
 use orch_assignment::NodeReport;
 use orch_spec::id::TaskId;
@@ -17,7 +20,7 @@ use crate::log::command::{Command, Entry};
 use crate::operation::{Changes, Targets};
 use crate::rules;
 use crate::settle::Settling;
-use crate::state::{OpenRequest, Progress, State, Task, TaskIndex, Timer, TrackedRequest, Wish};
+use crate::state::{OpenRequest, Phase, Progress, Start, State, Task, TaskIndex, Timer, TrackedRequest, Wish};
 use crate::task::job;
 use crate::task::prospect::Prospect;
 
@@ -30,7 +33,7 @@ const MAX_TRACKED_REQUESTS: usize = 1024;
 #[derive(Clone, Copy)]
 struct Subject<'s> {
     state: &'s State,
-    /// Its log index.
+    /// The log index of the request.
     id: u64,
     goal: &'s Goal,
     open: &'s OpenRequest,
@@ -60,7 +63,7 @@ impl<'s> Subject<'s> {
             && !self.service(name).is_some_and(|service| service.is_rolling())
     }
 
-    /// Its tasks. Containers of `run` belong to their user, unless they are named or removed. Every node has its own task of a global
+    /// The tasks of the request. Containers of `run` belong to their user, unless they are named or removed. Every node has its own task of a global
     /// service, so nothing waits for that of a lost one.
     fn tasks(self) -> impl Iterator<Item = &'s Task> {
         self.tasks_but_settled(|_| false)
@@ -100,17 +103,19 @@ impl State {
 
     /// What the judge has to remember of the entry that was just carried out.
     pub(crate) fn open_request(&self, goal: &Goal, targets: &Targets) -> OpenRequest {
-        let mut open = OpenRequest { targets: targets.clone(), ..OpenRequest::default() };
+        let open = OpenRequest { targets: targets.clone(), ..OpenRequest::default() };
         let subject = Subject { state: self, id: self.index, goal, open: &open };
         let restarted = subject.tasks().filter(|task| task.status.restarts > 0);
         let restarts = restarted.map(|task| (task.id.clone(), task.status.restarts)).collect();
         let is_rolling = |name: &&String| subject.service(name).is_some_and(|service| service.is_rolling());
         // `start` and `restart` are about the containers that exist, whichever version they have.
         let awaits_updates = targets.sets_versions || targets.since.is_some() || *goal == Goal::Ready;
-        let updates = targets.services.iter().filter(|_| awaits_updates).filter(is_rolling).cloned().collect();
+        let mut updates = BTreeSet::new();
+        if awaits_updates {
+            updates.extend(targets.services.iter().filter(is_rolling).cloned());
+        }
         let wishes = targets.services.iter().filter_map(|name| Some((name.clone(), wish(subject, name)?))).collect();
-        (open.restarts, open.updates, open.wishes) = (restarts, updates, wishes);
-        open
+        OpenRequest { restarts, updates, wishes, ..open }
     }
 
     fn make_room_for_request(&mut self) {
@@ -121,7 +126,9 @@ impl State {
         });
         if self.tracked.len() >= MAX_TRACKED_REQUESTS {
             let oldest = self.tracked.iter().min_by_key(|(id, request)| (request.result().is_none(), **id));
-            oldest.map(|(id, _)| *id).and_then(|id| self.tracked.remove(&id));
+            if let Some((&id, _)) = oldest {
+                self.tracked.remove(&id);
+            }
         }
     }
 
@@ -156,21 +163,31 @@ impl State {
             return None;
         }
         let is_request = entry.command.reports().next().is_none() && !matches!(entry.command, Command::Tick);
-        let (contrary, verdict) = (contrary::find(subject, is_request), subject.judge(entry.now_ms));
+        let contrary = contrary::find(subject, is_request);
+        let verdict = subject.judge(entry.now_ms);
         let fulfilled = Vec::from_iter(open.wishes.keys().filter(|name| subject.has_finished(name)).cloned());
-        fulfilled.iter().for_each(|name| drop(open.wishes.remove(name)));
+        for name in &fulfilled {
+            open.wishes.remove(name);
+        }
         if let Some(fault) = contrary {
             let initiator = crate::request::initiator::requester(entry).unwrap_or_default();
             return Some(RequestResult::Superseded { by: self.index, initiator, fault });
         }
         match verdict {
             Verdict::Ended(result) => return Some(result),
-            Verdict::Waiting(awaited) => (open.awaited, open.steady_since) = (awaited, None),
+            Verdict::Waiting(awaited) => {
+                open.awaited = awaited;
+                open.steady_since = None;
+            }
             Verdict::Steadying { ms } => {
-                (open.awaited, open.steady_since) = (None, open.steady_since.or(Some(entry.now_ms)));
+                open.awaited = None;
+                open.steady_since.get_or_insert(entry.now_ms);
                 self.set_timer(self.time.saturating_add(ms), Timer::Request);
             }
-            Verdict::Decided(code) => (open.awaited, open.exit_code) = (None, Some(code)),
+            Verdict::Decided(code) => {
+                open.awaited = None;
+                open.exit_code = Some(code);
+            }
         }
         None
     }
@@ -184,17 +201,13 @@ impl State {
         }
         for id in &refused {
             let Some(task) = self.tasks.get_mut(id) else { continue };
-            if task.released && task.has_process() {
-                task.desired_generation = task.assigned_generation;
-            } else if task.released || task.was_started() {
-                task.desired = DesiredTask::Stopped;
-            } else {
-                task.desired = DesiredTask::Created;
-            }
+            task.withdraw_start();
             task.changed = self.index;
         }
         let mut settling = Settling::new(self, entry.moment(), changes);
-        refused.iter().for_each(|id| settling.mark_task(id));
+        for id in &refused {
+            settling.mark_task(id);
+        }
         settling.run();
         true
     }
@@ -220,18 +233,25 @@ fn is_refused_act(state: &State, task: &Task) -> bool {
             && job().is_none()
             && !state.service_tasks(&task.stack, &task.service).any(Task::has_process)
     };
-    let is_act = if task.released { task.has_process() } else { task.one_off };
-    task.desired == DesiredTask::Running && !task.blocked.is_empty() && (is_act || is_tool())
+    let is_act = match task.phase() {
+        Phase::Start(Start::Pending | Start::Held) => task.one_off,
+        Phase::Start(Start::Released | Start::RestartHeld) => task.has_process(),
+        Phase::Start(Start::Created) | Phase::Stop(_) => return false,
+    };
+    task.desired() == DesiredTask::Running && task.is_blocked() && (is_act || is_tool())
 }
 
 /// What a request has left a service as, if that has anything to create or run.
 fn wish(subject: Subject<'_>, name: &str) -> Option<Wish> {
     let replicas = || subject.service_tasks(name).filter(|task| task.is_replica());
     let is_wanted = |task: &Task| match subject.goal {
-        Goal::Created => task.status.container.is_empty() && !task.cleared,
-        _ => task.desired == DesiredTask::Running && task.status.state != TaskState::Exited || task.awaits_restart(),
+        Goal::Created => task.status.container.is_empty() && !task.is_cleared(),
+        _ => task.desired() == DesiredTask::Running && task.status.state != TaskState::Exited || task.awaits_restart(),
     };
-    let service = subject.service(name).filter(|_| replicas().any(is_wanted))?;
+    if !replicas().any(is_wanted) {
+        return None;
+    }
+    let service = subject.service(name)?;
     let revision = subject.state.revision(service.revision);
     Some(Wish {
         hash: revision.hash.clone(),
@@ -242,7 +262,8 @@ fn wish(subject: Subject<'_>, name: &str) -> Option<Wish> {
 
 /// Whether a report cannot end a request. Judging looks at all of its tasks, and a large stack sends thousands of reports.
 fn is_unaffected(subject: Subject<'_>, command: &Command, changes: &Changes) -> bool {
-    let (state, stack) = (subject.state, &subject.open.targets.stack);
+    let state = subject.state;
+    let stack = &subject.open.targets.stack;
     let is_about_tasks = |report: &NodeReport| matches!(report, NodeReport::Tasks(_) | NodeReport::Applied { .. });
     if command.reports().next().is_none() || !command.reports().all(is_about_tasks) {
         return false;
@@ -252,8 +273,9 @@ fn is_unaffected(subject: Subject<'_>, command: &Command, changes: &Changes) -> 
     }
     let awaited = subject.open.awaited.as_ref().and_then(|id| state.tasks.get(id));
     let is_of_awaited_job = |status: &TaskStatus| {
-        let pair = awaited.zip(state.tasks.get(&status.task)).filter(|_| *subject.goal == Goal::Ready);
-        pair.is_some_and(|(awaited, task)| awaited.service == task.service && job::is_task(state, task))
+        let pair = awaited.zip(state.tasks.get(&status.task));
+        *subject.goal == Goal::Ready
+            && pair.is_some_and(|(awaited, task)| awaited.service == task.service && job::is_task(state, task))
     };
     let is_progress = |status: &TaskStatus| {
         matches!(subject.goal, Goal::Stopped | Goal::Removed)

@@ -3,11 +3,11 @@
 use orch_spec::id::TaskId;
 use orch_spec::task::{DesiredTask, TaskState};
 
+use super::former;
 use crate::guards::admit::admit_continuation;
 use crate::log::command::Down;
 use crate::operation::{Changes, Moment};
 use crate::plan;
-use crate::rules;
 use crate::state::{JobRun, State, Task, Timer};
 use crate::task::job;
 
@@ -18,10 +18,13 @@ impl State {
         let Some(record) = self.stacks.get_mut(stack) else { return };
         let Some(service) = record.services.get_mut(name) else { return };
         let was_active = service.run.as_ref().is_some_and(JobRun::is_active);
-        let (job, is_active) = (run.job.clone(), run.is_active());
+        let job = run.job.clone();
+        let is_active = run.is_active();
         let mut attributes = vec![("run", run.number.to_string())];
         attributes.extend(run.exit_code.map(|code| ("exit_code", code.to_string())));
-        attributes.extend(Some(&run.error).filter(|error| !error.is_empty()).map(|error| ("error", error.clone())));
+        if !run.error.is_empty() {
+            attributes.push(("error", run.error.clone()));
+        }
         service.run = Some(run);
         record.changed = index;
         if !is_active || !was_active {
@@ -41,64 +44,91 @@ impl State {
 /// Advances the run of a job after a change of its tasks. Returns whether tasks must be evaluated again.
 pub(crate) fn step(state: &mut State, moment: Moment, stack: &str, name: &str, changes: &mut Changes) -> bool {
     let Some(service) = state.stacks.get(stack).and_then(|stack| stack.services.get(name)) else { return false };
-    if !state.follows(rules::JOB_RUNS) || !state.revision(service.revision).spec.deploy.mode.is_job() {
+    if former::jobs_have_no_runs(state) || !state.revision(service.revision).spec.deploy.mode.is_job() {
         return false;
     }
-    let tasks: Vec<&Task> = state.service_tasks(stack, name).filter(|task| task.is_replica()).collect();
-    let pending: Vec<TaskId> = tasks.iter().filter(|task| !is_over(state, task)).map(|task| task.id.clone()).collect();
+    let unfinished = state.service_tasks(stack, name).filter(|task| task.is_replica() && !is_over(state, task));
+    let pending: Vec<TaskId> = unfinished.map(|task| task.id.clone()).collect();
     let mut run = match &service.run {
         Some(run) if run.is_active() => run.clone(),
         // `up` or `start` runs the tasks of the service itself.
         run if run.as_ref().is_none_or(|run| run.job == name) && !pending.is_empty() => {
-            let (number, deadline) = (service.runs + 1, state.deadline_of(stack, name));
-            if let Some(service) = state.stacks.get_mut(stack).and_then(|stack| stack.services.get_mut(name)) {
-                service.runs = number;
-            }
-            JobRun { job: name.to_owned(), number, started_at: moment.now_ms, deadline, ..JobRun::default() }
+            begin_own_run(state, moment, stack, name)
         }
         _ => return false,
     };
     if pending.is_empty() {
-        let tasks: Vec<&Task> = state.service_tasks(stack, name).filter(|task| task.is_replica()).collect();
-        run.finished_at = Some(moment.now_ms);
-        let (exit_code, error) = result(&tasks);
-        run.exit_code = exit_code;
-        if run.error.is_empty() {
-            run.error = error;
-        }
-        let job = run.job.clone();
-        state.record_run(moment, stack, name, run);
-        changes.stacks.insert(stack.to_owned());
-        return drop_surplus(state, moment, stack, &job, changes);
+        return finish_run(state, moment, stack, name, run, changes);
     }
-    let is_late = run.error.is_empty() && run.deadline.is_some_and(|deadline| deadline <= state.time);
-    // Otherwise it would count as running indefinitely, and no later time would have its run.
-    let job = state.stacks[stack].services.get(&run.job).filter(|_| state.has_releases() && run.job != name);
-    let may_fail = run.error.is_empty() && job.is_some_and(|it| state.revision(it.revision).spec.is_scheduled());
-    let is_blocked = |task: &&Task| may_fail && !task.blocked.is_empty();
-    let blocked = pending.iter().filter_map(|id| state.tasks.get(id)).find(is_blocked).map(|task| task.blocked.clone());
-    if is_late {
-        let limit = state.revision(state.stacks[stack].services[name].revision).spec.job_settings().deadline;
-        run.error = format!("took longer than its deadline of {}", limit.unwrap_or_default());
-        pending.iter().for_each(|id| stop(state, id));
-    } else if let Some(why) = &blocked {
+    let failure = early_failure(state, stack, name, &run, &pending);
+    if let Some(why) = &failure {
         run.error.clone_from(why);
-        pending.iter().for_each(|id| stop(state, id));
+        for id in &pending {
+            state.change_task(id, Task::stop);
+        }
     } else if let Some(deadline) = run.deadline.filter(|deadline| *deadline > state.time) {
         state.set_timer(deadline, Timer::Job { stack: stack.to_owned(), service: name.to_owned() });
     }
-    if state.stacks.get(stack).and_then(|stack| stack.services.get(name)).is_some_and(|s| s.run.as_ref() != Some(&run))
-    {
+    if state.stacks[stack].services[name].run.as_ref() != Some(&run) {
         state.record_run(moment, stack, name, run);
         changes.stacks.insert(stack.to_owned());
     }
-    is_late || blocked.is_some()
+    failure.is_some()
+}
+
+fn begin_own_run(state: &mut State, moment: Moment, stack: &str, name: &str) -> JobRun {
+    let number = state.stacks[stack].services[name].runs + 1;
+    if let Some(service) = state.stacks.get_mut(stack).and_then(|stack| stack.services.get_mut(name)) {
+        service.runs = number;
+    }
+    let deadline = state.deadline_of(stack, name);
+    JobRun { job: name.to_owned(), number, started_at: moment.now_ms, deadline, ..JobRun::default() }
+}
+
+/// Records the result of a run whose tasks are all over. Returns whether older runs are removed.
+fn finish_run(
+    state: &mut State,
+    moment: Moment,
+    stack: &str,
+    name: &str,
+    mut run: JobRun,
+    changes: &mut Changes,
+) -> bool {
+    let tasks: Vec<&Task> = state.service_tasks(stack, name).filter(|task| task.is_replica()).collect();
+    let (exit_code, error) = result(&tasks);
+    run.finished_at = Some(moment.now_ms);
+    run.exit_code = exit_code;
+    if run.error.is_empty() {
+        run.error = error;
+    }
+    let job = run.job.clone();
+    state.record_run(moment, stack, name, run);
+    changes.stacks.insert(stack.to_owned());
+    drop_surplus(state, moment, stack, &job, changes)
+}
+
+/// Why the `pending` tasks of a run are stopped now, if they are.
+fn early_failure(state: &State, stack: &str, name: &str, run: &JobRun, pending: &[TaskId]) -> Option<String> {
+    if !run.error.is_empty() {
+        return None;
+    }
+    let services = &state.stacks[stack].services;
+    if run.deadline.is_some_and(|deadline| deadline <= state.time) {
+        let limit = state.revision(services[name].revision).spec.job_settings().deadline;
+        return Some(format!("took longer than its deadline of {}", limit.unwrap_or_default()));
+    }
+    // A blocked run of a schedule would count as running indefinitely, and no later time would have its run.
+    let is_scheduled = services.get(&run.job).is_some_and(|job| state.revision(job.revision).spec.is_scheduled());
+    if !is_scheduled || run.job == name || former::blocked_run_stays_active(state) {
+        return None;
+    }
+    let blocked = pending.iter().filter_map(|id| state.tasks.get(id)).find(|task| task.is_blocked())?;
+    Some(blocked.blocked().to_owned())
 }
 
 /// Whether a task will not run any more.
 fn is_over(state: &State, task: &Task) -> bool {
-    let is_wanted = matches!(task.desired, DesiredTask::Running | DesiredTask::Paused);
-    job::has_stopped(&task.status) || !is_wanted && (!task.may_live() || state.is_lost(task))
+    job::has_stopped(&task.status) || !task.is_wanted() && (!task.may_live() || state.is_lost(task))
 }
 
 /// The result of tasks that have ended: that of the first failed one.
@@ -110,19 +140,10 @@ fn result(tasks: &[&Task]) -> (Option<i32>, String) {
     let status = &failed.status;
     let error = match status.state {
         TaskState::Failed => status.error.clone(),
-        _ if failed.desired != DesiredTask::Running => JobRun::STOPPED.to_owned(),
+        _ if failed.desired() != DesiredTask::Running => JobRun::STOPPED.to_owned(),
         _ => String::new(),
     };
     (status.exit_code.or(status.error_code), error)
-}
-
-fn stop(state: &mut State, id: &TaskId) {
-    let index = state.index;
-    let Some(task) = state.tasks.get_mut(id) else { return };
-    // A task that has not started has nothing to stop.
-    task.desired = if task.released || task.was_started() { DesiredTask::Stopped } else { DesiredTask::Created };
-    task.changed = index;
-    state.mark_unsettled(id);
 }
 
 /// Removes the oldest finished runs of a job beyond the number that its file keeps.

@@ -3,10 +3,10 @@
 
 use orch_spec::model::HookSpec;
 
+use super::former;
 use crate::guards::admit::admit_continuation;
 use crate::operation::{Changes, Moment};
 use crate::plan;
-use crate::rules;
 use crate::state::{JobRun, Rollout, RolloutState, State};
 
 /// How far the steps are.
@@ -32,11 +32,12 @@ pub(crate) fn advance(
         return Progress::Done;
     };
     // A rollback goes to a version whose steps have run.
-    let is_update = rollout.state == RolloutState::Updating && state.follows(rules::STEPS_BEFORE_UPDATE);
+    let is_update = rollout.state == RolloutState::Updating && !former::steps_run_in_first_replica(state);
     if !is_update || rollout.done > 0 || !rollout.replacements.is_empty() {
         return Progress::Done;
     }
-    let (generation, spec) = (service.generation, state.revision(service.revision).spec.clone());
+    let generation = service.generation;
+    let spec = state.revision(service.revision).spec.clone();
     let steps: Vec<(usize, &HookSpec)> =
         spec.pre_start.iter().enumerate().filter(|(_, step)| !step.per_replica).collect();
     if steps.is_empty() || service.prepared_generation == generation {
@@ -44,17 +45,9 @@ pub(crate) fn advance(
     }
     if let Some(name) = &rollout.step_run {
         let place = steps.get(rollout.steps_done).map_or(0, |(place, _)| *place);
-        let run = state.stacks.get(stack).and_then(|stack| stack.services.get(name)).and_then(|run| run.run.as_ref());
-        match run.map(|run| (run.is_active(), run.exit_code, run.error.as_str())) {
-            None => return Progress::Failed(format!("pre_start[{place}] was removed")),
-            Some((true, ..)) => return Progress::Running { started: false },
-            Some((false, Some(0), "")) => {}
-            Some((false, Some(code), "")) => {
-                return Progress::Failed(format!("pre_start[{place}] exited with code {code} in {name}"));
-            }
-            Some((false, _, error)) => {
-                return Progress::Failed(format!("pre_start[{place}] failed in {name}: {error}"));
-            }
+        match run_progress(state, stack, name, place) {
+            Progress::Done => {}
+            unfinished @ (Progress::Running { .. } | Progress::Failed(_)) => return unfinished,
         }
         rollout.steps_done += 1;
         rollout.step_run = None;
@@ -84,5 +77,21 @@ pub(crate) fn advance(
             Progress::Running { started: true }
         }
         Err(refusal) => Progress::Failed(format!("pre_start[{place}] cannot start: {refusal}")),
+    }
+}
+
+/// How far the run of `pre_start[place]` is.
+fn run_progress(state: &State, stack: &str, name: &str, place: usize) -> Progress {
+    let service = state.stacks.get(stack).and_then(|stack| stack.services.get(name));
+    let Some(run) = service.and_then(|service| service.run.as_ref()) else {
+        return Progress::Failed(format!("pre_start[{place}] was removed"));
+    };
+    if run.is_active() {
+        return Progress::Running { started: false };
+    }
+    match (run.exit_code, run.error.as_str()) {
+        (Some(0), "") => Progress::Done,
+        (Some(code), "") => Progress::Failed(format!("pre_start[{place}] exited with code {code} in {name}")),
+        (_, error) => Progress::Failed(format!("pre_start[{place}] failed in {name}: {error}")),
     }
 }

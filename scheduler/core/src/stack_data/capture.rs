@@ -23,7 +23,7 @@ use crate::volume::home::lineage;
 impl Task {
     /// The name of its anonymous volume at a path.
     pub(crate) fn anonymous_volume(&self, path: &str) -> String {
-        let owner = if self.renew_anonymous_volumes { Some(&self.id) } else { self.anonymous_volumes_of.as_ref() };
+        let owner = self.anonymous_volumes_owner();
         anonymous_volume(owner, &self.stack, &self.service, self.slot, path)
     }
 }

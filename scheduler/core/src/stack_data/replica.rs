@@ -268,7 +268,7 @@ impl State {
 
     /// A task of another stack or of `run` has no lease, so nothing ends its writes.
     fn all_have_leases(&self, group: &[&Volume]) -> bool {
-        self.users(group).all(|task| task.assigned.is_none() || !task.may_live() || self.lease_end_ms(task).is_some())
+        self.users(group).all(|task| task.assigned().is_none() || !task.may_live() || self.lease_end_ms(task).is_some())
     }
 
     fn may_fail_over(&self, group: &[&Volume]) -> bool {
@@ -276,7 +276,7 @@ impl State {
             self.loss_ms(volume).zip(volume.replication).is_some_and(|(loss, it)| loss <= it.max_loss_ms)
         };
         group.iter().all(is_small)
-            && self.users(group).any(|task| task.desired == DesiredTask::Running)
+            && self.users(group).any(|task| task.desired() == DesiredTask::Running)
             && self.all_have_leases(group)
             && self.possible_writer(group).is_none()
             && self.usable_replica(group).is_some()

@@ -303,8 +303,9 @@ impl State {
         };
         let kept = Vec::from_iter(written.into_iter().filter_map(|name| self.volumes.get(name)).filter(is_kept));
         // A tool that has ended may still mount a volume that the file has renamed.
-        let starts =
-            |name: &String| records.tasks.values().any(|it| it.service == *name && it.desired == DesiredTask::Running);
+        let starts = |name: &String| {
+            records.tasks.values().any(|it| it.service == *name && it.desired() == DesiredTask::Running)
+        };
         let users = stack.services.iter().filter(|(name, it)| !revision(it).may_be_tool() || starts(name));
         let mounted = BTreeSet::from_iter(users.flat_map(|(_, it)| revision(it).volumes.values()));
         let is_unmounted = |it: &Exchange| self.volumes.contains_key(&it.volume) && !mounted.contains(&it.volume);
@@ -496,10 +497,11 @@ impl State {
     /// Leaves the start to a person, because only a part of the data is restored. Snapshots of that state push out no others.
     pub(super) fn hold_incomplete_restore(&mut self, id: &str) {
         let Some(stack) = self.restores.get(id).map(|it| it.stack.clone()) else { return };
-        let waits = |it: &&Task| it.desired == DesiredTask::Running && it.assigned.is_none() && !it.cleared;
+        let waits = |it: &&Task| it.desired() == DesiredTask::Running && it.assigned().is_none() && !it.is_cleared();
         for id in self.stack_tasks(&stack).filter(waits).map(|it| it.id.clone()).collect::<Vec<_>>() {
             if let Some(task) = self.tasks.get_mut(&id) {
-                (task.desired, task.changed) = (DesiredTask::Created, self.index);
+                task.cancel_start();
+                task.changed = self.index;
             }
         }
         if let Some(data) = self.stacks.get_mut(&stack).map(|it| &mut it.data).filter(|it| it.scheduled().is_some()) {

@@ -56,7 +56,7 @@ impl State {
         let due = if until == 0 { 0 } else { when.after(until)? };
         let has_started = |task: &Task| {
             task.is_ready()
-                || task.desired != DesiredTask::Running
+                || task.desired() != DesiredTask::Running
                 || task.status.health == Health::Unhealthy
                 || task.status.state == TaskState::Exited
         };

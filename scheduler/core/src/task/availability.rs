@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::id::TaskId;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
-use crate::state::{NodeState, State, Task, Wait, state_word};
+use crate::state::{NodeState, Presence, State, Task, Wait, state_word};
+use crate::task::{former, place};
 
 /// How long an unavailable replica delays restarts and updates of others, milliseconds: as long as the replacement of a slot may take. It
 /// guarantees that every restart and update ends.
@@ -14,11 +15,17 @@ pub(crate) const UNAVAILABLE_LIMIT_MS: u64 = 600_000;
 /// Whether a task is running and healthy (or has completed) on a ready node, and is neither drained nor about to restart.
 pub(crate) fn is_available(state: &State, task: &Task) -> bool {
     let answers = || task.node.as_ref().is_some_and(|node| state.node_state(node) == NodeState::Ready);
-    matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
-        && task.is_ready()
-        && task.draining.is_none()
-        && task.assigned_generation <= task.status.restart_generation
-        && answers()
+    task.is_told_to_run() && task.is_ready() && task.draining().is_none() && !task.is_start_under_way() && answers()
+}
+
+fn presence(state: &State, task: &Task) -> Presence {
+    if is_available(state, task) {
+        Presence::Available
+    } else if task.desired() == DesiredTask::Running && !former::records_no_problems(state) {
+        Presence::Missed
+    } else {
+        Presence::Unavailable
+    }
 }
 
 /// The unavailable slots of a service.
@@ -43,11 +50,8 @@ fn among<'s>(state: &State, tasks: impl Iterator<Item = &'s Task>) -> Unavailabl
         if is_available(state, task) {
             available = Some(task.slot);
             unavailable.slots.remove(&task.slot);
-        } else if available != Some(task.slot)
-            && !task.is_retiring()
-            && matches!(task.desired, DesiredTask::Running | DesiredTask::Paused)
-        {
-            let until = task.unavailable_since.map_or(0, |since| since.saturating_add(UNAVAILABLE_LIMIT_MS));
+        } else if available != Some(task.slot) && task.is_wanted() {
+            let until = task.unavailable_since().map_or(0, |since| since.saturating_add(UNAVAILABLE_LIMIT_MS));
             if until > state.time {
                 unavailable.slots.insert(task.slot, describe(state, task));
                 unavailable.until = Some(unavailable.until.map_or(until, |first| first.min(until)));
@@ -91,8 +95,9 @@ impl DoubtfulSlots {
 impl Unavailable {
     /// Ignores the slots of these tasks: an update continues despite failures that it tolerates.
     pub(crate) fn tolerate(&mut self, state: &State, failed: &BTreeSet<TaskId>) {
-        let failed = failed.iter().filter_map(|id| state.tasks.get(id)).filter(|task| task.is_replica());
-        failed.for_each(|task| drop(self.slots.remove(&task.slot)));
+        for task in failed.iter().filter_map(|id| state.tasks.get(id)).filter(|task| task.is_replica()) {
+            self.slots.remove(&task.slot);
+        }
     }
 }
 
@@ -107,10 +112,10 @@ fn unavailable_reason(state: &State, task: &Task) -> String {
         NodeState::Ready => {}
         silent => return format!("runs on a node that is {}", silent.as_str()),
     }
+    if task.draining().is_some() || task.is_start_under_way() {
+        return "is restarting".to_owned();
+    }
     match (task.status.state, task.status.health) {
-        _ if task.draining.is_some() || task.assigned_generation > task.status.restart_generation => {
-            "is restarting".to_owned()
-        }
         (TaskState::Running, Health::Unhealthy) => "is unhealthy".to_owned(),
         (TaskState::Running, _) => "is running but not yet healthy".to_owned(),
         (state, _) => format!("is {}", state_word(state)),
@@ -120,20 +125,23 @@ fn unavailable_reason(state: &State, task: &Task) -> String {
 impl State {
     /// Whether the task that this one takes over from may not stop, because other replicas are unavailable.
     pub(crate) fn waits_for_replicas(&self, task: &Task) -> bool {
-        crate::task::place::replaced(self, task).is_some_and(|it| it.waiting.iter().any(Wait::is_for_siblings))
+        place::replaced(self, task).is_some_and(|old| old.waits().iter().any(Wait::is_for_siblings))
     }
 
     /// Records since when a task has been unavailable. Must run on every change, before other tasks are evaluated.
     pub(crate) fn refresh_availability(&mut self, id: &TaskId) {
-        let time = self.time;
         let Some(task) = self.tasks.get(id) else { return };
-        let since = if is_available(self, task) { None } else { Some(task.unavailable_since.unwrap_or(time)) };
-        let is_missed = since.is_some() && task.desired == DesiredTask::Running && self.follows(crate::rules::PROBLEMS);
-        let missed_since = is_missed.then(|| task.missed_since.unwrap_or(time));
-        if (since, missed_since) != (task.unavailable_since, task.missed_since)
+        let presence = presence(self, task);
+        if presence != task.presence()
             && let Some(task) = self.tasks.get_mut(id)
         {
-            (task.unavailable_since, task.missed_since) = (since, missed_since);
+            task.record_presence(presence, self.time);
         }
+    }
+
+    /// Tasks whose recorded availability is outdated. Always empty, unless a change has missed one; for tests.
+    pub fn miscounted_replicas(&self) -> Vec<&Task> {
+        let differs = |task: &&Task| is_available(self, task) != (task.presence() == Presence::Available);
+        self.tasks.values().filter(differs).collect()
     }
 }

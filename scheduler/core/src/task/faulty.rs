@@ -10,9 +10,8 @@ use orch_spec::task::{TaskState, TaskStatus};
 
 use crate::network::endpoint;
 use crate::operation::Moment;
-use crate::rules;
 use crate::state::{Node, State, Task};
-use crate::task::availability;
+use crate::task::{availability, former};
 
 /// Failures of one task within the window that make its node faulty for its service: as in Swarm.
 pub(crate) const FAILURES_UNTIL_FAULTY: usize = 5;
@@ -39,17 +38,20 @@ fn is_faulty(state: &State, node: &Node, service: &str) -> bool {
 
 /// Whether a task of the service that has failed on the node is healthy there now, and all others are, too.
 fn has_recovered(state: &State, node: &Node, service: &str) -> bool {
-    if !state.follows(rules::RESTART_FAILED) {
+    if former::faulty_node_never_recovers(state) {
         return false;
     }
     let tasks = node.tasks.iter().filter_map(|id| state.tasks.get(id));
-    let mut tasks = tasks.filter(|task| endpoint::service_key(&task.stack, &task.service) == service);
+    let tasks = tasks.filter(|task| endpoint::service_key(&task.stack, &task.service) == service);
     let mut has_failed = false;
-    tasks.all(|task| {
-        has_failed |= !task.failures.is_empty();
-        let last = task.failures.last();
-        availability::is_available(state, task) && last.is_none_or(|at| at.saturating_add(RECOVERY_MS) <= state.time)
-    }) && has_failed
+    for task in tasks {
+        let is_calm = task.failures().last().is_none_or(|at| at.saturating_add(RECOVERY_MS) <= state.time);
+        if !is_calm || !availability::is_available(state, task) {
+            return false;
+        }
+        has_failed |= !task.failures().is_empty();
+    }
+    has_failed
 }
 
 /// Whether no other node is faulty for the service.
@@ -66,18 +68,15 @@ fn fails_several(state: &State, id: &NodeId, node: &Node) -> bool {
 impl State {
     /// Records a failure reported by a task's node. Returns whether the task has failed often enough to move to another node.
     pub(crate) fn note_failure(&mut self, moment: Moment, id: &TaskId, old: &TaskStatus) -> bool {
-        let now = self.time;
-        let can_move = self.places_tasks();
-        let Some(task) = self.tasks.get_mut(id).filter(|task| can_move && has_failed(old, &task.status)) else {
-            return false;
-        };
-        task.failures.retain(|at| at.saturating_add(FAILURE_WINDOW_MS) > now);
-        task.failures.push(now);
-        if task.failures.len() < FAILURES_UNTIL_FAULTY {
+        if !self.places_tasks() {
             return false;
         }
-        let surplus = task.failures.len() - FAILURES_UNTIL_FAULTY;
-        task.failures.drain(..surplus);
+        let now = self.time;
+        let Some(task) = self.tasks.get_mut(id).filter(|task| has_failed(old, &task.status)) else { return false };
+        task.record_failure(now, FAILURE_WINDOW_MS, FAILURES_UNTIL_FAULTY);
+        if task.failures().len() < FAILURES_UNTIL_FAULTY {
+            return false;
+        }
         let service = endpoint::service_key(&task.stack, &task.service);
         let Some(home) = task.node.clone() else { return false };
         let Some(node) = self.nodes.get_mut(&home) else { return false };
@@ -85,7 +84,9 @@ impl State {
         let is_new = node.faulty.insert(service.clone(), now.saturating_add(FAULTY_DURATION_MS)).is_none();
         if node.faulty.len() > MAX_FAULTY_SERVICES {
             let first = node.faulty.iter().min_by_key(|(_, until)| **until).map(|(service, _)| service.clone());
-            first.map(|first| node.faulty.remove(&first));
+            if let Some(first) = first {
+                node.faulty.remove(&first);
+            }
         }
         if is_new {
             let name = node.facts.hostname.clone();
@@ -104,7 +105,7 @@ impl State {
         let is_replaced = move |key: &str| {
             let tasks = node.tasks.iter().filter_map(|id| self.tasks.get(id));
             let mut own = tasks.filter(|task| endpoint::service_key(&task.stack, &task.service) == key).peekable();
-            own.peek().is_some() && own.all(|task| task.failures.is_empty() && availability::is_available(self, task))
+            own.peek().is_some() && own.all(|task| task.failures().is_empty() && availability::is_available(self, task))
         };
         node.faulty.keys().filter(move |it| exists(it) && is_faulty(self, node, it) && !is_replaced(it))
     }
@@ -118,8 +119,8 @@ impl State {
 
 /// Whether a task must move because it keeps failing on its node. Tasks with `max_attempts` stay: a move would reset their count.
 pub(crate) fn must_leave_node(state: &State, task: &Task) -> bool {
-    let recent = task.failures.first().is_some_and(|first| first.saturating_add(FAILURE_WINDOW_MS) > state.time);
-    if task.failures.len() < FAILURES_UNTIL_FAULTY || !recent || task.namespace_parents().next().is_some() {
+    let recent = task.failures().first().is_some_and(|first| first.saturating_add(FAILURE_WINDOW_MS) > state.time);
+    if task.failures().len() < FAILURES_UNTIL_FAULTY || !recent || task.namespace_parents().next().is_some() {
         return false;
     }
     let Some((id, node)) = task.node.as_ref().and_then(|node| state.nodes.get_key_value(node)) else { return false };

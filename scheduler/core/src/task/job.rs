@@ -6,12 +6,12 @@
 use orch_spec::model::ServiceSpec;
 use orch_spec::task::{TaskState, TaskStatus};
 
-use crate::rules;
 use crate::state::{State, Task, Wait};
+use crate::task::former;
 
 /// Whether these are tasks of a job.
 pub(crate) fn is_job(state: &State, spec: &ServiceSpec) -> bool {
-    spec.deploy.mode.is_job() && state.follows(rules::JOBS)
+    spec.deploy.mode.is_job() && !former::jobs_are_services(state)
 }
 
 /// Whether this is a task of a job.
@@ -26,7 +26,7 @@ pub(crate) fn has_ended(state: &State, task: &Task) -> bool {
 
 /// Whether only a new task can run a task's command again: it belongs to a job that has ended, or has a result and no container.
 pub(crate) fn needs_successor(state: &State, task: &Task) -> bool {
-    has_ended(state, task) || task.cleared && state.has_releases()
+    has_ended(state, task) || task.is_cleared() && !former::cleared_task_starts_itself(state)
 }
 
 /// Whether a container has exited or failed, and its node does not retry it.
@@ -42,14 +42,11 @@ struct Stage {
     obstacles: Vec<String>,
 }
 
-/// The tasks of a job that have their turn.
+/// The tasks of a job that have their turn: to get a node, to be created, and to run.
 #[derive(Debug, Default)]
 pub(crate) struct Active {
-    /// They have a node.
     placed: Stage,
-    /// They are assigned to their node.
     assigned: Stage,
-    /// They may run.
     released: Stage,
 }
 
@@ -62,8 +59,8 @@ impl Active {
         for task in open.filter(|task| !state.is_lost(task) && is_task(state, task)) {
             let stages = [
                 (&mut active.placed, task.node.is_some()),
-                (&mut active.assigned, task.assigned.is_some()),
-                (&mut active.released, task.released),
+                (&mut active.assigned, task.assigned().is_some()),
+                (&mut active.released, task.is_released()),
             ];
             for (stage, _) in stages.into_iter().filter(|(_, is_reached)| *is_reached) {
                 stage.count += 1;
@@ -82,18 +79,24 @@ pub(crate) fn limit(state: &State, task: &Task) -> Option<u32> {
 
 /// What a task waits for before it is placed, created or started, if it is not its turn. If that never comes, also the reason.
 pub(crate) fn turn(task: &Task, limit: u32, active: &Active) -> Option<(Wait, Option<String>)> {
-    let others = match (&task.node, task.assigned) {
+    let others = match (&task.node, task.assigned()) {
         (None, _) => &active.placed,
         (Some(_), None) => &active.assigned,
         (Some(_), Some(_)) => &active.released,
     };
+    if others.count < limit {
+        return None;
+    }
     let is_blocked = others.obstacles.len() >= limit as usize && !task.is_kept_stopped();
-    let obstacle = others.obstacles.first().filter(|_| is_blocked);
-    (others.count >= limit).then(|| (Wait::turn(&task.service, limit), obstacle.cloned()))
+    let obstacle = if is_blocked { others.obstacles.first().cloned() } else { None };
+    Some((Wait::turn(&task.service, limit), obstacle))
 }
 
 /// How many further tasks of the job may get a node.
 pub(crate) fn room(state: &State, task: &Task) -> usize {
-    let Some(limit) = limit(state, task).filter(|_| state.places_tasks()) else { return usize::MAX };
+    if !state.places_tasks() {
+        return usize::MAX;
+    }
+    let Some(limit) = limit(state, task) else { return usize::MAX };
     limit.saturating_sub(Active::of(state, &task.stack, &task.service).placed.count) as usize
 }

@@ -11,8 +11,8 @@ use orch_spec::model::ServiceSpec;
 
 use crate::error::{Missing, Refusal};
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::state::{Node, NodeState, State, Task};
+use crate::task::former;
 
 /// How long a container takes to end when its lease has run out, milliseconds: a busy host starts the process that kills it a little later.
 pub const KILL_TIME_MS: u64 = 2_000;
@@ -27,19 +27,22 @@ const fn end_ms(lease_ms: u64) -> u64 {
 impl State {
     /// The lease of a specification that is applied now.
     pub(crate) fn new_lease_ms(&self, spec: &ServiceSpec) -> Option<u64> {
-        spec.lease_ms().filter(|_| self.follows(rules::LEASES))
+        if former::ignores_leases(self) { None } else { spec.lease_ms() }
     }
 
     /// When the lease of a task ends without a renewal; `None`: it needs none.
     pub(crate) fn lease_end_ms(&self, task: &Task) -> Option<u64> {
-        self.revisions.get(&task.revision)?.lease_ms.filter(|_| !task.one_off).map(end_ms)
+        if task.one_off {
+            return None;
+        }
+        self.revisions.get(&task.revision)?.lease_ms.map(end_ms)
     }
 
     /// Whether a task may be replaced because its node is down. One with a lease may still be running there until that ends.
     pub(crate) fn is_lost(&self, task: &Task) -> bool {
         let Some(id) = &task.node else { return false };
         let Some(node) = self.nodes.get(id) else { return true };
-        let is_over = |end: u64| node.silent_ms >= end || task.assigned.is_none();
+        let is_over = |end: u64| node.silent_ms >= end || task.assigned().is_none();
         node.state == NodeState::Down && self.lease_end_ms(task).is_none_or(is_over)
     }
 
@@ -58,13 +61,13 @@ impl State {
     /// A task with a lease that may still be running on a node that is down.
     pub(crate) fn leased_task(&self, node: &NodeId) -> Option<&Task> {
         let tasks = self.nodes.get(node)?.tasks.iter().filter_map(|id| self.tasks.get(id));
-        let mut leased = tasks.filter(|task| task.assigned.is_some() && self.lease_end_ms(task).is_some());
+        let mut leased = tasks.filter(|task| task.assigned().is_some() && self.lease_end_ms(task).is_some());
         leased.find(|task| !self.is_lost(task))
     }
 
     /// The next silence of a node that must be recorded, milliseconds; `None` when its tasks wait for none.
     pub fn awaited_silence_ms(&self, node: &Node) -> Option<u64> {
-        if node.observed != NodeState::Down || !self.follows(rules::LEASES) {
+        if node.observed != NodeState::Down || former::ignores_leases(self) {
             return None;
         }
         let tasks = node.tasks.iter().filter_map(|id| self.tasks.get(id));
@@ -73,11 +76,12 @@ impl State {
 
     /// Notes that a task stops or is removed: its node would start it again by an old assignment.
     pub(crate) fn note_removed_task(&mut self, id: &TaskId) {
-        let index = self.index;
-        let Some(task) = self.tasks.get(id).filter(|task| task.assigned.is_some()) else { return };
-        let node = task.node.clone().filter(|_| self.lease_end_ms(task).is_some());
-        if let Some(node) = node.and_then(|node| self.nodes.get_mut(&node)) {
-            node.lease_removed_at = index;
+        let Some(task) = self.tasks.get(id) else { return };
+        if task.assigned().is_some()
+            && self.lease_end_ms(task).is_some()
+            && let Some(node) = task.node.as_ref().and_then(|node| self.nodes.get_mut(node))
+        {
+            node.lease_removed_at = self.index;
         }
     }
 
@@ -96,7 +100,8 @@ impl State {
         if node.observed != NodeState::Down || node.down_since != down_since || node.silent_ms >= silent_ms {
             return Ok(());
         }
-        (node.silent_ms, node.changed) = (silent_ms, index);
+        node.silent_ms = silent_ms;
+        node.changed = index;
         changes.objects = true;
         self.record_losses(moment, id);
         self.settle_node(moment, id, changes);

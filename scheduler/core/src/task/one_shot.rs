@@ -1,50 +1,73 @@
-//! Tells services that are meant to exit from servers. A stack file does not say which is which.
+//! A service *serves* or *completes*. Most stack files say which; for the others orch guesses from how long a container has run.
 //!
-//! A *tool* is such a service with a profile. It may reset data, so only a user's request runs it.
+//! A *tool* is a service that completes and has a profile. It may reset data, so only a user's request runs it.
 
 use orch_spec::model::{RestartCondition, ServiceSpec};
 use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::state::{Release, Revision, Service, Stack, StackSnapshot, State, Task};
+use crate::task::former;
 use crate::task::prospect::Prospect;
 
 /// A container that has run longer counts as a server, unless its file says otherwise; milliseconds.
 const LONGEST_ONE_SHOT_MS: u64 = 600_000;
 
+/// What a stack file says that a service is for.
+enum Purpose {
+    /// The service has ports, routes, a health check or `restart: always`.
+    Serves,
+    /// The service is a job, or another one waits for its completion.
+    Completes,
+    Unstated,
+}
+
 impl Revision {
-    /// Whether it has what only a server has: ports, routes or a health check.
-    fn serves(&self) -> bool {
+    /// Whether the service has what only a server has: ports, routes or a health check.
+    fn takes_requests(&self) -> bool {
         !self.spec.ports.is_empty() || !self.routes.is_empty() || self.spec.healthcheck.is_some()
     }
 
-    /// Whether it has a profile, so that not every `up` starts it.
+    fn always_restarts(&self) -> bool {
+        self.spec.restart_policy().is_some_and(|policy| policy.condition == RestartCondition::Any)
+    }
+
+    /// Whether the service has a profile, so that not every `up` starts it.
     pub(crate) fn has_profile(&self) -> bool {
         !self.spec.profiles.is_empty()
     }
 
-    /// Whether it has a profile, and nothing that shows a server.
+    /// Whether the service has a profile, and nothing that shows a server.
     pub(crate) fn may_be_tool(&self) -> bool {
-        let always_runs = self.spec.restart_policy().is_some_and(|it| it.condition == RestartCondition::Any);
-        self.has_profile() && !self.serves() && (!always_runs || self.spec.deploy.mode.is_job())
+        self.has_profile() && !self.takes_requests() && (!self.always_restarts() || self.spec.deploy.mode.is_job())
     }
 }
 
 impl State {
     /// Whether a task was meant to exit, and has done so by itself, with success.
+    /// A server exits with success, too, when its host shuts down, and a rollback must start it.
     pub(crate) fn has_completed(&self, task: &Task) -> bool {
-        task.desired == DesiredTask::Running
-            && self.prospect(task) == Prospect::Finished(Some(0))
-            && self.is_one_shot(task)
+        if task.desired() != DesiredTask::Running || self.prospect(task) != Prospect::Finished(Some(0)) {
+            return false;
+        }
+        match self.purpose(task) {
+            Purpose::Serves => false,
+            Purpose::Completes => true,
+            Purpose::Unstated => {
+                let run = task.status.started_at.zip(task.status.finished_at);
+                run.is_none_or(|(start, end)| end.saturating_sub(start) < LONGEST_ONE_SHOT_MS)
+            }
+        }
     }
 
-    /// Whether a task that has exited was meant to. A server exits with success, too, when its host shuts down, and a rollback must start it.
-    fn is_one_shot(&self, task: &Task) -> bool {
+    fn purpose(&self, task: &Task) -> Purpose {
         let revision = self.revision(task.revision);
-        let run_ms =
-            task.status.finished_at.zip(task.status.started_at).map_or(0, |(end, start)| end.saturating_sub(start));
-        revision.spec.deploy.mode.is_job()
-            || self.is_awaited(task)
-            || !revision.serves() && run_ms < LONGEST_ONE_SHOT_MS
+        if revision.spec.deploy.mode.is_job() || self.is_awaited(task) {
+            Purpose::Completes
+        } else if revision.takes_requests() {
+            Purpose::Serves
+        } else {
+            Purpose::Unstated
+        }
     }
 
     /// Whether a service of a profile has run to its end. A plain `up` would not run it again, so a restore must not: it may reset data.
@@ -59,7 +82,7 @@ impl State {
     fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
         let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
         let has_ended = |task: &Task| {
-            task.desired == DesiredTask::Running
+            task.desired() == DesiredTask::Running
                 && task.status.state == TaskState::Exited
                 && task.status.exit_code == Some(0)
         };
@@ -70,10 +93,10 @@ impl State {
     /// Whether a service of a profile has failed. A restore gives it its data, and does not start it: it may be a tool that resets data.
     pub(crate) fn is_failed_tool(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
         let tasks = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
-        self.follows(crate::rules::OWN_DATA)
+        !former::restore_starts_failed_tools(self)
             && revision.has_profile()
             && tasks().next().is_some()
-            && tasks().all(|task| match task.desired {
+            && tasks().all(|task| match task.desired() {
                 DesiredTask::Running => task.status.state == TaskState::Exited,
                 // An earlier restore has left it so.
                 desired => desired == DesiredTask::Created,
@@ -111,8 +134,10 @@ impl State {
             return;
         };
         let is_server = |(service, record): (&String, &Service)| {
-            let revision =
-                Some(self.revision(record.revision)).filter(|it| it.has_profile() && !it.spec.deploy.mode.is_job())?;
+            let revision = self.revision(record.revision);
+            if !revision.has_profile() || revision.spec.deploy.mode.is_job() {
+                return None;
+            }
             let runs = |task: &&Task| task.is_replica() && !task.is_kept_stopped() && task.has_process();
             let since = self.service_tasks(name, service).filter(runs).filter_map(|it| it.status.started_at).min()?;
             Some((service.clone(), !revision.may_be_tool() || now_ms.saturating_sub(since) >= LONGEST_ONE_SHOT_MS))
@@ -126,10 +151,14 @@ impl State {
     /// How a way back treats a service with a profile that ran at the end of a release, and whose tasks of that version are gone:
     /// whether it starts the service. `None` for all others; their tasks show what they are.
     pub(crate) fn starts_again(&self, stack: &Stack, name: &str, release: &Release) -> Option<bool> {
-        let (is_server, version) = (*release.running_profiles.get(name)?, stack.services.get(name)?);
+        let is_server = *release.running_profiles.get(name)?;
+        let version = stack.services.get(name)?;
         let tasks = || self.service_tasks(&stack.name, name);
-        (!tasks().any(|it| it.revision == version.revision && it.image_id == version.image_id)).then(|| {
-            is_server || self.has_dependent(stack, name) || tasks().any(|it| it.is_replica() && it.has_process())
-        })
+        if tasks().any(|task| task.revision == version.revision && task.image_id == version.image_id) {
+            return None;
+        }
+        Some(
+            is_server || self.has_dependent(stack, name) || tasks().any(|task| task.is_replica() && task.has_process()),
+        )
     }
 }

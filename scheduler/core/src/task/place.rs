@@ -57,7 +57,7 @@ impl State {
         let sources = spec.volumes_from.iter().filter(|from| !from.container && self.follows_stamps());
         sources.map(|from| &from.source).find(|source| {
             let mut replicas = self.service_tasks(stack, source).filter(|task| task.is_replica()).peekable();
-            replicas.peek().is_some() && !replicas.any(|task| task.node.as_ref() == Some(node) && !task.cleared)
+            replicas.peek().is_some() && !replicas.any(|task| task.node.as_ref() == Some(node) && !task.is_cleared())
         })
     }
 
@@ -347,7 +347,7 @@ impl<'s> NodeCheck<'s> {
 
 /// The task whose place and resources a task takes over on its node: it starts only after that one is removed.
 pub(crate) fn replaced<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
-    task.takes_over.as_ref().and_then(|id| state.tasks.get(id))
+    task.takes_over().and_then(|id| state.tasks.get(id))
 }
 
 /// What tasks of one group have in common: joined containers form groups of their own (by creation number; 0 = not joined), then stack,
@@ -417,8 +417,8 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
         tasks.append(&mut later);
         let index = state.index;
         for id in tasks {
-            if let Some(task) = state.tasks.get_mut(&id).filter(|task| task.unplaced != reason) {
-                task.unplaced.clone_from(&reason);
+            if let Some(task) = state.tasks.get_mut(&id).filter(|task| task.unplaced() != reason) {
+                task.stay_unplaced(&reason);
                 task.changed = index;
                 touched.push(id);
             }
@@ -498,7 +498,7 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
     for task in records {
         let replaced = replaced(state, task);
         let home = kept.get(&task.slot).copied().filter(|id| !state.is_faulty_for(id, task));
-        let former = || home.filter(|_| !task.renew_anonymous_volumes).or(shared);
+        let former = || home.filter(|_| !task.has_new_volumes()).or(shared);
         let place = replaced
             .and_then(|replaced| replaced.node.as_ref())
             .or_else(former)
@@ -574,10 +574,9 @@ impl State {
         for (id, home) in chosen {
             self.unplaced.remove(id);
             let Some(task) = self.tasks.get_mut(id) else { continue };
-            task.node = Some(home.clone());
-            task.unplaced.clear();
+            task.place_on(home.clone());
             task.changed = index;
-            if task.takes_over.is_some() {
+            if task.takes_over().is_some() {
                 self.enter_node(id);
             } else if let Some(node) = self.nodes.get_mut(home)
                 && node.tasks.insert(id.clone())
@@ -617,7 +616,7 @@ impl State {
         // Resources shared with its predecessor remain reserved, and those shared with its successor are now the successor's.
         let mut shared = self.shared_demand(task, &own);
         for successor in self.successors.get(&task.id).into_iter().flatten().filter_map(|id| self.tasks.get(id)) {
-            if successor.takes_over.as_ref() == Some(&task.id) && successor.node == task.node {
+            if successor.takes_over() == Some(&task.id) && successor.node == task.node {
                 let theirs = demand(&self.revision(successor.revision).spec);
                 shared.add(&theirs.least(&own));
             }
@@ -632,7 +631,13 @@ impl State {
 
     /// Computes the reserved resources of a node from its tasks.
     pub(crate) fn recount_usage(&mut self, id: &NodeId) {
-        let Some(node) = self.nodes.get(id) else { return };
+        let Some(usage) = self.nodes.get(id).map(|node| self.count_usage(node)) else { return };
+        if let Some(node) = self.nodes.get_mut(id) {
+            node.usage = usage;
+        }
+    }
+
+    fn count_usage(&self, node: &Node) -> Usage {
         let mut usage = Usage::default();
         let tasks = node.tasks.iter().filter_map(|id| self.tasks.get(id));
         for task in tasks.filter(|task| !job::has_ended(self, task)) {
@@ -641,14 +646,21 @@ impl State {
             usage.add(&own);
             usage.subtract(&shared);
         }
-        if let Some(node) = self.nodes.get_mut(id) {
-            node.usage = usage;
-        }
+        usage
+    }
+
+    /// Nodes whose recorded usage differs from a new count. Always empty, unless a change has missed one; for tests.
+    pub fn miscounted_nodes(&self) -> Vec<&NodeId> {
+        let differs = |node: &Node| {
+            let counted = self.count_usage(node);
+            (counted.cpus, counted.memory) != (node.usage.cpus, node.usage.memory)
+        };
+        self.nodes.iter().filter(|(_, node)| differs(node)).map(|(id, _)| id).collect()
     }
 
     /// The resources that a task shares with the one that it replaces on the same node: only one of them runs at a time.
     fn shared_demand(&self, task: &Task, own: &Usage) -> Usage {
-        let replaced = task.takes_over.as_ref().and_then(|id| self.tasks.get(id));
+        let replaced = task.takes_over().and_then(|id| self.tasks.get(id));
         match replaced.filter(|replaced| replaced.node == task.node && !job::has_ended(self, replaced)) {
             Some(replaced) => demand(&self.revision(replaced.revision).spec).least(own),
             None => Usage::default(),

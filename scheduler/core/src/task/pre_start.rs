@@ -2,17 +2,17 @@
 //!
 //! Steps with `per_replica` run before the first start of each replica. The others run once, in the first replica that starts, while the
 //! other replicas wait. They run again when all containers are replaced, but not when a replica is added. A rolling update runs them before it
-//! replaces the first replica: see [`pre_update`](crate::settle::pre_update).
+//! replaces the first replica: see `settle::pre_update`.
 
 use orch_assignment::PreStart;
 
-use crate::rules;
 use crate::state::{State, Task};
+use crate::task::former;
 
 /// The steps that the task's node runs before its first start.
 pub(crate) fn steps(state: &State, task: &Task) -> PreStart {
     let steps = &state.revision(task.revision).spec.pre_start;
-    if steps.is_empty() || task.one_off || !state.follows(rules::PRE_START) {
+    if steps.is_empty() || task.one_off || former::ignores_pre_start(state) {
         PreStart::None
     } else if is_prepared(state, task) || others(state, task).any(Task::was_started) {
         PreStart::PerReplica
@@ -24,7 +24,7 @@ pub(crate) fn steps(state: &State, task: &Task) -> PreStart {
 /// The replica that is running the shared steps while this one waits.
 pub(crate) fn runner<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
     let is_shared = state.revision(task.revision).spec.pre_start.iter().any(|step| !step.per_replica);
-    if !is_shared || task.one_off || !state.follows(rules::PRE_START) || is_prepared(state, task) {
+    if !is_shared || task.one_off || former::ignores_pre_start(state) || is_prepared(state, task) {
         return None;
     }
     if others(state, task).any(Task::was_started) {
@@ -34,8 +34,8 @@ pub(crate) fn runner<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
     others(state, task).find(|other| {
         other.node.is_some()
             && !state.is_lost(other)
-            && other.released
-            && (!task.released || other.sequence < task.sequence)
+            && other.is_released()
+            && (!task.is_released() || other.sequence < task.sequence)
     })
 }
 
@@ -47,7 +47,8 @@ fn is_prepared(state: &State, task: &Task) -> bool {
 
 /// The other replicas of the same version.
 fn others<'s>(state: &'s State, task: &Task) -> impl Iterator<Item = &'s Task> {
-    let (id, generation) = (task.id.clone(), task.generation);
+    let id = task.id.clone();
+    let generation = task.generation;
     let replicas = state.service_tasks(&task.stack, &task.service);
     replicas.filter(move |other| other.is_replica() && other.generation == generation && other.id != id)
 }

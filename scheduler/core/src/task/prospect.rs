@@ -5,24 +5,25 @@ use std::collections::BTreeSet;
 use orch_spec::model::DependencyCondition;
 use orch_spec::task::{DesiredTask, TaskState};
 
-use crate::state::{Availability, NodeState, State, Task};
+use crate::state::{Availability, NodeState, Phase, State, Task};
+use crate::task::former;
 use crate::task::place::local_volumes;
 use crate::volume::home::Home;
 
 /// What becomes of the run of a task that users have asked for last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prospect {
-    /// Its process exists.
+    /// The task has a process.
     Runs,
-    /// Its node is to start it, and has confirmed neither the start nor a stop.
+    /// The node is to start the task, and has confirmed neither the start nor a stop.
     MayRun,
-    /// It has exited or failed, and its node starts it again by its restart policy.
+    /// The container has exited or failed, and the node starts it again by its restart policy.
     Retries,
-    /// It starts, or is known again, when something else has happened.
+    /// The task starts, or is known again, when something else has happened.
     Waits(Awaited),
-    /// It has exited, with this code if that is known.
+    /// The container has exited, with this code if that is known.
     Finished(Option<i32>),
-    /// It does not start before a user acts.
+    /// The task does not start before a user acts.
     Never(Cause),
 }
 
@@ -33,22 +34,22 @@ pub enum Awaited {
     Node,
     /// Other tasks of its job, which may take hours.
     Turn,
-    /// Other tasks, a network or its data; see [`Task::waiting`].
+    /// Other tasks, a network or its data; see [`Task::waits`].
     Others,
 }
 
 /// Why a task does not start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// A user has stopped it, removed it, or only created it.
+    /// A user has stopped the task, removed it, or only created it.
     Unwanted,
-    /// It waits for a task that has failed or does not start; see [`Task::blocked`].
+    /// The task waits for another one that has failed or does not start; see [`Task::blocked`].
     Blocked,
     /// The same, while the process of its former run goes on.
     BlockedRestart,
-    /// Its node could not create or start it.
+    /// The node could not create or start the container.
     Failed,
-    /// Its data is on a node that takes no tasks, on two nodes, or in a copy that a user has to choose; see [`Task::unplaced`].
+    /// The task's data is on a node that takes no tasks, on two nodes, or in a copy that a user has to choose; see [`Task::unplaced`].
     ClosedNode,
 }
 
@@ -63,19 +64,12 @@ impl Prospect {
     }
 }
 
-impl Task {
-    /// Whether a start was asked for that its node has not reported: its status is that of an earlier run.
-    pub fn awaits_restart(&self) -> bool {
-        self.desired == DesiredTask::Running && self.desired_generation > self.status.restart_generation
-    }
-}
-
 impl State {
     /// Whether a task will run.
     pub fn prospect(&self, task: &Task) -> Prospect {
-        let prospect = match task.desired {
-            DesiredTask::Running | DesiredTask::Paused => self.prospect_of_wanted(task),
-            DesiredTask::Created | DesiredTask::Stopped | DesiredTask::Removed => prospect_of_unwanted(task),
+        let prospect = match task.phase() {
+            Phase::Start(_) if task.is_wanted() => self.prospect_of_wanted(task),
+            Phase::Start(_) | Phase::Stop(_) => prospect_of_unwanted(task),
         };
         if self.is_on_down_node(task) && !prospect.has_ended() { Prospect::Waits(Awaited::Node) } else { prospect }
     }
@@ -83,9 +77,12 @@ impl State {
     /// Why a task of a job keeps its turn until a user acts.
     /// The gate's decision about a task that stays unassigned never changes this.
     pub(crate) fn turn_obstacle(&self, task: &Task) -> Option<String> {
-        let may_be_stuck = task.is_kept_stopped() || task.assigned.is_some() && !task.is_retiring();
-        match (may_be_stuck && self.tracks_requests()).then(|| self.prospect(task))? {
-            Prospect::Never(Cause::Blocked) => Some(task.blocked.clone()),
+        let may_be_stuck = task.is_kept_stopped() || task.assigned().is_some() && !task.is_retiring();
+        if !may_be_stuck || former::turn_has_no_obstacle(self) {
+            return None;
+        }
+        match self.prospect(task) {
+            Prospect::Never(Cause::Blocked) => Some(task.blocked().to_owned()),
             Prospect::Never(Cause::Unwanted) => {
                 Some(format!("container {} is ahead of it (max_concurrent), and is stopped", task.container_name))
             }
@@ -95,7 +92,10 @@ impl State {
 
     /// Whether another service waits for the completion of a task's service.
     pub(crate) fn is_awaited(&self, task: &Task) -> bool {
-        let Some(stack) = self.stacks.get(&task.stack).filter(|_| !task.one_off) else { return false };
+        if task.one_off {
+            return false;
+        }
+        let Some(stack) = self.stacks.get(&task.stack) else { return false };
         let dependents =
             stack.dependents.get(&task.service).into_iter().flatten().filter_map(|name| stack.services.get(name));
         let mut conditions = dependents.filter_map(|it| self.revision(it.revision).spec.depends_on.get(&task.service));
@@ -119,11 +119,14 @@ impl State {
     }
 
     fn prospect_of_wanted(&self, task: &Task) -> Prospect {
+        if task.is_blocked() {
+            return Prospect::Never(if task.has_process() { Cause::BlockedRestart } else { Cause::Blocked });
+        }
+        if task.awaits_restart() {
+            return self.prospect_of_start(task);
+        }
         let status = &task.status;
         match status.state {
-            _ if !task.blocked.is_empty() && task.has_process() => Prospect::Never(Cause::BlockedRestart),
-            _ if !task.blocked.is_empty() => Prospect::Never(Cause::Blocked),
-            _ if task.awaits_restart() => self.prospect_of_start(task),
             TaskState::Pending | TaskState::Assigned | TaskState::Preparing | TaskState::Created => {
                 self.prospect_of_start(task)
             }
@@ -137,7 +140,7 @@ impl State {
     }
 
     fn prospect_of_start(&self, task: &Task) -> Prospect {
-        match task.waiting.first() {
+        match task.waits().first() {
             None => Prospect::MayRun,
             Some(wait) if wait.is_turn() => Prospect::Waits(Awaited::Turn),
             Some(_) if task.node.is_some() => Prospect::Waits(Awaited::Others),
@@ -148,13 +151,18 @@ impl State {
 
     /// Whether no open node has all of the task's data: that node is drained or paused, its volumes are apart, or a user has to choose a copy.
     pub(crate) fn needs_closed_node(&self, task: &Task) -> bool {
+        if task.unplaced().is_empty() {
+            return false;
+        }
         let volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
         let is_closed = |node| self.nodes.get(node).is_some_and(|it| it.availability != Availability::Active);
         let is_gone = |node| is_closed(node) || !self.nodes.contains_key(node);
         let mut homes = BTreeSet::new();
-        for volume in volumes.filter(|it| it.moving.is_none() && !task.unplaced.is_empty()) {
+        for volume in volumes.filter(|it| it.moving.is_none()) {
             match self.home(volume) {
-                Home::Node(node) => drop(homes.insert(node)),
+                Home::Node(node) => {
+                    homes.insert(node);
+                }
                 // With a record of its data, a failover may still choose.
                 Home::Undecided if volume.data.is_none() => return true,
                 Home::Undecided | Home::Anywhere | Home::Unreported => {}
@@ -163,22 +171,21 @@ impl State {
         let has_closed_folder = || {
             self.folders_of(task).iter().filter_map(|it| it.homes).any(|it| !it.is_empty() && it.iter().all(is_gone))
         };
-        !task.unplaced.is_empty() && (homes.len() > 1 || homes.into_iter().any(is_closed) || has_closed_folder())
+        homes.len() > 1 || homes.into_iter().any(is_closed) || has_closed_folder()
     }
 }
 
 fn prospect_of_unwanted(task: &Task) -> Prospect {
-    // Its stop may wait for its dependents, while its node still has the order to start it.
-    let is_starting =
-        task.assigned == Some(DesiredTask::Running) && task.assigned_generation > task.status.restart_generation;
+    if task.has_process() {
+        return Prospect::Runs;
+    }
+    // The stop may wait for dependents, while the node still has the order to start the task.
+    let is_starting = task.assigned() == Some(DesiredTask::Running) && task.is_start_under_way();
+    if task.may_live() || is_starting {
+        return Prospect::MayRun;
+    }
     match task.status.state {
-        _ if task.has_process() => Prospect::Runs,
-        _ if task.may_live() || is_starting => Prospect::MayRun,
-        // Its status is that of an earlier run.
-        TaskState::Exited if task.desired_generation > task.status.restart_generation => {
-            Prospect::Never(Cause::Unwanted)
-        }
-        TaskState::Exited => Prospect::Finished(task.status.exit_code),
+        TaskState::Exited if !task.has_unreported_start() => Prospect::Finished(task.status.exit_code),
         TaskState::Failed => Prospect::Never(Cause::Failed),
         _ => Prospect::Never(Cause::Unwanted),
     }

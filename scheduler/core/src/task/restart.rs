@@ -7,11 +7,10 @@
 use std::collections::BTreeSet;
 
 use orch_spec::model::{Duration, EffectiveRestart, RestartCondition, ServiceSpec};
-use orch_spec::task::{DesiredTask, TaskState};
+use orch_spec::task::DesiredTask;
 
-use crate::rules;
 use crate::state::{State, Task};
-use crate::task::dependency;
+use crate::task::{dependency, former};
 
 /// As in Swarm.
 const DELAY_SECONDS: i64 = 5;
@@ -31,15 +30,14 @@ pub(crate) fn awaited<'s>(state: &'s State, stack: &str) -> BTreeSet<&'s str> {
 
 /// The policy of a task's service if its file has none; `is_awaited`: see [`awaited`].
 pub(crate) fn default_policy(state: &State, task: &Task, is_awaited: bool) -> Option<EffectiveRestart> {
-    let is_old_end = task.ended_before_default == Some(task.assigned_generation);
     let spec = &state.revision(task.revision).spec;
-    let applies = !task.one_off && !is_old_end && applies(state, spec, is_awaited);
+    let applies = !task.one_off && !task.has_ended_before_default_policy() && applies(state, spec, is_awaited);
     applies.then_some(DEFAULT_POLICY)
 }
 
 pub(crate) fn applies(state: &State, spec: &ServiceSpec, is_awaited: bool) -> bool {
     state.has_swarm_defaults()
-        && state.follows(rules::RESTART_FAILED)
+        && !former::has_no_default_restart(state)
         && !is_awaited
         && !spec.deploy.mode.is_job()
         && spec.restart_policy().is_none()
@@ -68,16 +66,15 @@ impl State {
     /// of an upgrade.
     pub(crate) fn keep_ended_tasks(&mut self) {
         for task in self.tasks.values_mut() {
-            if matches!(task.status.state, TaskState::Exited | TaskState::Failed) && !task.status.again {
-                task.ended_before_default = Some(task.assigned_generation);
+            if task.stays_down() {
+                task.record_end_before_default_policy();
             }
         }
     }
 
     /// Why a task that has ended is not restarted; `None` if it is running, or will be.
     pub fn why_ended(&self, task: &Task) -> Option<&'static str> {
-        let has_ended = matches!(task.status.state, TaskState::Exited | TaskState::Failed) && !task.status.again;
-        if !has_ended || task.desired != DesiredTask::Running || task.one_off {
+        if !task.stays_down() || task.desired() != DesiredTask::Running || task.one_off {
             return None;
         }
         let spec = &self.revision(task.revision).spec;
@@ -91,7 +88,7 @@ impl State {
             None if awaited(self, &task.stack).contains(task.service.as_str()) => {
                 "other services wait for its completion, and it has no restart policy"
             }
-            None if task.ended_before_default == Some(task.assigned_generation) => {
+            None if task.has_ended_before_default_policy() => {
                 "it ended before the cluster restarted services without a restart policy; `orch up` starts it"
             }
             None => "it has no restart policy",

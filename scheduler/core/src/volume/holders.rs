@@ -12,8 +12,8 @@ use orch_spec::id::{NodeId, TaskId};
 
 use crate::rules;
 use crate::state::{
-    AnonymousVolume, Exchange, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase, Stack, State,
-    Task, Volume,
+    AnonymousVolume, Departure, Exchange, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase,
+    Stack, State, Task, Volume,
 };
 
 /// The last ready releases of a deployed stack that keep their images.
@@ -39,7 +39,10 @@ impl State {
         own.sort_by_key(|(.., it)| it.left_at);
         // A volume gets its record only when its container is gone.
         let has_volumes = |task: &&Task| {
-            !(task.one_off || task.remove_volumes || task.is_passed_over || task.status.anonymous_volumes.is_empty())
+            !(task.one_off
+                || task.removes_volumes()
+                || task.is_passed_over()
+                || task.status.anonymous_volumes.is_empty())
         };
         let mounting = self.service_tasks(stack, service).filter(has_volumes);
         let mounting = mounting.filter(|_| self.follows(rules::ANONYMOUS_VOLUMES));
@@ -49,17 +52,19 @@ impl State {
 
     /// The former task of a slot that still serves, because this one was started beside it and is not ready.
     pub(crate) fn serving_predecessor(&self, task: &Task) -> Option<&Task> {
-        let serves = |it: &&Task| it.hand_over == Some(HandOver::Ready) && !it.lost && it.has_process();
+        let serves = |it: &&Task| {
+            it.hand_over() == Some(HandOver::Ready) && it.departure() != Departure::Lost && it.has_process()
+        };
         let mut older = self.slot_tasks(&task.stack, &task.service, task.slot).filter(|it| it.sequence < task.sequence);
         older.find(serves).filter(|_| !task.one_off && !task.is_ready() && self.follows(rules::ANONYMOUS_VOLUMES))
     }
 
     /// Whether a task that is removed without a replacement has anonymous volumes other than its slot's. They then take the place of those.
     pub(crate) fn bequeaths_volumes(&self, task: &Task) -> bool {
-        let mut slot = self.slot_tasks(&task.stack, &task.service, task.slot).filter(|it| !it.is_passed_over);
+        let mut slot = self.slot_tasks(&task.stack, &task.service, task.slot).filter(|it| !it.is_passed_over());
         !task.one_off
-            && !task.is_passed_over
-            && (task.renew_anonymous_volumes || task.anonymous_volumes_of.is_some())
+            && !task.is_passed_over()
+            && task.anonymous_volumes_owner().is_some()
             && slot.all(|other| !other.is_replica() && other.sequence <= task.sequence)
     }
 
@@ -80,10 +85,10 @@ impl State {
         let Some(task) = self.tasks.get(id).filter(|task| !task.one_off) else { return };
         let record = |path: &String| {
             let record = self.new_volume_record(&task.stack, (&task.service, task.slot, path));
-            let is_bequeathed = !task.remove_volumes && self.bequeaths_volumes(task);
+            let is_bequeathed = !task.removes_volumes() && self.bequeaths_volumes(task);
             (if is_bequeathed { record.name_of_slot() } else { task.anonymous_volume(path) }, record)
         };
-        let (left, is_kept): (Vec<_>, _) = (paths.iter().map(record).collect(), !task.remove_volumes);
+        let (left, is_kept): (Vec<_>, _) = (paths.iter().map(record).collect(), !task.removes_volumes());
         let Some(records) = task.node.clone().and_then(|node| self.volume_records(&node)) else { return };
         for (name, record) in left {
             drop(if is_kept { records.insert(name, record) } else { records.remove(&name) });
@@ -96,7 +101,7 @@ impl State {
         let Some(task) = self.tasks.get(id).filter(|task| !task.one_off) else { return false };
         let record = |path: &String| {
             let mut record = self.new_volume_record(&task.stack, (&task.service, task.slot, path));
-            record.removing = task.remove_volumes && !self.has_replica_for(&record);
+            record.removing = task.removes_volumes() && !self.has_replica_for(&record);
             (task.anonymous_volume(path), record)
         };
         let left = Vec::from_iter(task.status.anonymous_volumes.iter().map(record));

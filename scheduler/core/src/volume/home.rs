@@ -379,10 +379,10 @@ impl State {
         for removing in self.stacks.values_mut().filter_map(|stack| stack.removing.as_mut()) {
             removing.volumes = false;
         }
-        let removed = self.tasks.values().filter(|task| task.desired == DesiredTask::Removed && !task.one_off);
+        let removed = self.tasks.values().filter(|task| task.desired() == DesiredTask::Removed && !task.one_off);
         for id in removed.map(|task| task.id.clone()).collect::<Vec<_>>() {
             if let Some(task) = self.tasks.get_mut(&id) {
-                task.remove_volumes = false;
+                task.remove_volumes(false);
             }
         }
     }

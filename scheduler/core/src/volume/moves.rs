@@ -103,7 +103,7 @@ impl State {
     /// Whether the tasks that should run with this volume are ready, so that its former copy is not needed.
     fn is_back_in_use(&self, volume: &Volume) -> bool {
         let users = volume.users.iter().filter_map(|id| self.tasks.get(id));
-        let mut wanted = users.filter(|task| task.desired == DesiredTask::Running && !task.cleared).peekable();
+        let mut wanted = users.filter(|task| task.desired() == DesiredTask::Running && !task.is_cleared()).peekable();
         volume.data.as_ref().is_none_or(|data| data.claim == Claim::Confirmed)
             && (wanted.peek().is_some() || !volume.awaits_service)
             && wanted.all(|task| task.node == volume.pinned && task.is_ready())
@@ -141,7 +141,9 @@ impl State {
                     }
                     volume.pin(&moving.to, true);
                     let is_wanted = |id| {
-                        self.tasks.get(id).is_some_and(|task| task.desired == DesiredTask::Running && !task.cleared)
+                        self.tasks
+                            .get(id)
+                            .is_some_and(|task| task.desired() == DesiredTask::Running && !task.is_cleared())
                     };
                     volume.awaits_service = stamps && volume.users.iter().any(is_wanted);
                     let copied = copies.get(&volume.name).copied().unwrap_or_default();

@@ -24,7 +24,7 @@ fn explicit_platform_takes_an_emulator_only_without_a_native_node() {
     let service = |name: &str| format!("{name}: {{image: app, platform: linux/{name}, deploy: {{replicas: 2}}}}");
     up(&mut fleet, &format!("services: {{{}}}", ["arm64", "riscv64", "s390x"].map(service).join(", ")));
     assert_eq!([counts(&fleet, "arm64"), counts(&fleet, "riscv64")], [[0, 0, 2], [0, 2, 0]]);
-    assert_eq!(fleet.tasks("s390x")[0].unplaced, "no suitable node: 3 nodes do not run linux/s390x");
+    assert_eq!(fleet.tasks("s390x")[0].unplaced(), "no suitable node: 3 nodes do not run linux/s390x");
 }
 
 #[test]
@@ -35,10 +35,10 @@ fn limit_needs_a_node_with_its_controller() {
     }
     up(&mut fleet, "services: {limited: {image: app, mem_limit: 64m}, free: {image: app, pids_limit: 9}}");
     assert_eq!(
-        fleet.tasks("limited")[0].unplaced,
+        fleet.tasks("limited")[0].unplaced(),
         "no suitable node: 2 nodes have no memory controller to enforce its limits"
     );
-    assert_eq!(fleet.tasks("free")[0].unplaced, "");
+    assert_eq!(fleet.tasks("free")[0].unplaced(), "");
     report_facts(&mut fleet, "n2", "linux/amd64", &[]);
     assert_eq!(counts(&fleet, "limited"), [0, 1]);
 }

@@ -8,7 +8,7 @@ use crate::fleet::Fleet;
 use crate::oracle::EXPECTED_LIMIT_MS;
 
 fn serving(fleet: &Fleet) -> usize {
-    fleet.tasks("app").iter().filter(|task| task.serving == Serving::Ready).count()
+    fleet.tasks("app").iter().filter(|task| task.serving() == Serving::Ready).count()
 }
 
 fn cut(fleet: &mut Fleet, node: &str) {
@@ -19,7 +19,7 @@ fn cut(fleet: &mut Fleet, node: &str) {
 
 fn restarted(fleet: &Fleet) -> Vec<bool> {
     let stay = fleet.tasks("app").into_iter().filter(|task| task.is_replica());
-    stay.map(|task| task.desired_generation == task.status.restart_generation).collect()
+    stay.map(|task| task.desired_generation() == task.status.restart_generation).collect()
 }
 
 const TWO_REPLICAS: &str = "services: {app: {image: app, deploy: {replicas: 2}}}";
@@ -39,7 +39,7 @@ fn restart_waits_while_the_other_replica_is_unavailable() {
     let here = fleet.tasks("app").into_iter().find(|task| task.node == Some("n1".into())).expect("one is available");
     let other = fleet.tasks("app").into_iter().find(|task| task.node == Some("n2".into())).expect("one is available");
     let why = format!("other replicas to become healthy: {} runs on a node that is suspect", other.container_name);
-    assert_eq!(here.waiting.iter().map(|wait| wait.text.as_str()).collect::<Vec<_>>(), [why]);
+    assert_eq!(here.waits().iter().map(|wait| wait.text.as_str()).collect::<Vec<_>>(), [why]);
     fleet.observe("n2", NodeState::Down);
     assert!(serving(&fleet) >= 1, "its replacement is not ready yet");
     look(&mut fleet);
@@ -139,7 +139,7 @@ fn update_waits_when_another_replica_becomes_unavailable() {
         assert!(serving(&fleet) >= 1, "the last replica was stopped");
     }
     let why = "other replicas to become healthy: web-app-2 runs on a node that is suspect";
-    assert_eq!(fleet.state.tasks[&first.id].waiting[0].text, why);
+    assert_eq!(fleet.state.tasks[&first.id].waits()[0].text, why);
     fleet.hosts.get_mut(&second.as_str().into()).expect("it is there").linked = true;
     fleet.observe(&second, NodeState::Ready);
     fleet.settle();

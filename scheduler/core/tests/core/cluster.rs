@@ -89,7 +89,7 @@ fn constraints_are_met_or_the_task_waits_with_the_reason() {
     assert_eq!(counts(&fleet, "app"), [0, 1, 0]);
     let waiting = fleet.tasks("app").into_iter().find(|task| task.node.is_none()).expect("one waits").clone();
     assert_eq!(
-        waiting.unplaced,
+        waiting.unplaced(),
         "no suitable node: 2 nodes do not meet `node.labels.disk == ssd`; 1 node has the maximum of 1 replicas (max_replicas_per_node)"
     );
     let explanation = Explanation::of(&fleet.state, &waiting.id).expect("it is there");
@@ -119,7 +119,7 @@ fn image_of_another_platform_waits_for_a_matching_node() {
     let waiting = fleet.tasks("app")[0].clone();
     assert_eq!(waiting.image_id, "sha256:app000000000");
     let text = "no suitable node: 2 nodes do not run linux/arm64, the platform of the image";
-    assert_eq!((waiting.node, waiting.unplaced.as_str()), (None, text));
+    assert_eq!((waiting.node.clone(), waiting.unplaced()), (None, text));
     assert_eq!(counts(&fleet, "other").iter().sum::<usize>(), 1, "an image of unknown platform runs anywhere");
     // The architecture as uname(2) names it.
     fleet.join("n3", &BTreeMap::from([("platform", "linux/aarch64")]));
@@ -132,7 +132,7 @@ fn service_with_a_gpu_runs_on_a_node_with_one() {
     let mut fleet = Fleet::new(3);
     let text = "services: {app: {image: app, gpus: all}, named: {image: app, devices: [nvidia.com/gpu=0]}}";
     up(&mut fleet, text);
-    assert_eq!(fleet.tasks("app")[0].unplaced, "no suitable node: 3 nodes do not have the requested devices");
+    assert_eq!(fleet.tasks("app")[0].unplaced(), "no suitable node: 3 nodes do not have the requested devices");
     // Its driver is installed, and the node reports the device.
     let mut facts = fleet.state.nodes[&NodeId::from("n2")].facts.clone();
     facts.labels = device_labels(&["nvidia.com/gpu=0".to_owned(), "nvidia.com/gpu=all".to_owned()]);
@@ -186,7 +186,7 @@ fn resources_are_never_reserved_twice_and_reused_when_free() {
     assert_eq!(counts(&fleet, "app"), [2, 2]);
     let waiting = fleet.tasks("app").into_iter().filter(|task| task.node.is_none()).collect::<Vec<_>>();
     assert_eq!(waiting.len(), 1);
-    assert_eq!(waiting[0].unplaced, "no suitable node: 2 nodes do not have enough free CPU time");
+    assert_eq!(waiting[0].unplaced(), "no suitable node: 2 nodes do not have enough free CPU time");
     fleet.join("n3", &BTreeMap::new());
     fleet.settle();
     assert_eq!(counts(&fleet, "app"), [2, 2, 1]);
@@ -206,7 +206,7 @@ fn host_port_is_published_once_per_node() {
     );
     assert_eq!(counts(&fleet, "app"), [1, 1]);
     let waiting = fleet.tasks("app").into_iter().find(|task| task.node.is_none()).expect("one waits");
-    assert_eq!(waiting.unplaced, "no suitable node: 2 nodes have port 8080 in use");
+    assert_eq!(waiting.unplaced(), "no suitable node: 2 nodes have port 8080 in use");
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn task_with_a_local_volume_waits_for_the_node_of_its_data() {
     fleet.settle();
     assert_eq!(fleet.running("db"), []);
     let waiting = fleet.tasks("db").into_iter().find(|task| task.is_replica()).expect("it is to run again");
-    assert_eq!(waiting.unplaced, "no suitable node: 2 nodes do not have volume web_data; 1 node is drained");
+    assert_eq!(waiting.unplaced(), "no suitable node: 2 nodes do not have volume web_data; 1 node is drained");
     availability(&mut fleet, home.as_str(), Availability::Active);
     fleet.settle();
     assert_eq!(fleet.running("db"), [(1, home)]);
@@ -276,7 +276,7 @@ fn tasks_of_a_node_that_is_down_are_replaced_and_it_can_return() {
             .tasks("app")
             .iter()
             .filter(|task| task.node.as_ref() == Some(&lost))
-            .all(|task| task.serving == Serving::Unready)
+            .all(|task| task.serving() == Serving::Unready)
     );
     assert_eq!(fleet.tasks("app").len(), 6);
     fleet.observe("n2", NodeState::Down);
@@ -310,7 +310,7 @@ fn only_replica_on_a_returning_node_stays_until_it_is_replaced() {
     fleet.settle();
     // It was never stopped, and nothing waits any more.
     let tasks = fleet.tasks("app");
-    assert_eq!((tasks.len(), tasks[0].desired), (1, DesiredTask::Running));
+    assert_eq!((tasks.len(), tasks[0].desired()), (1, DesiredTask::Running));
     assert_eq!(tasks[0].status.restart_generation, 0);
     assert_eq!(counts(&fleet, "app"), [1, 0]);
 }
@@ -321,7 +321,7 @@ fn drained_node_is_emptied_without_unavailable_replicas() {
     up(&mut fleet, "services: {app: {image: app, healthcheck: {test: 'true'}, deploy: {replicas: 6}}}");
     availability(&mut fleet, "n1", Availability::Drain);
     while fleet.advance() {
-        let ready = fleet.tasks("app").iter().filter(|task| task.serving == Serving::Ready).count();
+        let ready = fleet.tasks("app").iter().filter(|task| task.serving() == Serving::Ready).count();
         assert!(ready >= 6, "only {ready} are ready");
     }
     assert_eq!(counts(&fleet, "app"), [0, 3, 3]);
@@ -406,8 +406,8 @@ fn task_stops_when_all_nodes_have_drained_it_or_time_is_up() {
     }));
     fleet.settle();
     let going = fleet.tasks("app").into_iter().find(|task| task.is_retiring()).expect("one is being removed").clone();
-    assert_eq!((going.assigned, going.serving), (Some(DesiredTask::Running), Serving::Leaving));
-    assert_eq!(going.waiting[0].text, "load balancers to drain it");
+    assert_eq!((going.assigned(), going.serving()), (Some(DesiredTask::Running), Serving::Leaving));
+    assert_eq!(going.waits()[0].text, "load balancers to drain it");
     // It remains a backend until it exits, so existing connections continue.
     let behind = |fleet: &Fleet| {
         let backends = &fleet.hosts[&"n1".into()].assigned.mesh_ports[0].backends;
@@ -471,12 +471,12 @@ fn restart_drains_one_task_at_a_time() {
     let mut out_at_once = 0;
     while fleet.advance() {
         let tasks = fleet.tasks("app");
-        out_at_once = out_at_once.max(tasks.iter().filter(|task| task.serving != Serving::Ready).count());
+        out_at_once = out_at_once.max(tasks.iter().filter(|task| task.serving() != Serving::Ready).count());
     }
     assert_eq!(out_at_once, 1, "the others are available meanwhile");
     let started = |fleet: &Fleet| -> Vec<bool> {
         let tasks = fleet.tasks("app");
-        tasks.iter().map(|task| task.status.restart_generation == 1 && task.serving == Serving::Ready).collect()
+        tasks.iter().map(|task| task.status.restart_generation == 1 && task.serving() == Serving::Ready).collect()
     };
     assert_eq!(started(&fleet), [true; 5]);
     // Unhealthy tasks, nodes that are down and silent nodes do not delay others indefinitely.
@@ -493,7 +493,7 @@ fn restart_drains_one_task_at_a_time() {
     fleet.observe("n2", NodeState::Down);
     fleet.settle();
     fleet.pass(60_000);
-    assert!(fleet.tasks("app").iter().all(|task| task.desired_generation == task.status.restart_generation));
+    assert!(fleet.tasks("app").iter().all(|task| task.desired_generation() == task.status.restart_generation));
     assert_eq!(fleet.running("app").iter().filter(|(_, node)| node.as_str() != "n2").count(), 5);
 }
 

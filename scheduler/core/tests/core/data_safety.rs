@@ -240,7 +240,7 @@ impl World {
             let state = &self.fleet.state;
             let is_named = state.volumes.values().any(|volume| state.volume_problem(volume).is_some());
             // Each volume may be on a node of its own, which placement says.
-            let is_split = state.tasks.values().any(|task| task.unplaced.contains("to the other's node"));
+            let is_split = state.tasks.values().any(|task| task.unplaced().contains("to the other's node"));
             assert!(is_named || is_split, "D3: the service does not run, and nothing says why");
             *self.seen.entry("wait for a person").or_default() += 1;
             let place = self.dice.roll(HOSTS);
@@ -336,6 +336,7 @@ impl World {
             self.histories.of(name).allow_empty();
         }
         trace(format_args!("restore on {own}: {:?}", state.volumes.get(VOLUMES[0])));
+        self.fleet.witness = crate::witness::Witness::of_restored(&state);
         self.tamper(|present| *present = state);
         (self.work, self.recent) = Default::default();
         self.hosts.iter_mut().for_each(Host::connect);

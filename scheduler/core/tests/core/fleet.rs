@@ -8,8 +8,8 @@ use orch_assignment::{Assignment, NodeFacts, NodeReport, TaskAssignment};
 use orch_core::plan::{self, Moment};
 use orch_core::rules::NEWEST;
 use orch_core::{
-    Act, Action, Answer, ApplyStack, Assignments, ClusterSettings, Command, Entry, MemberChange, NodeState, Outcome,
-    Refusal, Report, State, Task, UpOptions,
+    Act, Action, Answer, ApplyStack, Assignments, ClusterSettings, Command, DRAIN_GRACE_MS, Entry, MemberChange,
+    NodeState, Outcome, Refusal, Report, State, Task, Timer, UpOptions,
 };
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{HealthTest, StackSpec};
@@ -17,6 +17,7 @@ use orch_spec::request::Goal;
 use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
 use crate::oracle;
+use crate::witness::{self, Change, Witness};
 
 /// A simulated host with its agent.
 #[derive(Default)]
@@ -34,6 +35,7 @@ pub(crate) struct Fleet {
     pub(crate) state: State,
     pub(crate) assignments: Assignments,
     assemblers: BTreeMap<NodeId, orch_assignment::Assembler>,
+    pub(crate) witness: Witness,
     pub(crate) log: Vec<Entry>,
     pub(crate) hosts: BTreeMap<NodeId, Host>,
     /// Services whose tasks exit as soon as they run, with their exit code.
@@ -77,6 +79,7 @@ impl Fleet {
             assignments: Assignments::new(&state),
             assemblers: BTreeMap::new(),
             state,
+            witness: Witness::default(),
             log: Vec::new(),
             hosts: BTreeMap::new(),
             ends: BTreeMap::new(),
@@ -159,7 +162,9 @@ impl Fleet {
         let before = self.state.clone();
         let outcome = self.state.apply(self.state.index + 1, &entry);
         self.assignments.refresh(&self.state, &outcome.changes);
-        oracle::check(&before, &self.state, &entry.command);
+        let change = Change { before: &before, state: &self.state, command: &entry.command };
+        let knows = self.witness.after(change);
+        oracle::check(change, &self.witness, &knows);
         assert_eq!(self.state.unjudged_requests(), [0; 0], "requests lack their results");
         for (id, request) in before.tracked.iter().filter(|(_, request)| request.result().is_some()) {
             assert!(self.state.tracked.get(id).is_none_or(|now| now == request), "a result has changed");
@@ -167,6 +172,7 @@ impl Fleet {
         if self.state.is_cluster() {
             drained_tasks_receive_no_connections(&before, self);
         }
+        self.witness = knows;
         let fresh = Assignments::new(&self.state);
         for node in self.state.nodes.keys() {
             assert_eq!(
@@ -276,11 +282,11 @@ impl Fleet {
 
     /// Advances the time past the grace period of drained tasks.
     fn pass_drain_grace(&mut self) -> bool {
-        let soon = self.clock + 200;
-        let deadlines = self.state.tasks.values().filter_map(|task| Some(task.draining?.deadline));
-        // Each entry advances the clock, so a timer may be overdue.
-        let first = self.state.next_timer().unwrap_or(u64::MAX).min(self.clock + 1);
-        let Some(at) = deadlines.filter(|at| (first..=soon).contains(at)).min() else { return false };
+        let is_drained = |id| self.state.tasks.get(id).is_some_and(witness::is_drained);
+        let mut timers = self.state.timers.iter().take_while(|(at, _)| *at <= self.clock + DRAIN_GRACE_MS);
+        let Some(&(at, _)) = timers.find(|(_, timer)| matches!(timer, Timer::Task(id) if is_drained(id))) else {
+            return false;
+        };
         self.clock = self.clock.max(at);
         let _ = self.apply(Command::Tick);
         true
@@ -417,17 +423,21 @@ fn drained_tasks_receive_no_connections(before: &State, fleet: &Fleet) {
     let state = &fleet.state;
     for task in state.tasks.values() {
         let Some(former) = before.tasks.get(&task.id) else { continue };
-        let runs = matches!(former.assigned, Some(DesiredTask::Running | DesiredTask::Paused));
-        let stops = matches!(task.assigned, Some(DesiredTask::Stopped | DesiredTask::Removed))
-            || task.assigned_generation > former.assigned_generation;
+        let stops = matches!(task.assigned(), Some(DesiredTask::Stopped | DesiredTask::Removed))
+            || task.assigned_generation() > former.assigned_generation();
         let ended = !former.has_process() || !task.has_process();
-        if !runs || !stops || task.unordered || ended || task.endpoints().is_empty() {
+        if !former.is_told_to_run() || !stops || ended || task.endpoints().is_empty() {
             continue;
         }
-        let withdrawal = task.draining.unwrap_or_else(|| panic!("{} was stopped while it served", task.container_name));
-        assert!(withdrawal.deadline <= state.time, "{} is stopped without being drained", task.container_name);
-        let since = usize::try_from(withdrawal.index).ok().and_then(|index| fleet.log.get(index - 1));
-        if since.is_none_or(|entry| entry.now_ms + 3_000 <= state.time) {
+        // Only `kill` sends a signal of its own here.
+        let orders = task.node.as_ref().map(|node| fleet.assignments.of(state, node).tasks).unwrap_or_default();
+        if orders.iter().any(|order| order.id == task.id && order.stop_signal.is_some()) {
+            continue;
+        }
+        let since = fleet.witness.of(former).drained_since;
+        let since = since.unwrap_or_else(|| panic!("{} was stopped while it served", task.container_name));
+        assert!(since + DRAIN_GRACE_MS <= state.time, "{} is stopped without being drained", task.container_name);
+        if since + 3_000 <= state.time {
             continue;
         }
         let addresses: Vec<IpAddr> =

@@ -1,35 +1,41 @@
 //! Invariants of a cluster, checked after every log entry. The letters are those of the design's list of properties.
+//!
+//! They speak from outside: of commands, of what nodes are told and report, and of what users are shown. The planner's own fields are private.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use orch_assignment::NodeReport;
-use orch_core::{Availability, Awaited, Command, Explanation, HandOver, NodeState, Prospect, State, Task, Usage};
+use orch_core::{Availability, Awaited, Command, Explanation, NodeState, Prospect, State, Task, Usage};
 use orch_spec::id::{NodeId, TaskId};
-use orch_spec::request::{Action, Effect};
 use orch_spec::task::{DesiredTask, TaskState};
 use serde::Serialize;
+
+use crate::witness::{
+    Change, Witness, is_available, is_drained, is_stop_request, node_state, replacement, waits_for_removal,
+};
 
 /// Maximum number of former specifications of a service.
 const EXPECTED_HISTORY: usize = 10;
 /// Maximum size of a serialised record, bytes. The test files are small, so only an unbounded list could exceed it.
 const MAX_RECORD_BYTES: usize = 64 << 10;
 
-/// Checks all invariants. `before` is the state before the last entry, `command` its command.
-pub(crate) fn check(before: &State, state: &State, command: &Command) {
-    tasks_move_forward(before, state);
+/// Checks all invariants. `knew` and `knows` are the observer's memories before and after the entry.
+pub(crate) fn check(change: Change<'_>, knew: &Witness, knows: &Witness) {
+    let Change { before, state, .. } = change;
+    tasks_move_forward(before, state, knew);
     node_records_match_tasks(state);
     nodes_are_not_overcommitted(state);
     placements_are_suitable(before, state);
     no_placeable_task_waits(state);
-    addresses_have_one_holder(state);
-    only_replica_is_kept(before, state, command);
+    addresses_have_one_holder(state, knows);
+    only_replica_is_kept(change, knew);
     slots_have_one_current_task(state);
     indexes_match_tasks(state);
     old_tasks_are_removed(state);
     records_stay_small(state);
-    tasks_are_created_for_a_reason(before, state, command);
-    enough_replicas_are_available(before, state);
+    tasks_are_created_for_a_reason(change, knew, knows);
+    enough_replicas_are_available(change, knows);
     jobs_respect_their_limits(before, state);
     turns_come(state);
     scheduled_runs_start_once(before, state);
@@ -98,9 +104,10 @@ fn jobs_respect_their_limits(before: &State, state: &State) {
             node.is_some_and(|node| node.state != NodeState::Down)
         };
         let running: Vec<&Task> =
-            tasks().filter(|task| task.released && !has_ended(state, task) && is_up(task)).collect();
+            tasks().filter(|task| task.is_told_to_run() && !has_ended(state, task) && is_up(task)).collect();
         let starts = |task: &&&Task| {
-            state.members.rules >= RULE_OF_JOBS && before.tasks.get(&task.id).is_none_or(|former| !former.released)
+            state.members.rules >= RULE_OF_JOBS
+                && before.tasks.get(&task.id).is_none_or(|former| !former.is_told_to_run())
         };
         for task in running.iter().filter(starts) {
             // Tasks of former specifications have their own limit. One with a higher limit may start later in the same entry.
@@ -120,101 +127,84 @@ fn jobs_respect_their_limits(before: &State, state: &State) {
 /// How long an unavailable replica counts, milliseconds.
 pub(crate) const EXPECTED_LIMIT_MS: u64 = 600_000;
 
-/// Whether a task is available.
-fn is_available(state: &State, task: &Task) -> bool {
-    let answers =
-        task.node.as_ref().and_then(|node| state.nodes.get(node)).is_some_and(|n| n.state == NodeState::Ready);
-    let assigned = matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused));
-    assigned
-        && answers
-        && task.is_ready()
-        && task.draining.is_none()
-        && task.assigned_generation <= task.status.restart_generation
+/// Whether a task is the old one of a `stop-first` update: its replacement has a container, and starts when this one is gone.
+fn makes_way(state: &State, task: &Task) -> bool {
+    replacement(state, task).is_some_and(|next| next.assigned().is_some() && waits_for_removal(next, task))
 }
 
 /// O2: a restart or a stop-first update takes an available task away only if no more replicas are unavailable than allowed; a replica that
 /// has been unavailable for ten minutes does not count.
-fn enough_replicas_are_available(before: &State, state: &State) {
-    for task in state.tasks.values() {
-        let since = task.unavailable_since;
-        assert_eq!(
-            since.is_none(),
-            is_available(state, task),
-            "{} is unavailable since {since:?}",
-            task.container_name
-        );
-    }
-    for task in state.tasks.values().filter(|task| !task.one_off && task.draining.is_some()) {
+fn enough_replicas_are_available(change: Change<'_>, knows: &Witness) {
+    let Change { before, state, command } = change;
+    let miscounted = state.miscounted_replicas();
+    assert!(miscounted.is_empty(), "the availability of these tasks is outdated: {miscounted:?}");
+    for task in state.tasks.values().filter(|task| !task.one_off && is_drained(task)) {
         let Some(former) = before.tasks.get(&task.id).filter(|former| is_available(before, former)) else { continue };
-        // It went down or exited in this very entry, so it was not taken away.
-        let answers = task.node.as_ref().and_then(|node| state.nodes.get(node));
-        // A paused one has served nothing.
-        if !task.is_ready()
-            || former.assigned == Some(DesiredTask::Paused)
-            || answers.is_none_or(|node| node.state != NodeState::Ready)
-        {
-            continue;
-        }
-        let restarts = former.desired == DesiredTask::Running && task.desired == DesiredTask::Running;
         let Some(service) = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service)) else {
             continue;
         };
-        let makes_way = former.hand_over.is_some() && task.hand_over == Some(HandOver::Prepared);
-        let rules = service.rollout.as_ref().map(|rollout| rollout.rules.parallelism).filter(|_| makes_way);
+        // A paused task has served nothing, and one that went down or exited in this very entry was not taken away.
+        let has_served = former.assigned() == Some(DesiredTask::Running);
+        let is_taken_away = has_served && task.is_ready() && node_state(state, task) == NodeState::Ready;
+        let restarts = former.desired() == DesiredTask::Running && task.desired() == DesiredTask::Running;
+        let is_updated = former.is_retiring() && makes_way(state, task) && !is_stop_request(command);
         let own = state.revision(task.revision).spec.deploy.update_config.and_then(|update| update.parallelism);
-        let width = rules.or(own).unwrap_or(1) as usize;
-        // Tasks that were already stopping, or were assigned another state before, do not count.
-        if !(restarts || makes_way) || width == 0 || former.assigned_generation > former.status.restart_generation {
+        let width = match &service.rollout {
+            Some(rollout) if is_updated => rollout.rules.parallelism,
+            _ => own.unwrap_or(1),
+        } as usize;
+        if !is_taken_away || !(restarts || is_updated) || width == 0 || is_slot_served(state, task) {
             continue;
         }
-        let tasks = || state.service_tasks(&task.stack, &task.service).filter(|other| !other.one_off);
-        let is_covered = |state: &State, slot: u32| {
-            state.slot_tasks(&task.stack, &task.service, slot).any(|other| is_available(state, other))
-        };
-        if is_covered(state, task.slot) {
-            continue;
+        let mut missing = missing_slots(change, knows, task);
+        // An update goes on despite the failures that its file tolerates.
+        if is_updated && let Some(rollout) = &service.rollout {
+            for failed in rollout.failed.iter().filter_map(|id| state.tasks.get(id)) {
+                missing.remove(&failed.slot);
+            }
         }
-        // Tasks that are removed in the same entry for another reason (a drain, scaling down) were available when this was decided.
-        let goes_too = |slot: u32| {
-            state.slot_tasks(&task.stack, &task.service, slot).any(|other| {
-                let in_turn = other.desired == DesiredTask::Running || other.hand_over == Some(HandOver::Prepared);
-                other.draining.is_some() && in_turn
-            })
-        };
-        // Also by a task whose node has come back in this entry.
-        let was_covered = |slot: u32| {
-            let mut former = before.slot_tasks(&task.stack, &task.service, slot);
-            former.any(|other| is_available(before, other) || is_available(state, other))
-        };
-        let missing: BTreeSet<u32> = tasks()
-            .filter(|other| other.is_replica() && matches!(other.desired, DesiredTask::Running | DesiredTask::Paused))
-            .filter(|other| other.unavailable_since.is_some_and(|since| since + EXPECTED_LIMIT_MS > state.time))
-            .map(|other| other.slot)
-            .filter(|slot| *slot != task.slot && !is_covered(state, *slot))
-            .filter(|slot| !was_covered(*slot) || goes_too(*slot))
-            .collect();
-        let rolled = service.rollout.as_ref().map(|rollout| rollout.failed.clone()).unwrap_or_default();
-        let excused = tasks().filter(|other| rolled.contains(&other.id)).map(|other| other.slot);
-        let excused: BTreeSet<u32> = excused.filter(|_| !restarts).collect();
-        let missing = missing.difference(&excused).count();
-        let whole = |state: &State| {
-            let record = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
-            format!("{record:?} {:?}", Vec::from_iter(state.service_tasks(&task.stack, &task.service)))
-        };
-        let name = &task.container_name;
+        let whole = |state: &State| format!("{:?}", Vec::from_iter(state.service_tasks(&task.stack, &task.service)));
         assert!(
-            missing < width,
-            "O2: {name} is stopped while {missing} others are unavailable\nbefore: {}\nafter: {}",
+            missing.len() < width,
+            "O2: {} is stopped while the slots {missing:?} are unavailable\n{service:?}\nbefore: {}\nafter: {}",
+            task.container_name,
             whole(before),
             whole(state)
         );
     }
 }
 
+fn is_slot_served(state: &State, task: &Task) -> bool {
+    state.slot_tasks(&task.stack, &task.service, task.slot).any(|other| is_available(state, other))
+}
+
+/// The other slots of a task's service that were known to be unavailable when the entry took the task away.
+fn missing_slots(change: Change<'_>, knows: &Witness, task: &Task) -> BTreeSet<u32> {
+    let Change { before, state, .. } = change;
+    let mut missing = BTreeSet::new();
+    for other in state.service_tasks(&task.stack, &task.service) {
+        let counts = knows.of(other).unavailable_since.is_some_and(|since| since + EXPECTED_LIMIT_MS > state.time);
+        if other.one_off || !other.is_wanted() || other.slot == task.slot || !counts || is_slot_served(state, other) {
+            continue;
+        }
+        // Also by a task whose node has come back in this entry.
+        let mut former = before.slot_tasks(&task.stack, &task.service, other.slot);
+        let was_served = former.any(|it| is_available(before, it) || is_available(state, it));
+        // Tasks that go in the same entry for another reason, such as a drain, were available when this was decided.
+        let mut present = state.slot_tasks(&task.stack, &task.service, other.slot);
+        let goes_too =
+            present.any(|it| is_drained(it) && (it.desired() == DesiredTask::Running || makes_way(state, it)));
+        if !was_served || goes_too {
+            missing.insert(other.slot);
+        }
+    }
+    missing
+}
+
 /// T9: besides its current task, a slot has only tasks whose removal a node has yet to confirm, and the history of a service is bounded.
 fn old_tasks_are_removed(state: &State) {
     for task in state.tasks.values().filter(|task| task.is_retiring()) {
-        let has_container = task.assigned.is_some() && task.status.state != TaskState::Removed;
+        let has_container = task.assigned().is_some() && task.status.state != TaskState::Removed;
         let on_a_node = task.node.as_ref().is_some_and(|node| state.nodes.contains_key(node));
         assert!(has_container && on_a_node, "T9: {} is gone but still in the state: {task:?}", task.container_name);
     }
@@ -250,7 +240,8 @@ fn records_stay_small(state: &State) {
 
 /// O7: an exit creates no new task, except after five failures; the node restarts the container with increasing delays. New tasks result
 /// only from user commands, steps of an update, or unsuitable nodes; and never two in one slot at once.
-fn tasks_are_created_for_a_reason(before: &State, state: &State, command: &Command) {
+fn tasks_are_created_for_a_reason(change: Change<'_>, knew: &Witness, knows: &Witness) {
+    let Change { before, state, command } = change;
     let fresh: Vec<&Task> = state.tasks.values().filter(|task| !before.tasks.contains_key(&task.id)).collect();
     let slots: BTreeSet<_> = fresh.iter().map(|task| (&task.stack, &task.service, task.slot)).collect();
     let one_offs = fresh.iter().any(|task| task.one_off);
@@ -273,9 +264,9 @@ fn tasks_are_created_for_a_reason(before: &State, state: &State, command: &Comma
         };
         let stays = |other: &&Task| other.node.as_ref().is_some_and(|node| may_stay(before, node));
         // A task whose update is taken back is the replica again.
-        let is_former = |other: &&Task| other.is_replica() || other.hand_over.is_some() && other.has_process();
+        let is_former = |other: &&Task| other.is_replica() || knew.of(other).has_promise && other.has_process();
         let mut former = before.slot_tasks(&task.stack, &task.service, task.slot).filter(is_former);
-        let fails = |other: &Task| state.tasks.get(&other.id).is_some_and(|other| other.failures.len() == 5);
+        let fails = |other: &Task| knows.of(other).failures >= 5;
         let fails = before.slot_tasks(&task.stack, &task.service, task.slot).any(fails);
         let is_guest = task.namespace_parents().next().is_some();
         let releases = |state: &State| state.releases.get(&task.stack).map(|it| it.count);
@@ -297,16 +288,22 @@ fn may_stay(state: &State, node: &NodeId) -> bool {
 
 /// T1, T3, T4: a task never changes its node, and is always removed once that is decided, unless its node returned or its replacement
 /// failed.
-fn tasks_move_forward(before: &State, state: &State) {
+fn tasks_move_forward(before: &State, state: &State, knew: &Witness) {
     for task in state.tasks.values() {
         let Some(former) = before.tasks.get(&task.id) else { continue };
         assert!(former.node.is_none() || former.node == task.node, "{} changed its node", task.container_name);
-        let back = former.desired == DesiredTask::Removed && task.desired != DesiredTask::Removed;
-        let mut slot = before.slot_tasks(&task.stack, &task.service, task.slot);
-        let was_spared = former.hand_over.is_some() || slot.any(|next| next.spares_former && !next.released);
-        assert!(!back || was_spared, "{} returned after its removal was decided", task.container_name);
-        assert!(former.assigned.is_none() || task.assigned.is_some(), "{} is no longer assigned", task.container_name);
-        assert!(task.assigned.is_none() || task.node.is_some(), "{} is assigned to no node", task.container_name);
+        let is_back = former.is_retiring() && !task.is_retiring();
+        assert!(
+            !is_back || knew.of(former).has_waited,
+            "{} returned after its removal was decided",
+            task.container_name
+        );
+        assert!(
+            former.assigned().is_none() || task.assigned().is_some(),
+            "{} is no longer assigned",
+            task.container_name
+        );
+        assert!(task.assigned().is_none() || task.node.is_some(), "{} is assigned to no node", task.container_name);
     }
     for revision in state.tasks.values().map(|task| task.revision) {
         assert!(state.revisions.contains_key(&revision), "T7: a used revision is missing");
@@ -335,25 +332,31 @@ fn node_records_match_tasks(state: &State) {
         let own: BTreeSet<&TaskId> =
             state.tasks.values().filter(|task| task.node.as_ref() == Some(id)).map(|task| &task.id).collect();
         assert_eq!(own, node.tasks.iter().collect(), "the tasks of {id}");
-        let mut usage = Usage::default();
-        let active = state.tasks.values().filter(|task| !has_ended(state, task));
-        for task in active.filter(|task| task.node.as_ref() == Some(id)) {
-            let all = demand(state, task);
-            let former = task.takes_over.as_ref().and_then(|former| state.tasks.get(former));
-            let former = former.filter(|former| former.node == task.node && !has_ended(state, former));
-            let shared = former.map(|former| demand(state, former));
-            let net = |all: u64, shared: Option<u64>| all - shared.map_or(0, |shared| shared.min(all));
-            usage.cpus += net(all.cpus, shared.as_ref().map(|shared| shared.cpus));
-            usage.memory += net(all.memory, shared.as_ref().map(|shared| shared.memory));
-            usage.pids += net(all.pids, shared.as_ref().map(|shared| shared.pids));
+        let mut least = Usage::default();
+        let mut most = Usage::default();
+        for task in own.iter().map(|id| &state.tasks[*id]).filter(|task| !has_ended(state, task)) {
+            let own = demand(state, task);
+            most.cpus += own.cpus;
+            most.memory += own.memory;
+            if !waits_in_slot(state, task) {
+                least.cpus += own.cpus;
+                least.memory += own.memory;
+            }
         }
-        assert_eq!((usage.cpus, usage.memory), (node.usage.cpus, node.usage.memory), "the usage of {id}");
+        assert!((least.cpus..=most.cpus).contains(&node.usage.cpus), "the reserved CPUs of {id}");
+        assert!((least.memory..=most.memory).contains(&node.usage.memory), "the reserved memory of {id}");
     }
     let unplaced: BTreeSet<&TaskId> =
         state.tasks.values().filter(|task| task.node.is_none()).map(|task| &task.id).collect();
     assert_eq!(unplaced, state.unplaced.iter().collect(), "the unplaced tasks");
     let numbers: BTreeSet<u16> = state.nodes.values().map(|node| node.number).collect();
     assert_eq!(numbers.len(), state.nodes.len(), "two nodes have the same number");
+}
+
+/// Whether a task has not started, and an older one of its slot is still there. It may then have that one's addresses, ports and resources.
+fn waits_in_slot(state: &State, task: &Task) -> bool {
+    let mut slot = state.slot_tasks(&task.stack, &task.service, task.slot);
+    !task.is_told_to_run() && !task.has_process() && slot.any(|old| old.sequence < task.sequence)
 }
 
 /// S1: no node is overcommitted.
@@ -364,12 +367,11 @@ fn nodes_are_not_overcommitted(state: &State) {
         assert!(has.memory == 0 || node.usage.memory <= has.memory, "{id} has more memory reserved than it has");
         let mut ports: BTreeMap<(u16, &str), &str> = BTreeMap::new();
         for task in node.tasks.iter().filter_map(|id| state.tasks.get(id)) {
-            if task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former)) || has_ended(state, task)
-            {
+            if waits_in_slot(state, task) || has_ended(state, task) {
                 continue;
             }
             // On a single host a task has its node while it waits for the removal of its predecessor.
-            for port in task.ports().iter().filter(|_| state.is_cluster() || task.assigned.is_some()) {
+            for port in task.ports().iter().filter(|_| state.is_cluster() || task.assigned().is_some()) {
                 let (first, last) = port.host_ports;
                 if first == last && first > 0 {
                     let other = ports.insert((first, &port.protocol), &task.container_name);
@@ -411,7 +413,7 @@ fn placements_are_suitable(before: &State, state: &State) {
 /// S4, S7: no task waits that fits on a node.
 fn no_placeable_task_waits(state: &State) {
     for task in state.unplaced.iter().filter_map(|id| state.tasks.get(id)).filter(|task| !task.is_retiring()) {
-        if task.namespace_parents().next().is_some() || task.waiting.iter().any(|wait| wait.kind == "turn") {
+        if task.namespace_parents().next().is_some() || task.waits().iter().any(|wait| wait.kind == "turn") {
             continue;
         }
         let explanation = Explanation::of(state, &task.id).expect("the task is there");
@@ -419,7 +421,7 @@ fn no_placeable_task_waits(state: &State) {
         let sum: usize = explanation.counts().values().sum();
         assert_eq!(sum, state.nodes.len(), "S7");
         assert!(
-            state.nodes.is_empty() || !task.unplaced.is_empty(),
+            state.nodes.is_empty() || !task.unplaced().is_empty(),
             "{} does not say why it waits",
             task.container_name
         );
@@ -427,10 +429,10 @@ fn no_placeable_task_waits(state: &State) {
 }
 
 /// I1: no address has two holders.
-fn addresses_have_one_holder(state: &State) {
+fn addresses_have_one_holder(state: &State, knows: &Witness) {
     let mut seen: BTreeMap<(String, IpAddr), String> = BTreeMap::new();
-    for task in state.tasks.values().filter(|task| task.assigned.is_some() && !task.lost) {
-        if task.takes_over.as_ref().is_some_and(|former| state.tasks.contains_key(former)) {
+    for task in state.tasks.values().filter(|task| task.assigned().is_some()) {
+        if knows.of(task).has_failed_over || waits_in_slot(state, task) {
             continue;
         }
         for endpoint in task.endpoints() {
@@ -441,7 +443,9 @@ fn addresses_have_one_holder(state: &State) {
             }
         }
     }
-    let serves = |task: &&Task| task.serving == orch_core::Serving::Ready && !task.lost && state.has_releases();
+    let serves = |task: &&Task| {
+        task.serving() == orch_core::Serving::Ready && !knows.of(task).has_failed_over && state.has_releases()
+    };
     for task in state.tasks.values().filter(serves) {
         for (endpoint, address) in task.endpoints().iter().filter_map(|it| Some((it, IpAddr::V4(it.ipv4?)))) {
             let is_held = state.networks[&endpoint.network].pools().any(|pool| pool.held.contains_key(&address));
@@ -473,52 +477,26 @@ fn addresses_have_one_holder(state: &State) {
     }
 }
 
-/// A replaced task stops only when its slot has a ready replacement, or is no longer wanted.
-fn only_replica_is_kept(before: &State, state: &State, command: &Command) {
-    // A task that exited in this entry was not stopped.
-    let ended: BTreeSet<&TaskId> =
-        command.statuses().filter(|status| status.state >= TaskState::Exited).map(|status| &status.task).collect();
-    for former in before.tasks.values().filter(|task| task.hand_over.is_some() && task.may_live()) {
-        let gone = state.tasks.get(&former.id).is_none_or(|task| task.assigned == Some(DesiredTask::Removed));
-        let was_assigned = former.assigned == Some(DesiredTask::Removed);
-        let removed = former.node.as_ref().is_none_or(|node| !state.nodes.contains_key(node));
-        let late = former.hand_over_by.is_some_and(|by| by <= state.time);
-        // A command that removes everything at once was given.
-        let is_killed =
-            matches!(command, Command::Change { change, .. } if matches!(change.effect, Effect::Act(Action::Kill, _)));
-        let called_off = state.tasks.get(&former.id).map_or(is_killed, |task| task.hand_over.is_none());
-        // The rollout of a service that has become a job replaces all tasks at once: the job's tasks may have to wait for their end.
-        let is_job = |state: &State, revision| state.revision(revision).spec.deploy.mode.is_job();
-        let [old, new] = [before, state].map(|state| state.stacks.get(&former.stack)?.services.get(&former.service));
-        let became_job = old.zip(new).is_some_and(|(old, new)| {
-            old.rollout != new.rollout && !is_job(before, old.revision) && is_job(state, new.revision)
-        });
-        let is_down =
-            former.node.as_ref().and_then(|it| state.nodes.get(it)).is_some_and(|it| it.state == NodeState::Down);
-        // An `up` that replaces a slot at once ends the hand-over, too. On a down node the task goes in the same entry.
-        let called_off = called_off || is_down && !former.lost && matches!(command, Command::ApplyStack(_));
-        // Its lease has stopped it. The simulation checks that no replacement runs before that.
-        let has_ended = ended.contains(&former.id) || is_down && before.revision(former.revision).lease_ms.is_some();
-        // The move of a volume stops all its containers.
-        let moves = state.volumes.values().any(|it| it.moving.is_some() && it.users.contains(&former.id));
-        let gives_way = moves && (former.assigned == Some(DesiredTask::Paused) || !former.has_process());
-        if !gone || was_assigned || removed || late || called_off || became_job || has_ended || gives_way {
+/// A task of which `ps` has said that it waits for its replacement stops only when that has a container.
+fn only_replica_is_kept(change: Change<'_>, knew: &Witness) {
+    let Change { before, state, .. } = change;
+    let is_removed = |task: &Task| task.assigned() == Some(DesiredTask::Removed);
+    for task in before.tasks.values().filter(|task| task.may_live() && !is_removed(task)) {
+        let memory = knew.of(task);
+        let stops = state.tasks.get(&task.id).is_none_or(is_removed);
+        if !memory.has_promise || !stops || memory.ends_promise(change, task) {
             continue;
         }
-        let others = state.service_tasks(&former.stack, &former.service);
-        let others: Vec<&Task> =
-            others.filter(|task| !task.one_off && task.slot == former.slot && task.id != former.id).collect();
-        // A task that was ready and is being replaced in the same entry still exists.
-        let made = |task: &Task| task.status.state >= TaskState::Created && task.status.state < TaskState::Exited;
-        let is_stopped =
-            |task: &Task| former.lost && matches!(task.desired, DesiredTask::Created | DesiredTask::Stopped);
-        let unwanted = !others.iter().any(|task| task.is_replica() && !is_stopped(task));
-        // Its replacement was created, and is lost with it.
-        let is_lost_with_it = |task: &Task| is_down && task.is_replica() && task.node == former.node && made(task);
-        let fit = unwanted
-            || before.slot_tasks(&former.stack, &former.service, former.slot).any(is_lost_with_it)
-            || others.iter().any(|task| task.is_ready() || made(task));
-        assert!(fit, "{} was stopped before its replacement was ready", former.container_name);
+        let has_container = |other: &Task| {
+            other.id != task.id
+                && (other.is_ready() || (TaskState::Created..TaskState::Exited).contains(&other.status.state))
+        };
+        // A replacement on the same node goes with it, when that node is down.
+        let is_lost_too = |other: &Task| other.node == task.node && node_state(state, task) == NodeState::Down;
+        let mut former = before.slot_tasks(&task.stack, &task.service, task.slot);
+        let is_replaced = state.slot_tasks(&task.stack, &task.service, task.slot).any(has_container)
+            || former.any(|other| other.is_replica() && has_container(other) && is_lost_too(other));
+        assert!(is_replaced, "{} was stopped before its replacement was ready", task.container_name);
     }
 }
 
@@ -561,10 +539,12 @@ pub(crate) fn indexes_match_tasks(state: &State) {
             assert!(state.tasks.contains_key(id), "{id} is gone but listed as unsettled");
         }
     }
+    let miscounted = state.miscounted_nodes();
+    assert!(miscounted.is_empty(), "the usage of these nodes is outdated: {miscounted:?}");
     // Whatever waits for a time continues with the tick that is due.
     if state.next_timer().is_some_and(|at| at <= state.time) {
         return;
     }
-    let unsettled: Vec<_> = state.unsettled().into_iter().map(|task| (&task.container_name, &task.waiting)).collect();
+    let unsettled: Vec<_> = state.unsettled().into_iter().map(|task| (&task.container_name, task.waits())).collect();
     assert!(unsettled.is_empty(), "these could continue: {unsettled:?}");
 }

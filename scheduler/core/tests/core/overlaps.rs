@@ -23,6 +23,8 @@ use crate::fleet::Fleet;
 
 /// Far longer than all updates of the stack take, and shorter than their deadline of ten minutes; milliseconds.
 const REQUEST_LIMIT_MS: u64 = 120_000;
+/// The longest wait for load balancers: the default grace period, milliseconds.
+const DRAIN_LIMIT_MS: u64 = 10_000;
 
 struct Game {
     fleet: Fleet,
@@ -95,7 +97,7 @@ impl Game {
                 }
                 let removes_stopped = step.starts_with("rm") && !step.contains("-s") && self.container.is_none();
                 let stays = |(name, slot): &(String, u32)| {
-                    self.fleet.tasks(name).iter().any(|it| it.slot == *slot && it.desired == DesiredTask::Running)
+                    self.fleet.tasks(name).iter().any(|it| it.slot == *slot && it.desired() == DesiredTask::Running)
                 };
                 if removes_stopped && !self.has_drain() && !running.iter().all(stays) {
                     return Err(format!("a running replica is removed: `{step}`"));
@@ -112,16 +114,16 @@ impl Game {
                 self.fleet.state.tasks.values().filter(is_meant).map(|it| (it.service.clone(), it.slot)),
             )
         };
-        &slots(|it| it.serving == Serving::Ready) & &slots(|it| it.desired == DesiredTask::Running)
+        &slots(|it| it.serving() == Serving::Ready) & &slots(|it| it.desired() == DesiredTask::Running)
     }
 
     fn check_holders(&self) -> Result<(), String> {
         let state = &self.fleet.state;
         let tasks = self.fleet.tasks("db");
         let [former, next] = tasks[..] else { return Ok(()) };
-        let is_removed = former.assigned == Some(DesiredTask::Removed) && !former.status.anonymous_volumes.is_empty();
+        let is_removed = former.assigned() == Some(DesiredTask::Removed) && !former.status.anonymous_volumes.is_empty();
         let is_continued = next.is_replica() && next.node == former.node && next.status.container.is_empty();
-        let node = former.node.as_ref().filter(|_| is_removed && is_continued && !next.renew_anonymous_volumes);
+        let node = former.node.as_ref().filter(|_| is_removed && is_continued && !next.has_new_volumes());
         if node.is_some_and(|node| self.fleet.assignments.of(state, node).held_volumes.is_empty()) {
             return Err(format!("a prune could take an anonymous volume: {}", former.container_name));
         }
@@ -159,14 +161,14 @@ impl Game {
         if let Some((step, _)) = sent.iter().find(|(_, id)| record(id).is_some_and(|it| it.result().is_none())) {
             return Err(format!("a request does not end: `{step}`"));
         }
-        if let Some(task) = state
-            .tasks
-            .values()
-            .find(|it| it.has_process() && it.draining.is_some_and(|it| it.deadline < self.fleet.clock))
-        {
+        let stays_drained = |task: &&Task| {
+            task.has_process()
+                && self.fleet.witness.of(task).drained_since.is_some_and(|at| at + DRAIN_LIMIT_MS < self.fleet.clock)
+        };
+        if let Some(task) = state.tasks.values().find(stays_drained) {
             return Err(format!("a container stays drained: {}", task.container_name));
         }
-        let serving = Vec::from_iter(self.fleet.tasks("web").iter().map(|it| it.serving == Serving::Ready));
+        let serving = Vec::from_iter(self.fleet.tasks("web").iter().map(|it| it.serving() == Serving::Ready));
         let had_served = std::mem::replace(&mut self.has_served, !serving.is_empty() && !serving.contains(&false));
         let has = |feature| self.sent_file.has(feature);
         let spares_site =
@@ -182,7 +184,7 @@ impl Game {
             && !self.was_refusing
             && self.fleet.uncreatable.is_empty()
             && !self.has_drain()
-            && state.tasks.values().all(|it| it.desired != DesiredTask::Paused);
+            && state.tasks.values().all(|it| it.desired() != DesiredTask::Paused);
         match result {
             RequestResult::Reached { .. } if self.holds(step) => Ok(()),
             RequestResult::Reached { .. } => Err(format!("a goal does not hold: `{step}`")),
@@ -210,7 +212,7 @@ impl Game {
             "rm" if step.contains("-s") || self.container.is_some() => tasks.next().is_none(),
             "start" | "restart" => tasks.all(has_started),
             "rollback" => {
-                tasks.all(|it| it.is_ready() || matches!(it.desired, DesiredTask::Created | DesiredTask::Stopped))
+                tasks.all(|it| it.is_ready() || matches!(it.desired(), DesiredTask::Created | DesiredTask::Stopped))
             }
             "pause" => {
                 tasks.all(|it| it.status.state != TaskState::Running || it.status.started_at >= Some(self.sent_at))
@@ -241,8 +243,8 @@ impl Game {
     fn describe(&self) -> String {
         let state = &self.fleet.state;
         let tasks = state.tasks.values().map(|it| {
-            let waits = Vec::from_iter(it.waiting.iter().map(|it| &it.text));
-            let facts = (it.generation, it.desired, it.hand_over, it.status.state, state.prospect(it));
+            let waits = Vec::from_iter(it.waits().iter().map(|it| &it.text));
+            let facts = (it.generation, it.desired(), it.status.state, state.prospect(it));
             format!("\n  {} {facts:?} {waits:?}", it.container_name)
         });
         let services = state.stacks.values().flat_map(|it| &it.services);

@@ -66,7 +66,7 @@ fn quick_exit_with_success_is_a_crash_only_if_a_restart_follows() {
         let mut status = fleet.tasks("migrate")[0].status.clone();
         (status.state, status.exit_code, status.started_at, status.finished_at) = (state, Some(0), Some(1), Some(2));
         fleet.report(&"n1".into(), NodeReport::Tasks(vec![status]));
-        assert_eq!(fleet.tasks("migrate")[0].crashes.len(), crashes, "{state:?}");
+        assert_eq!(fleet.tasks("migrate")[0].crashes_of_this_start().count(), crashes, "{state:?}");
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use orch_assignment::NodeReport;
 use orch_core::{Act, Action, Assignments, AttachTask, Command, DetachTask, Down, Scale, State, Task, UpOptions};
+use orch_spec::id::TaskId;
 use orch_spec::model::{DependencyCondition, StackSpec};
 use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 use proptest::prelude::*;
@@ -212,32 +213,57 @@ fn mishap(world: &mut World, task: usize, kind: u8) {
 }
 
 /// Checks all invariants. `before` is the state before the last command.
-fn check(before: &State, world: &World) {
+/// Notes the tasks that a step lets start without their dependencies: by `--no-deps`, or by a restart, which passes a stopped dependency.
+fn note_ungated(before: &State, state: &State, step: &Step, ungated: &mut BTreeSet<TaskId>) {
+    let may_skip = match step {
+        Step::Up { flags, .. } => flags & 1 != 0,
+        Step::Act { action, no_deps, .. } => *action == Action::Restart || *action == Action::Start && *no_deps,
+        _ => false,
+    };
+    for task in state.tasks.values().filter(|task| before.tasks.get(&task.id) != Some(task)) {
+        let mut slot = before.slot_tasks(&task.stack, &task.service, task.slot);
+        // A rolling update passes the option on.
+        let inherits = !before.tasks.contains_key(&task.id) && slot.any(|old| ungated.contains(&old.id));
+        if may_skip || inherits {
+            ungated.insert(task.id.clone());
+        }
+    }
+}
+
+fn check(before: &State, world: &World, ungated: &BTreeSet<TaskId>) {
     let state = &world.state;
     addresses_have_one_holder(state);
     crate::oracle::indexes_match_tasks(state);
     slots_have_one_task(state);
+    let fresh = Assignments::new(state).of(state, &world.node);
     let live: BTreeSet<_> = state.tasks.values().map(|task| task.revision).collect();
     assert!(live.iter().all(|id| state.revisions.contains_key(id)));
     for task in state.tasks.values() {
         let listed = state.stacks.get(&task.stack).and_then(|stack| stack.tasks.get(&task.service));
         assert!(listed.is_some_and(|ids| ids.contains(task)), "{} is missing in the index", task.container_name);
-        if task.assigned.is_some() {
-            assert!(
-                task.after.iter().all(|former| !state.tasks.contains_key(former)),
-                "{} did not wait",
-                task.container_name
-            );
-        }
-        gate_holds(before, state, task);
+        name_and_ports_are_free(before, state, task);
+        let is_killed = fresh.tasks.iter().any(|order| order.id == task.id && order.stop_signal.is_some());
+        gate_holds(before, state, task, ungated.contains(&task.id), is_killed);
     }
-    let fresh = Assignments::new(state).of(state, &world.node);
     assert_eq!(fresh, world.assignment(), "the cached assignment differs from a derived one");
     for task in &fresh.tasks {
         let networks: BTreeSet<_> = fresh.networks.iter().map(|network| &network.name).collect();
         if let orch_assignment::TaskNetwork::Endpoints { endpoints, .. } = &task.network {
             assert!(endpoints.iter().all(|endpoint| networks.contains(&endpoint.network)), "a network is missing");
         }
+    }
+}
+
+/// A node gets a task only when no older one has its name, or runs on its port.
+fn name_and_ports_are_free(before: &State, state: &State, task: &Task) {
+    if task.assigned().is_none() {
+        return;
+    }
+    let is_new = before.tasks.get(&task.id).is_none_or(|former| former.assigned().is_none());
+    for old in state.tasks.values().filter(|old| old.sequence < task.sequence) {
+        let shares_port = task.ports().iter().any(|port| port.host_ports != (0, 0) && old.ports().contains(port));
+        let takes_port = is_new && task.is_wanted() && old.is_retiring() && old.has_process() && shares_port;
+        assert!(old.container_name != task.container_name && !takes_port, "{} did not wait", task.container_name);
     }
 }
 
@@ -249,7 +275,7 @@ fn addresses_have_one_holder(state: &State) {
                 [endpoint.ipv4.map(std::net::IpAddr::V4), endpoint.ipv6.map(std::net::IpAddr::V6)].into_iter().flatten()
             {
                 // A task and the one that it replaces share an address, but are never assigned at the same time.
-                if task.assigned.is_some() {
+                if task.assigned().is_some() {
                     let other = seen.insert((endpoint.network.clone(), address), task.container_name.clone());
                     assert!(
                         other.is_none(),
@@ -279,18 +305,18 @@ fn slots_have_one_task(state: &State) {
         if !task.is_retiring() {
             assert!(seen.insert((slot, "stays")), "two current tasks in the slot of {}", task.container_name);
         }
-        if task.assigned.is_some() {
+        if task.assigned().is_some() {
             assert!(seen.insert((slot, "assigned")), "two tasks are assigned in the slot of {}", task.container_name);
         }
     }
 }
 
 /// A task started by this command had its dependencies, and one stopped by it had no running dependents.
-fn gate_holds(before: &State, state: &State, task: &Task) {
+fn gate_holds(before: &State, state: &State, task: &Task, is_ungated: bool, is_killed: bool) {
     let former = before.tasks.get(&task.id);
     let spec = &state.revision(task.revision).spec;
     let runs = |assigned: Option<DesiredTask>| matches!(assigned, Some(DesiredTask::Running | DesiredTask::Paused));
-    if runs(task.assigned) && !former.is_some_and(|former| runs(former.assigned)) && !task.ungated {
+    if runs(task.assigned()) && !former.is_some_and(|former| runs(former.assigned())) && !is_ungated {
         for (service, dependency) in spec.depends_on.iter().filter(|(_, dependency)| dependency.required) {
             for other in state.service_tasks(&task.stack, service).filter(|other| other.is_replica()) {
                 let fits = match dependency.condition {
@@ -303,9 +329,9 @@ fn gate_holds(before: &State, state: &State, task: &Task) {
         }
     }
     let down = |assigned: Option<DesiredTask>| matches!(assigned, Some(DesiredTask::Stopped | DesiredTask::Removed));
-    if down(task.assigned) && !former.is_some_and(|former| down(former.assigned)) && !task.unordered {
+    if down(task.assigned()) && !former.is_some_and(|former| down(former.assigned())) && !is_killed {
         for other in
-            state.stack_tasks(&task.stack).filter(|other| other.service != task.service && down(Some(other.desired)))
+            state.stack_tasks(&task.stack).filter(|other| other.service != task.service && down(Some(other.desired())))
         {
             let depends = state.revision(other.revision).spec.depends_on.contains_key(&task.service)
                 && !has_dependency_cycle(before, state, &task.stack, &task.service);
@@ -346,10 +372,12 @@ proptest! {
         let files: Vec<Arc<StackSpec>> = STACK_FILES.iter().map(|text| Arc::new(stack("web", text))).collect();
         let mut world = World::with_node(&[]);
         world.ends.insert("job".to_owned(), 0);
+        let mut ungated = BTreeSet::new();
         for step in &steps {
             let before = world.state.clone();
             take(&mut world, &files, step);
-            check(&before, &world);
+            note_ungated(&before, &world.state, step, &mut ungated);
+            check(&before, &world, &ungated);
         }
         replay(&world);
         // In any state, everything can be removed, and nothing is left.

@@ -417,7 +417,7 @@ fn new_service_does_not_get_the_anonymous_volumes_of_a_removed_one() {
     let mut fleet = Fleet::new(1);
     let renews = |fleet: &mut Fleet| {
         change(fleet, "db", |_| {}).expect("it can be created");
-        fleet.tasks("db").last().expect("a task").renew_anonymous_volumes
+        fleet.tasks("db").last().expect("a task").has_new_volumes()
     };
     assert!(!renews(&mut fleet));
     let containers = fleet.hosts.values_mut().flat_map(|it| it.containers.values_mut());

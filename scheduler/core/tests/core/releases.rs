@@ -203,7 +203,7 @@ fn database_stops_after_the_site_although_a_rollback_has_left_the_migration_with
     let mut fleet = after_failed_migration("");
     roll_back(&mut fleet, None).expect("release 1 was ready");
     fleet.apply(Command::RemoveStack(Down { stack: "web".to_owned(), ..Down::default() })).result.expect("it exists");
-    assert!(fleet.tasks("db").iter().all(|task| task.draining.is_none() && !task.waiting.is_empty()));
+    assert!(fleet.tasks("db").iter().all(|task| !crate::witness::is_drained(task) && !task.waits().is_empty()));
     fleet.settle();
     assert!(fleet.state.tasks.is_empty());
 }

@@ -105,8 +105,9 @@ fn clock_of_a_node_that_is_ahead_does_not_prolong_the_wait() {
 #[test]
 fn container_whose_restart_is_blocked_has_not_ended() {
     let fleet = running_shop();
-    let mut task = fleet.tasks("web")[0].clone();
-    task.blocked = "db is stopped".to_owned();
+    let mut stored = serde_json::to_value(fleet.tasks("web")[0]).expect("a task serialises");
+    stored["blocked"] = "db is stopped".into();
+    let mut task: orch_core::Task = serde_json::from_value(stored).expect("a task deserialises");
     assert!(!fleet.state.prospect(&task).has_ended(), "`stop` would succeed while it runs");
     task.status.state = TaskState::Exited;
     assert!(fleet.state.prospect(&task).has_ended());
@@ -311,13 +312,13 @@ fn restart_in_turn_fails_when_a_replica_is_in_a_crash_loop() {
     up(&mut fleet, "services: {web: {image: web, restart: always, deploy: {replicas: 2}}}", Goal::Ready);
     rest(&mut fleet);
     let id = act(&mut fleet, Action::Restart, Services::All);
-    let is_due = |task: &&orch_core::Task| task.assigned_generation == task.desired_generation;
+    let is_due = |task: &&orch_core::Task| task.assigned_generation() == task.desired_generation();
     while !fleet.tasks("web").iter().any(is_due) {
         assert!(fleet.advance(), "one replica is restarted");
     }
     let first = fleet.tasks("web").into_iter().find(is_due).expect("it was found").clone();
-    let mut status = first.status;
-    (status.task, status.restart_generation) = (first.id, first.desired_generation);
+    let mut status = first.status.clone();
+    (status.task, status.restart_generation) = (first.id.clone(), first.desired_generation());
     (status.state, status.exit_code, status.restarts) = (TaskState::Restarting, Some(3), 5);
     fleet.report(&"n1".into(), orch_assignment::NodeReport::Tasks(vec![status]));
     assert_eq!(result(&fleet, id), "container web-web-1 is in a crash loop: exited (3), restarted 5 times");
@@ -384,8 +385,8 @@ fn holds(state: &State, services: &BTreeSet<String>, goal: &Goal) -> bool {
     match goal {
         Goal::Stopped => tasks.all(|task| !task.may_live()),
         Goal::Removed => tasks.all(|task| !task.is_retiring()),
-        Goal::Ready => tasks.all(|task| task.is_ready() || !matches!(task.desired, DesiredTask::Running)),
-        _ => tasks.all(|task| task.was_started() || !matches!(task.desired, DesiredTask::Running)),
+        Goal::Ready => tasks.all(|task| task.is_ready() || !matches!(task.desired(), DesiredTask::Running)),
+        _ => tasks.all(|task| task.was_started() || !matches!(task.desired(), DesiredTask::Running)),
     }
 }
 
@@ -461,7 +462,7 @@ fn every_request_ends_and_only_with_a_goal_that_holds() {
         let waiting: Vec<_> = state
             .tasks
             .values()
-            .map(|task| (&task.container_name, task.desired, state.prospect(task), &task.waiting))
+            .map(|task| (&task.container_name, task.desired(), state.prospect(task), task.waits()))
             .collect();
         assert!(open.is_empty() || needs_node, "seed {seed}: {open:?} wait for {waiting:?}");
     }

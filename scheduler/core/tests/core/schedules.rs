@@ -236,7 +236,7 @@ fn service_waits_for_the_node_of_its_included_folder() {
         let task = fleet.tasks("db").pop().expect("it has a task");
         let why = fleet.state.folder_trouble(task).expect("it waits");
         assert!(why.starts_with("folder /photos is on ") && why.contains(reason), "{why}");
-        assert!(task.node.is_some() || task.unplaced == why);
+        assert!(task.node.is_some() || task.unplaced() == why);
         let parts = fleet.state.plan_snapshot("web", None, 0).map(|it| it.parts.len());
         assert_eq!(parts.ok(), (fault == "drain").then_some(1), "no snapshot lacks the folder");
         fleet.up(&file(&gallery("", ""))).expect("it is valid");

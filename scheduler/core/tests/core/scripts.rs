@@ -395,7 +395,7 @@ impl Script {
         let task = self.world.task(words[0]).expect("the task is there");
         let mut status = TaskStatus { task: task.id.clone(), ..task.status.clone() };
         status.state = state(words[1]);
-        status.restart_generation = task.assigned_generation;
+        status.restart_generation = task.assigned_generation();
         if status.state == TaskState::Running && status.started_at.is_none() {
             status.started_at = Some(1);
         }
@@ -430,12 +430,15 @@ impl Script {
         let mut tasks: Vec<_> = self.world.state.tasks.values().collect();
         tasks.sort_by_key(|task| task.sequence);
         for task in tasks {
-            let assigned = task.assigned.map_or("-".to_owned(), |assigned| format!("{assigned:?}").to_lowercase());
-            let generation =
-                if task.assigned_generation > 0 { format!(" #{}", task.assigned_generation) } else { String::new() };
-            let waits: Vec<&str> = task.waiting.iter().map(|wait| wait.text.as_str()).collect();
+            let assigned = task.assigned().map_or("-".to_owned(), |assigned| format!("{assigned:?}").to_lowercase());
+            let generation = if task.assigned_generation() > 0 {
+                format!(" #{}", task.assigned_generation())
+            } else {
+                String::new()
+            };
+            let waits: Vec<&str> = task.waits().iter().map(|wait| wait.text.as_str()).collect();
             let waits = if waits.is_empty() { String::new() } else { format!(", waits for {}", waits.join(" and ")) };
-            let blocked = if task.blocked.is_empty() { String::new() } else { format!(" [{}]", task.blocked) };
+            let blocked = if task.blocked().is_empty() { String::new() } else { format!(" [{}]", task.blocked()) };
             let text = format!("{} -> {assigned}{generation}{waits}{blocked}", task.container_name);
             let key = format!("{:06}", task.sequence);
             if self.seen.get(&key) != Some(&text) {
@@ -472,7 +475,7 @@ impl Script {
                 }
             };
             let (desired, state) =
-                (format!("{:?}", task.desired).to_lowercase(), format!("{:?}", task.status.state).to_lowercase());
+                (format!("{:?}", task.desired()).to_lowercase(), format!("{:?}", task.status.state).to_lowercase());
             let _ = writeln!(out, "{} {desired} {state} ({network})", task.container_name);
         }
     }

@@ -16,7 +16,7 @@ fn crossed(abilities: &str) -> World {
     world.report(NodeReport::Facts(facts));
     let file = "services: {db: {image: db}, app: {image: app, depends_on: [db]}}";
     world.up(&Arc::new(stack("s", file)), UpOptions::default()).expect("the file is valid");
-    while world.task("s-app-1").is_some_and(|app| app.assigned != Some(DesiredTask::Running)) {
+    while world.task("s-app-1").is_some_and(|app| app.assigned() != Some(DesiredTask::Running)) {
         assert!(world.agent_step());
     }
     let stop = serde_json::from_str(r#"{"stack": "s", "action": "stop"}"#).expect("it is a request");
@@ -25,7 +25,7 @@ fn crossed(abilities: &str) -> World {
 }
 
 fn db_stops(world: &World) -> bool {
-    world.task("s-db-1").is_some_and(|db| db.assigned == Some(DesiredTask::Stopped))
+    world.task("s-db-1").is_some_and(|db| db.assigned() == Some(DesiredTask::Stopped))
 }
 
 #[test]

@@ -364,7 +364,7 @@ fn stop_early(fleet: &mut Fleet) {
 fn fail_some(fleet: &mut Fleet, number: u8) {
     let Some(home) = node(fleet, number) else { return };
     let linked = fleet.hosts.get(&home).is_some_and(|host| host.linked);
-    let runs = |task: &&Task| task.assigned == Some(DesiredTask::Running) && task.node.as_ref() == Some(&home);
+    let runs = |task: &&Task| task.assigned() == Some(DesiredTask::Running) && task.node.as_ref() == Some(&home);
     let found = fleet.state.tasks.values().filter(runs).filter(|_| linked);
     let found = found.map(|task| task.id.clone()).nth(usize::from(number) / 3 % 3);
     if let Some(id) = found {
@@ -423,7 +423,7 @@ fn heal(fleet: &mut Fleet) {
 fn converged(fleet: &Fleet) {
     for task in fleet.state.tasks.values() {
         let failed = matches!(task.status.state, TaskState::Exited | TaskState::Failed);
-        let waits = task.node.is_none() || !task.blocked.is_empty() || waits_for_others(fleet, task);
+        let waits = task.node.is_none() || task.is_blocked() || waits_for_others(fleet, task);
         let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused);
         assert!(
             // A job that reached its deadline has stopped tasks, some before their start.
@@ -431,7 +431,7 @@ fn converged(fleet: &Fleet) {
                 || failed
                 || waits
                 || runs
-                || matches!(task.desired, DesiredTask::Created | DesiredTask::Stopped),
+                || matches!(task.desired(), DesiredTask::Created | DesiredTask::Stopped),
             "{} does not come to rest: {task:?}",
             task.container_name
         );
@@ -455,14 +455,14 @@ fn waits_for_others(fleet: &Fleet, task: &Task) -> bool {
         other.node.is_none()
             || !other.is_ready()
             || other.status.state == TaskState::Exited
-            || !other.waiting.is_empty()
+            || !other.waits().is_empty()
     };
     let needed = fleet.state.revision(task.revision).spec.depends_on.keys();
     let dependencies = needed.flat_map(|service| fleet.state.service_tasks(&task.stack, service));
     let parents = task.namespace_parents().filter_map(|id| fleet.state.tasks.get(id));
-    let former = task.takes_over.iter().chain(&task.after).filter_map(|id| fleet.state.tasks.get(id));
+    let mut leaving = fleet.state.tasks.values().filter(|old| old.is_retiring());
     let orphan = task.namespace_parents().any(|id| !fleet.state.tasks.contains_key(id));
-    orphan || dependencies.chain(parents).any(stuck) || former.count() > 0
+    orphan || dependencies.chain(parents).any(stuck) || leaving.any(|old| crate::witness::waits_for_removal(task, old))
 }
 
 fn run(steps: &[Step], kind: Kind) {

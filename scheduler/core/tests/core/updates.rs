@@ -70,7 +70,7 @@ fn start_first_update_keeps_all_replicas_available() {
     fleet.up(&file(&text(2))).expect("it can be updated");
     for _ in 0..100 {
         while fleet.step() {
-            let ready = fleet.tasks("app").iter().filter(|task| task.serving == Serving::Ready).count();
+            let ready = fleet.tasks("app").iter().filter(|task| task.serving() == Serving::Ready).count();
             assert!(ready >= 4, "only {ready} are ready");
             assert!(fleet.running("app").len() <= 6, "more than two additional tasks");
         }
@@ -186,7 +186,7 @@ fn pause_and_rm_see_the_container_that_an_update_has_yet_to_stop() {
 
     let options = ActOptions { stop: true, remove_volumes: true, ..ActOptions::default() };
     fleet.apply(action(Services::All, Action::Remove, options)).result.expect("it is accepted");
-    assert_eq!(Vec::from_iter(fleet.tasks("app").iter().map(|it| it.remove_volumes)), [true, true]);
+    assert_eq!(Vec::from_iter(fleet.tasks("app").iter().map(|it| it.removes_volumes())), [true, true]);
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn service_that_becomes_a_job_is_replaced_at_once() {
     // An update is under way, so a replica waits for its replacement.
     let update = "services: {app: {image: 'app:2', deploy: {replicas: 3, update_config: {order: start-first}}}}";
     fleet.up(&file(update)).expect("it can be updated");
-    assert!(fleet.tasks("app").iter().any(|task| task.hand_over.is_some()));
+    assert!(fleet.tasks("app").iter().any(|task| task.waits_for_successor()));
     let job = file(
         "services: {app: {image: 'app:3', deploy: {mode: replicated-job, replicas: 3}, x-job: {max_concurrent: 1}}}",
     );
@@ -309,5 +309,5 @@ fn former_task_gets_traffic_again_when_its_replacement_exits_during_the_drain() 
         );
     }
     assert_eq!(rollout(&fleet, "app").0, RolloutState::Paused);
-    assert_eq!(Vec::from_iter(fleet.tasks("app").iter().map(|it| it.serving)), [Serving::Ready, Serving::No]);
+    assert_eq!(Vec::from_iter(fleet.tasks("app").iter().map(|it| it.serving())), [Serving::Ready, Serving::No]);
 }

@@ -39,7 +39,7 @@ fn service_waits_while_its_volumes_move_and_then_runs_on_the_new_node() {
     assert_eq!(fleet.running("db"), [], "its files must not change while they are copied");
     let waiting = fleet.tasks("db").into_iter().find(|task| task.is_replica()).expect("it is to run again");
     let why = "no suitable node: 3 nodes do not take it while volume web_data is being moved";
-    assert_eq!(waiting.unplaced, why);
+    assert_eq!(waiting.unplaced(), why);
     // A volume that the service mounts too moves with it.
     let since = fleet.state.volumes["web_log"].moving.clone().expect("it moves too").since;
     step(&mut fleet, VolumeStep::Hold { to: other.clone() }).expect("a repeated command continues the move");
@@ -326,7 +326,7 @@ fn move_alone(fleet: &mut Fleet, name: &str, from: &str, to: &str) {
         by_client: false,
     };
     assert_eq!(fleet.state.due_volume_steps(), [copy].into());
-    assert!(volume.users.iter().all(|id| fleet.state.tasks[id].assigned.is_none()), "the copy waits for a container");
+    assert!(volume.users.iter().all(|id| fleet.state.tasks[id].assigned().is_none()), "the copy waits for a container");
     apply(fleet, VolumeStep::Arrive { since, copies: BTreeMap::new() });
 }
 

@@ -146,7 +146,7 @@ fn restore_does_not_run_a_tool_that_ran_during_its_snapshot() {
             down(&mut fleet, false);
         }
         restore(&mut fleet, "during");
-        let starts = fleet.tasks("tool").iter().any(|it| it.desired == orch_spec::task::DesiredTask::Running);
+        let starts = fleet.tasks("tool").iter().any(|it| it.desired() == orch_spec::task::DesiredTask::Running);
         assert_eq!(starts, !has_exited, "{case:?}");
     }
 }
@@ -178,7 +178,7 @@ fn restore_starts_a_server_that_was_a_tool_with_another_command() {
         }
         snapshot(&mut fleet, "during");
         restore(&mut fleet, "during");
-        let starts = fleet.tasks("tool").iter().any(|it| it.desired == orch_spec::task::DesiredTask::Running);
+        let starts = fleet.tasks("tool").iter().any(|it| it.desired() == orch_spec::task::DesiredTask::Running);
         assert_eq!(starts, is_server, "{command}");
     }
 }

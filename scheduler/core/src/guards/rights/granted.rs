@@ -119,7 +119,7 @@ fn writes_to(writer: &Revision, other: &Revision) -> bool {
 
 /// Whether a plan starts a container of a service that a user has stopped.
 fn starts_stopped(state: &State, records: &Records, service: &str) -> bool {
-    let mut wanted = records.tasks.values().filter(|it| it.service == service && it.desired == DesiredTask::Running);
+    let mut wanted = records.tasks.values().filter(|it| it.service == service && it.desired() == DesiredTask::Running);
     wanted.any(|new| state.slot_tasks(&new.stack, service, new.slot).any(|old| !old.one_off && old.is_kept_stopped()))
 }
 

@@ -4,12 +4,12 @@ use orch_spec::request::{Exits, Fault, Goal};
 use orch_spec::task::DesiredTask;
 
 use super::Subject;
-use crate::state::{RolloutState, Task, Wait, Wish};
+use crate::state::{RolloutState, Task, Wish};
 use crate::task::prospect::Prospect;
 
 /// What was done, if the wait would never end or end as a false success. `is_request`: the entry is neither a report nor a tick.
 pub(super) fn find(subject: Subject<'_>, is_request: bool) -> Option<Fault> {
-    let (state, open) = (subject.state, subject.open);
+    let Subject { state, open, .. } = subject;
     let of_service =
         |name: &str, what| Fault::of_service(name, format!("service {name} was {what} by another command"));
     let of_container = |name: &str, what| Fault::new(format!("container {name} was {what} by another command"));
@@ -21,7 +21,7 @@ pub(super) fn find(subject: Subject<'_>, is_request: bool) -> Option<Fault> {
         Goal::Stopped => {
             let is_started = |task: &&Task| {
                 // The stop has ended the hand-overs of its time.
-                let hands_over = task.waiting.iter().any(Wait::is_for_successor) && !state.is_on_down_node(task);
+                let hands_over = task.waits_for_successor() && !state.is_on_down_node(task);
                 !task.is_kept_stopped() && (!task.is_retiring() || hands_over)
             };
             let started = subject.tasks().filter(is_started).find(|task| !state.prospect(task).has_ended());
@@ -51,7 +51,7 @@ pub(super) fn find(subject: Subject<'_>, is_request: bool) -> Option<Fault> {
 /// What has happened to a service that was to be created or to run.
 fn undone(subject: Subject<'_>, name: &str, wish: &Wish, is_request: bool) -> Option<&'static str> {
     let replicas = || subject.service_tasks(name).filter(|task| task.is_replica());
-    let Some(service) = subject.service(name).filter(|_| replicas().next().is_some()) else { return Some("removed") };
+    let (Some(service), Some(_)) = (subject.service(name), replicas().next()) else { return Some("removed") };
     let is_stopped = |task: &Task| task.is_kept_stopped() && !wish.stopped_slots.contains(&task.slot);
     // The control plane itself stops a job at its deadline, and rolls a failed update back. Both are failures.
     let is_late = service.run.as_ref().is_some_and(|run| !run.error.is_empty());
@@ -60,7 +60,7 @@ fn undone(subject: Subject<'_>, name: &str, wish: &Wish, is_request: bool) -> Op
         goes_back.contains(&rollout.state) && !rollout.asked && rollout.begun >= subject.id
     });
     let has_other_image =
-        ![&wish.image_id, &service.image_id].contains(&&String::new()) && wish.image_id != service.image_id;
+        !wish.image_id.is_empty() && !service.image_id.is_empty() && wish.image_id != service.image_id;
     let is_changed = has_other_image || subject.state.revision(service.revision).hash != wish.hash;
     // The many entries of an update leave no replica stopped.
     let may_be_stopped = is_request || !service.is_rolling();
@@ -73,7 +73,7 @@ fn undone(subject: Subject<'_>, name: &str, wish: &Wish, is_request: bool) -> Op
 
 /// The same for a single task; `None` = it is gone.
 fn undone_task(subject: Subject<'_>, task: Option<&Task>) -> Option<&'static str> {
-    let desired = task.map_or(DesiredTask::Removed, |task| task.desired);
+    let desired = task.map_or(DesiredTask::Removed, Task::desired);
     // The exit of a container of `run --rm` removes it.
     let has_run =
         task.is_some_and(|task| task.remove_ended && matches!(subject.state.prospect(task), Prospect::Finished(_)));

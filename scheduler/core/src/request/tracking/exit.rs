@@ -28,7 +28,7 @@ pub(super) fn judge(subject: Subject<'_>, rule: &ExitRule) -> Verdict {
     if let Some(task) = subject.tasks().filter(is_awaited).find(goes_on) {
         return Verdict::Waiting(Some(task.id.clone()));
     }
-    // The service that decides was stopped. It does not count as a success then.
+    // The service that decides was stopped. That does not count as a success.
     let deciding = subject.tasks().filter(|task| rule.from.as_ref() == Some(&task.service) && counts(subject, task));
     let deciding =
         deciding.filter(|task| !matches!(state.prospect(task), Prospect::Never(Cause::Unwanted | Cause::Blocked)));
@@ -44,7 +44,10 @@ pub(super) fn judge(subject: Subject<'_>, rule: &ExitRule) -> Verdict {
 /// The code of an exit that ends the request while others run.
 fn deciding_exit(subject: Subject<'_>, rule: &ExitRule) -> Option<i32> {
     let state = subject.state;
-    let stack = state.stacks.get(&subject.open.targets.stack).filter(|_| rule.ends_on != Exits::Nothing)?;
+    if rule.ends_on == Exits::Nothing {
+        return None;
+    }
+    let stack = state.stacks.get(&subject.open.targets.stack)?;
     let awaited = dependency::awaited(stack.services.values().map(|service| &*state.revision(service.revision).spec));
     subject.tasks().filter(|task| counts(subject, task)).find_map(|task| {
         let code = match state.prospect(task) {

@@ -6,8 +6,8 @@ use orch_spec::id::TaskId;
 use orch_spec::request::{Fault, Goal, RequestResult};
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
-use super::Subject;
-use crate::state::{AnonymousVolume, NodeState, Rollout, RolloutState, State, Task, Volume, Wait};
+use super::{Subject, former};
+use crate::state::{AnonymousVolume, NodeState, Phase, Rollout, RolloutState, Start, State, Task, Volume, Wait};
 use crate::task::prospect::{Awaited, Cause, Prospect};
 
 /// How long a container without a health check must be running to count as ready. Most programs that cannot work exit within this time.
@@ -30,7 +30,7 @@ pub(super) enum Verdict {
     Steadying {
         ms: u64,
     },
-    /// Its exit code is known, and containers are still starting.
+    /// The request's exit code is known, and containers are still starting.
     Decided(i32),
     Ended(RequestResult),
 }
@@ -48,35 +48,19 @@ enum Judgement {
 }
 
 pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
-    let state = subject.state;
     let (updating, mut faults) = judge_updates(subject);
-    let (mut awaited, mut uptime_ms, mut last_faults) = (None, 0, Vec::new());
-    let has_failed_update = !faults.is_empty();
+    if !faults.is_empty() {
+        return result(faults);
+    }
+    let mut awaited = None;
+    let mut uptime_ms = 0;
+    let mut last_faults = Vec::new();
     // In an update only a task that is stuck counts, and that is not settled.
-    for task in subject.tasks_but_settled(|name| updating.contains(name)).filter(|_| !has_failed_update) {
-        let prospect = state.prospect(task);
-        let judgement = match subject.goal {
-            _ if updating.contains(task.service.as_str()) => judge_in_update(subject, task, prospect),
-            Goal::Created | Goal::Started | Goal::Ready if task.is_retiring() && !task.remove_ended => {
-                // Its replacement is judged.
-                good_if(task.waiting.iter().any(Wait::is_for_successor))
-            }
-            Goal::Created => judge_creation(state, task, prospect),
-            Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
-            Goal::Started | Goal::Ready if let Some(fault) = blocking_fault(subject, task, prospect) => {
-                Judgement::Bad(fault)
-            }
-            Goal::Started => judge_start(task, prospect),
-            Goal::Ready if state.revision(task.revision).spec.deploy.mode.is_job() => judge_job(task, prospect),
-            Goal::Ready => judge_readiness(subject, task, prospect, now_ms),
-            Goal::Stopped | Goal::Paused | Goal::Unpaused if state.is_on_down_node(task) && !prospect.has_ended() => {
-                out_of_reach(state, task)
-            }
-            Goal::Paused => good_if(task.status.state == TaskState::Paused || prospect.has_ended()),
-            Goal::Unpaused => good_if(task.status.state != TaskState::Paused),
-            Goal::Stopped | Goal::Exited(_) => good_if(prospect.has_ended()),
-            // One that has a replacement belongs to a later update.
-            Goal::Removed => good_if(!task.is_retiring() || task.waiting.iter().any(Wait::is_for_successor)),
+    for task in subject.tasks_but_settled(|name| updating.contains(name)) {
+        let judgement = if updating.contains(task.service.as_str()) {
+            judge_in_update(subject, task)
+        } else {
+            judge_task(subject, task, now_ms)
         };
         match judgement {
             Judgement::Good => {}
@@ -86,27 +70,58 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
             Judgement::Bad(fault) => faults.push(fault),
         }
     }
-    if faults.is_empty() {
-        if awaited.is_some() || !updating.is_empty() || is_removing(subject) {
-            return Verdict::Waiting(awaited.map(|task| task.id.clone()));
-        }
-        if uptime_ms > 0 {
-            return Verdict::Steadying { ms: uptime_ms };
-        }
-        faults.extend(
-            last_faults
-                .into_iter()
-                .chain(late_jobs(subject))
-                .chain(lost_services(subject))
-                .chain(kept_volumes(subject)),
-        );
+    if !faults.is_empty() {
+        return result(faults);
     }
+    if awaited.is_some() || !updating.is_empty() || is_removing(subject) {
+        return Verdict::Waiting(awaited.map(|task| task.id.clone()));
+    }
+    if uptime_ms > 0 {
+        return Verdict::Steadying { ms: uptime_ms };
+    }
+    if *subject.goal == Goal::Ready {
+        last_faults.extend(late_jobs(subject));
+        last_faults.extend(lost_services(subject));
+    }
+    last_faults.extend(kept_volumes(subject));
+    result(last_faults)
+}
+
+fn result(mut faults: Vec<Fault>) -> Verdict {
     faults.truncate(MAX_FAULTS);
     Verdict::Ended(if faults.is_empty() { RequestResult::REACHED } else { RequestResult::Failed(faults) })
 }
 
+fn judge_task(subject: Subject<'_>, task: &Task, now_ms: u64) -> Judgement {
+    let state = subject.state;
+    let prospect = state.prospect(task);
+    match subject.goal {
+        // The replacement of a task is judged in its place.
+        Goal::Created | Goal::Started | Goal::Ready if task.is_retiring() && !task.remove_ended => {
+            good_if(task.waits_for_successor())
+        }
+        Goal::Created => judge_creation(state, task, prospect),
+        Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
+        Goal::Started | Goal::Ready if let Some(fault) = blocking_fault(subject, task, prospect) => {
+            Judgement::Bad(fault)
+        }
+        Goal::Started => judge_start(task, prospect),
+        Goal::Ready if state.revision(task.revision).spec.deploy.mode.is_job() => judge_job(task, prospect),
+        Goal::Ready => judge_readiness(subject, task, prospect, now_ms),
+        Goal::Stopped | Goal::Paused | Goal::Unpaused if state.is_on_down_node(task) && !prospect.has_ended() => {
+            out_of_reach(state, task)
+        }
+        Goal::Paused => good_if(task.status.state == TaskState::Paused || prospect.has_ended()),
+        Goal::Unpaused => good_if(task.status.state != TaskState::Paused),
+        Goal::Stopped | Goal::Exited(_) => good_if(prospect.has_ended()),
+        // A task that has a replacement belongs to a later update.
+        Goal::Removed => good_if(!task.is_retiring() || task.waits_for_successor()),
+    }
+}
+
 fn out_of_reach(state: &State, task: &Task) -> Judgement {
-    let (name, node) = (&task.container_name, task.node.as_ref().map_or("", |node| state.hostname(node)));
+    let name = &task.container_name;
+    let node = task.node.as_ref().map_or("", |node| state.hostname(node));
     Judgement::BadAtLast(fault(
         task,
         format!("container {name} is on {node}, which is down; the node does this when it returns"),
@@ -119,9 +134,12 @@ fn good_if(is_good: bool) -> Judgement {
 
 /// The services whose updates are in progress, and the updates that have failed.
 fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
-    let (mut updating, mut faults) = (BTreeSet::new(), Vec::new());
-    let starts = matches!(subject.goal, Goal::Created | Goal::Started | Goal::Ready);
-    for name in subject.open.targets.services.iter().filter(|_| starts) {
+    let mut updating = BTreeSet::new();
+    let mut faults = Vec::new();
+    if !matches!(subject.goal, Goal::Created | Goal::Started | Goal::Ready) {
+        return (updating, faults);
+    }
+    for name in &subject.open.targets.services {
         let is_awaited = |rollout: &&Rollout| {
             rollout.begun >= subject.open.targets.since.unwrap_or(subject.id) || subject.open.updates.contains(name)
         };
@@ -129,7 +147,7 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
             continue;
         };
         let why = if rollout.message.is_empty() { String::new() } else { format!(": {}", rollout.message) };
-        // The rollback is the work that it waits for, or a request for the former version has found it in progress.
+        // The rollback is the work that the request waits for, or a request for the former version has found it in progress.
         let targets = &subject.open.targets;
         let is_wanted = targets.since == Some(rollout.begun)
             || targets.sets_versions && rollout.begun < targets.since.unwrap_or(subject.id);
@@ -155,12 +173,12 @@ fn judge_updates<'s>(subject: Subject<'s>) -> (BTreeSet<&'s str>, Vec<Fault>) {
 fn holding_faults(subject: Subject<'_>, name: &str, rollout: &Rollout) -> Vec<Fault> {
     let state = subject.state;
     let mut new = rollout.replacements.values().filter_map(|it| state.tasks.get(&it.task));
-    let is_paused = |it: &&Task| it.desired == DesiredTask::Paused && !it.is_ready();
+    let is_paused = |it: &&Task| it.desired() == DesiredTask::Paused && !it.is_ready();
     let mut faults = Vec::from_iter(new.clone().filter(is_paused).map(paused));
     if rollout.monitored.is_empty() && rollout.pauses.is_empty() && new.all(|it| state.waits_for_replicas(it)) {
         let generation = subject.service(name).map_or(0, |it| it.generation);
         let is_untolerated = |it: &&Task| it.generation >= generation && !rollout.failed.contains(&it.id);
-        let wanted = subject.service_tasks(name).filter(|it| it.is_replica() && it.desired == DesiredTask::Running);
+        let wanted = subject.service_tasks(name).filter(|it| it.is_replica() && it.desired() == DesiredTask::Running);
         faults.extend(wanted.filter(is_untolerated).filter_map(|it| lasting_fault(subject, it, state.prospect(it))));
     }
     faults
@@ -168,10 +186,11 @@ fn holding_faults(subject: Subject<'_>, name: &str, rollout: &Rollout) -> Vec<Fa
 
 /// An update handles the failures of its tasks. But it waits for a failed dependency until its deadline, and only an update of that
 /// dependency would end this sooner.
-fn judge_in_update(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Judgement {
-    let fault =
-        start_fault(task, prospect).filter(|_| is_stuck(subject, task) && !needs_advancing_update(subject, task));
-    fault.map_or(Judgement::Good, Judgement::Bad)
+fn judge_in_update(subject: Subject<'_>, task: &Task) -> Judgement {
+    match start_fault(task, subject.state.prospect(task)) {
+        Some(fault) if is_stuck(subject, task) && !needs_advancing_update(subject, task) => Judgement::Bad(fault),
+        Some(_) | None => Judgement::Good,
+    }
 }
 
 /// Whether a new task of an update neither gets ready nor fails by itself.
@@ -179,12 +198,13 @@ fn is_stuck(subject: Subject<'_>, task: &Task) -> bool {
     let is_new = task.is_replica() && subject.service(&task.service).is_some_and(|it| it.generation <= task.generation);
     let prospect = subject.state.prospect(task);
     let is_blocked = matches!(prospect, Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::ClosedNode));
-    is_new && (is_blocked || task.desired == DesiredTask::Paused && !task.is_ready())
+    is_new && (is_blocked || task.desired() == DesiredTask::Paused && !task.is_ready())
 }
 
 /// Whether a task depends, also by way of others, on a service whose update is not stuck.
 fn needs_advancing_update(subject: Subject<'_>, task: &Task) -> bool {
-    let (mut unseen, mut seen) = (vec![task.revision], BTreeSet::new());
+    let mut unseen = vec![task.revision];
+    let mut seen = BTreeSet::new();
     while let Some(revision) = unseen.pop() {
         for name in subject.state.revision(revision).spec.depends_on.keys().filter(|name| seen.insert(*name)) {
             let Some(service) = subject.service(name) else { continue };
@@ -199,19 +219,26 @@ fn needs_advancing_update(subject: Subject<'_>, task: &Task) -> bool {
 
 /// `create` wants a container, whatever became of an earlier start.
 fn judge_creation(state: &State, task: &Task, prospect: Prospect) -> Judgement {
-    let prospect = match prospect {
-        _ if state.needs_closed_node(task) => Prospect::Never(Cause::ClosedNode),
-        _ if task.waiting.iter().any(Wait::is_turn) => Prospect::Waits(Awaited::Turn),
-        _ if task.assigned.is_none() && !task.blocked.is_empty() => Prospect::Never(Cause::Blocked),
-        _ => prospect,
+    if !task.status.container.is_empty() {
+        return Judgement::Good;
+    }
+    let prospect = if state.needs_closed_node(task) {
+        Prospect::Never(Cause::ClosedNode)
+    } else if task.waits().iter().any(Wait::is_turn) {
+        Prospect::Waits(Awaited::Turn)
+    } else if task.phase() == Phase::Start(Start::Pending) && task.is_blocked() {
+        Prospect::Never(Cause::Blocked)
+    } else {
+        prospect
     };
     match prospect {
-        _ if !task.status.container.is_empty() => Judgement::Good,
         Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
-        Prospect::Never(Cause::Unwanted) if task.desired == DesiredTask::Stopped => {
+        Prospect::Never(Cause::Unwanted) if task.desired() == DesiredTask::Stopped => {
             Judgement::Bad(fault(task, format!("container {} was stopped before it was created", task.container_name)))
         }
-        _ => start_fault(task, prospect).map_or(Judgement::Waiting, Judgement::Bad),
+        Prospect::Runs | Prospect::MayRun | Prospect::Retries | Prospect::Waits(_) | Prospect::Never(_) => {
+            start_fault(task, prospect).map_or(Judgement::Waiting, Judgement::Bad)
+        }
     }
 }
 
@@ -249,7 +276,7 @@ fn judge_readiness(subject: Subject<'_>, task: &Task, prospect: Prospect, now_ms
     }
     let status = &task.status;
     match (prospect, status.health) {
-        (Prospect::Runs | Prospect::MayRun, _) if task.desired == DesiredTask::Paused => Judgement::Bad(paused(task)),
+        (Prospect::Runs | Prospect::MayRun, _) if task.desired() == DesiredTask::Paused => Judgement::Bad(paused(task)),
         (Prospect::Runs, _) if status.state == TaskState::Paused => Judgement::Good,
         (Prospect::Runs, Health::Unhealthy) => Judgement::Bad(unhealthy(task)),
         // A migration may still fail, also when the services behind it run already.
@@ -281,32 +308,38 @@ fn restarts_since_request(subject: Subject<'_>, task: &Task) -> u32 {
 
 /// The fault of a task that its node starts again, once that has happened too often.
 fn crash_loop(subject: Subject<'_>, task: &Task) -> Option<Fault> {
-    let (status, name, restarts) = (&task.status, &task.container_name, restarts_since_request(subject, task));
+    let status = &task.status;
+    let restarts = restarts_since_request(subject, task);
     // The loop may have begun before the request.
     let run_ms = status.finished_at.zip(status.started_at).map(|(end, start)| end.saturating_sub(start));
     let is_short = run_ms.is_some_and(|ms| ms < GOOD_RUN_MS);
     let restarts = if is_short && restarts < CRASH_LOOP_RESTARTS { status.restarts } else { restarts };
+    if restarts < CRASH_LOOP_RESTARTS {
+        return None;
+    }
+    let name = &task.container_name;
     let code = status.exit_code.unwrap_or(0);
-    (restarts >= CRASH_LOOP_RESTARTS).then(|| {
-        fault(task, format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times"))
-    })
+    Some(fault(task, format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times")))
 }
 
 /// The fault of a task that has started, and stays unavailable.
 fn lasting_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
-    match (prospect, task.status.health) {
-        (Prospect::Retries, _) => crash_loop(subject, task),
-        (Prospect::Runs, Health::Unhealthy) => Some(unhealthy(task)),
-        (Prospect::Finished(code), _) if let Judgement::Bad(fault) = judge_exit(task, code, "") => Some(fault),
-        _ => None,
+    match prospect {
+        Prospect::Retries => crash_loop(subject, task),
+        Prospect::Runs if task.status.health == Health::Unhealthy => Some(unhealthy(task)),
+        Prospect::Finished(code) if let Judgement::Bad(fault) = judge_exit(task, code, "") => Some(fault),
+        Prospect::Runs | Prospect::MayRun | Prospect::Waits(_) | Prospect::Finished(_) | Prospect::Never(_) => None,
     }
 }
 
 /// The fault of a task that stays unavailable while other replicas wait for their turn in a restart.
 fn blocking_fault(subject: Subject<'_>, task: &Task, prospect: Prospect) -> Option<Fault> {
-    let fault = lasting_fault(subject, task, prospect);
-    let waits = |other: &Task| other.awaits_restart() && other.waiting.iter().any(Wait::is_for_siblings);
-    fault.filter(|_| subject.state.has_releases() && subject.service_tasks(&task.service).any(waits))
+    if former::restart_ignores_lasting_faults(subject.state) {
+        return None;
+    }
+    let fault = lasting_fault(subject, task, prospect)?;
+    let waits = |other: &Task| other.awaits_restart() && other.waits().iter().any(Wait::is_for_siblings);
+    subject.service_tasks(&task.service).any(waits).then_some(fault)
 }
 
 fn paused(task: &Task) -> Fault {
@@ -323,14 +356,15 @@ fn fault(task: &Task, text: String) -> Fault {
 
 /// Why a task has not started, if that is a failure.
 pub(super) fn start_fault(task: &Task, prospect: Prospect) -> Option<Fault> {
-    let (status, name) = (&task.status, &task.container_name);
-    let cannot_start = |cause: &String| Fault {
-        cause: cause.clone(),
+    let status = &task.status;
+    let name = &task.container_name;
+    let cannot_start = |cause: &str| Fault {
+        cause: cause.to_owned(),
         ..fault(task, format!("container {name} cannot start: {cause}"))
     };
     match prospect {
-        Prospect::Never(Cause::Blocked | Cause::BlockedRestart) => Some(cannot_start(&task.blocked)),
-        Prospect::Never(Cause::ClosedNode) => Some(cannot_start(&task.unplaced)),
+        Prospect::Never(Cause::Blocked | Cause::BlockedRestart) => Some(cannot_start(task.blocked())),
+        Prospect::Never(Cause::ClosedNode) => Some(cannot_start(task.unplaced())),
         Prospect::Never(Cause::Failed) | Prospect::Retries if status.state == TaskState::Failed => Some(Fault {
             cause: status.error.clone(),
             reason: status.reason,
@@ -352,13 +386,13 @@ fn lost_services(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
         let mut replicas = subject.service_tasks(name).filter(|it| it.is_replica() && !it.is_kept_stopped()).peekable();
         replicas.peek().is_some() && replicas.all(|it| it.has_process() && subject.state.is_on_down_node(it))
     };
-    let lost = subject.open.targets.services.iter().filter(move |_| *subject.goal == Goal::Ready).filter(is_lost);
+    let lost = subject.open.targets.services.iter().filter(is_lost);
     lost.map(|name| Fault::of_service(name, format!("service {name} has containers only on nodes that are down")))
 }
 
 /// A job that took too long has stopped tasks, which are no failures by themselves.
 fn late_jobs(subject: Subject<'_>) -> impl Iterator<Item = Fault> {
-    let services = subject.open.targets.services.iter().filter(move |_| *subject.goal == Goal::Ready);
+    let services = subject.open.targets.services.iter();
     // A way back may have given it completed tasks since its last run.
     let has_completed = move |name: &&String| {
         let mut replicas = subject.service_tasks(name).filter(|it| it.is_replica()).peekable();
@@ -375,7 +409,8 @@ fn volumes<'s>(subject: Subject<'s>) -> impl Iterator<Item = &'s Volume> {
 
 /// Whether the stack, a task or a volume of the request is still being removed. A node that is down removes its copy when it returns.
 fn is_removing(subject: Subject<'_>) -> bool {
-    let (state, targets) = (subject.state, &subject.open.targets);
+    let state = subject.state;
+    let targets = &subject.open.targets;
     let answers = |volume: &Volume| volume.nodes.iter().any(|node| state.node_state(node) != NodeState::Down);
     let is_awaited = |(node, name, it): (_, _, &AnonymousVolume)| {
         it.removing && targets.volumes.contains(name) && state.node_state(node) != NodeState::Down

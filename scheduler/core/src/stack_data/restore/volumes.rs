@@ -133,7 +133,7 @@ impl State {
             return None;
         }
         let task = records.tasks.get_mut(&id)?;
-        if is_fill && before.is_some() && !task.renew_anonymous_volumes
+        if is_fill && before.is_some() && !task.has_new_volumes()
             || task.bound.as_ref().is_some_and(|it| *it != part.node)
         {
             return None;

@@ -1,0 +1,31 @@
+//! How plans were finished under former rules.
+//!
+//! Each function says whether the log is still under the rules before a change; see [`crate::rules`].
+
+use crate::rules;
+use crate::state::State;
+
+/// A changed form of a specification took the place of the stored one.
+pub(super) fn rewrites_revisions(state: &State) -> bool {
+    !state.follows(rules::ADMISSION)
+}
+
+/// A waiting task started when its dependency was removed.
+pub(super) fn removal_starts_dependents(state: &State) -> bool {
+    !state.follows(rules::AS_COMPOSE)
+}
+
+/// The removal of a dependency held a waiting task also if all its conditions were met.
+pub(super) fn holds_all_waiting_dependents(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// The old task of a removed slot waited for the task that a later plan gave that slot.
+pub(super) fn hand_over_outlives_slot(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// A timeout of 0 did not end a grace period that had begun.
+pub(super) fn grace_period_is_final(state: &State) -> bool {
+    !state.follows(rules::CONFIRMED_STOPS)
+}

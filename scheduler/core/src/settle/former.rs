@@ -1,0 +1,121 @@
+//! How settling, updates and moves worked under former rules.
+//!
+//! Each function says whether the log is still under the rules before a change; see [`crate::rules`].
+
+use crate::rules;
+use crate::state::State;
+
+/// Each step of an update had the whole stack settled, before the step of the next update.
+pub(super) fn settles_stack_after_each_step(state: &State) -> bool {
+    !state.follows(rules::BATCHES)
+}
+
+/// Each confirmation of a node had all draining tasks evaluated.
+pub(super) fn confirmation_evaluates_tasks(state: &State) -> bool {
+    !state.follows(rules::BATCHES)
+}
+
+/// A drained task stayed out of load balancing when its replacement was no longer ready.
+pub(super) fn drained_task_never_returns(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// A single host did not record that a volume has its data there.
+pub(super) fn host_pins_no_volume(state: &State) -> bool {
+    !state.follows(rules::VOLUME_STAMPS)
+}
+
+/// A replacement that was removed freed the addresses which the old task of its slot still used.
+pub(super) fn addresses_go_with_replacement(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// Nodes did not confirm that the ports of a removed stack are free.
+pub(super) fn freed_ports_are_not_confirmed(state: &State) -> bool {
+    !state.follows(rules::ROUTES_AND_SLEEP)
+}
+
+/// `down -v` dropped the history of a stack also if a volume could not be removed.
+pub(super) fn failed_removal_keeps_no_history(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// A task that had run to its end was replaced when its volume moved, and so ran again.
+pub(super) fn finished_task_follows_volume(state: &State) -> bool {
+    !state.follows(rules::VOLUME_STAMPS)
+}
+
+/// Jobs had no numbered runs, deadlines or schedules.
+pub(super) fn jobs_have_no_runs(state: &State) -> bool {
+    !state.follows(rules::JOB_RUNS)
+}
+
+/// A scheduled run whose dependency had failed stayed active.
+pub(super) fn blocked_run_stays_active(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// Shared `pre_start` steps ran in the first new replica, and not before the update.
+pub(super) fn steps_run_in_first_replica(state: &State) -> bool {
+    !state.follows(rules::STEPS_BEFORE_UPDATE)
+}
+
+/// An update waited for a new task that a user had stopped, and then failed.
+pub(super) fn update_waits_for_stopped_task(state: &State) -> bool {
+    !state.follows(rules::STOPPED_IN_UPDATES)
+}
+
+/// The exit of a new task failed its update, also if a user had stopped it and started it again.
+pub(super) fn stop_and_start_fail_update(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// An update chose its next slots only by the availability of their outdated tasks.
+pub(super) fn slots_go_by_own_task(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// A wide update started each slot as soon as a place was free.
+pub(super) fn slots_start_singly(state: &State) -> bool {
+    !state.follows(rules::BATCHES)
+}
+
+/// An update without a free place did not replace the failed replicas that its replacements waited for.
+pub(super) fn full_update_repairs_no_slot(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// An update did not record which container had failed it.
+pub(super) fn update_names_no_container(state: &State) -> bool {
+    !state.follows(rules::TYPED_REASONS)
+}
+
+/// The rollback of a job replaced its tasks one by one.
+pub(super) fn job_rolls_back_by_slots(state: &State) -> bool {
+    !state.follows(rules::JOB_ROLLBACKS)
+}
+
+/// The gate was not asked again when an update tolerated other failures.
+pub(super) fn failures_do_not_reach_gate(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// A paused update went on with the replacements that it had created and not started.
+pub(super) fn paused_update_keeps_replacements(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// A rollback of a service dropped no unused specifications.
+pub(super) fn rollback_keeps_revisions(state: &State) -> bool {
+    !state.follows(rules::ADMISSION)
+}
+
+/// Only `check_rights` judged what a bound client's rollback brings back; `admit` did not.
+pub(super) fn rollback_is_judged_by_command(state: &State) -> bool {
+    !state.follows(rules::ADMISSION)
+}
+
+/// The warnings of an automatic rollback were no events.
+pub(super) fn rollback_warns_nobody(state: &State) -> bool {
+    !state.follows(rules::ADMISSION)
+}

@@ -1,0 +1,311 @@
+//! Every change of the states in `life`, by who makes it: commands, plans that replace a task, the gate, and reports.
+//!
+//! A transition writes the task and nothing else. Its caller sets `changed`, and has the gate evaluate the task again.
+
+use orch_spec::id::{NodeId, TaskId};
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
+
+use super::Task;
+use super::life::{Departure, Draining, HandOver, Phase, Presence, Serving};
+use crate::state::wait::Wait;
+
+/// Commands.
+impl Task {
+    /// To `Start::Held`, unless the task is running already.
+    pub(crate) fn start(&mut self, ignores_dependencies: bool) {
+        if self.desired != DesiredTask::Running {
+            self.released = false;
+        }
+        // The first start has generation 0; every later attempt needs a new one.
+        if self.desired != DesiredTask::Created || self.status.state > TaskState::Created {
+            self.desired_generation += 1;
+        }
+        self.desired = DesiredTask::Running;
+        self.ungated = ignores_dependencies;
+        self.unordered = false;
+        self.stop_timeout = None;
+        self.stop_signal = None;
+    }
+
+    /// From `Start::Released` to `Start::RestartHeld`. A paused task runs afterwards.
+    pub(crate) fn restart(&mut self, timeout: Option<i64>) {
+        self.desired = DesiredTask::Running;
+        self.desired_generation += 1;
+        self.stop_timeout = timeout;
+        self.stop_signal = None;
+    }
+
+    /// Says whether the pending start or restart waits for dependencies.
+    pub(crate) fn ignore_dependencies(&mut self, ignores: bool) {
+        self.ungated = ignores;
+    }
+
+    /// Asks the node to start a container that sleeps.
+    pub(crate) fn wake(&mut self) {
+        *self.wakes.get_or_insert(0) += 1;
+    }
+
+    pub(crate) fn pause(&mut self) {
+        self.desired = DesiredTask::Paused;
+    }
+
+    pub(crate) fn unpause(&mut self) {
+        self.desired = DesiredTask::Running;
+    }
+
+    /// From `Start::Held` to `Start::Created`. A pending task stays pending, and is only created.
+    pub(crate) fn cancel_start(&mut self) {
+        self.desired = DesiredTask::Created;
+    }
+
+    /// To `Stop::Held`. A task that waits for its first start has nothing to stop, so that start is cancelled.
+    pub(crate) fn stop(&mut self) {
+        if self.released || self.was_started() {
+            self.desired = DesiredTask::Stopped;
+        } else {
+            self.cancel_start();
+        }
+    }
+
+    /// Takes back the last start or restart. A process that runs goes on.
+    pub(crate) fn withdraw_start(&mut self) {
+        if self.released && self.has_process() {
+            self.desired_generation = self.assigned_generation;
+        } else {
+            self.stop();
+        }
+    }
+
+    /// Lets the stop pass dependents and load balancers.
+    pub(crate) fn kill(&mut self) {
+        self.stop();
+        self.unordered = true;
+    }
+
+    /// To `Stop::Held` with `Departure::Planned`, or to `Stop::Cancelled`.
+    pub(crate) fn retire(&mut self) {
+        self.desired = DesiredTask::Removed;
+    }
+
+    /// Seconds; negative = without a limit; `None` = the grace period of the file.
+    pub(crate) fn set_stop_timeout(&mut self, timeout: Option<i64>) {
+        self.stop_timeout = timeout;
+    }
+
+    /// `None` = the signal of the file.
+    pub(crate) fn set_stop_signal(&mut self, signal: Option<String>) {
+        self.stop_signal = signal;
+    }
+}
+
+/// The old task of a slot.
+impl Task {
+    /// Says what the replacement must reach before this task stops; `None` = nothing.
+    pub(crate) fn hand_over_when(&mut self, point: Option<HandOver>) {
+        self.hand_over = point;
+    }
+
+    /// The task no longer waits for its replacement.
+    pub(crate) fn end_hand_over(&mut self) {
+        self.hand_over = None;
+    }
+
+    /// Says why a task that is being removed leaves its node.
+    pub(crate) fn depart(&mut self, departure: Departure) {
+        (self.lost, self.hand_over_by) = match departure {
+            Departure::Stays | Departure::Planned => (false, None),
+            Departure::Evicted { deadline } => (false, Some(deadline)),
+            Departure::Lost => (true, None),
+        };
+    }
+
+    /// Makes the task overdue now.
+    pub(crate) fn expire_hand_over(&mut self, now: u64) {
+        self.hand_over_by = Some(now);
+    }
+
+    /// Calls off the replacement: back to `Departure::Stays`.
+    pub(crate) fn stay(&mut self, desired: DesiredTask) {
+        self.desired = desired;
+        self.end_hand_over();
+        self.depart(Departure::Stays);
+    }
+}
+
+/// The new task of a slot.
+impl Task {
+    /// See [`Task::spares_former`].
+    pub(crate) fn spare_former(&mut self, spares: bool) {
+        self.spares_former = spares;
+    }
+
+    pub(crate) fn add_predecessor(&mut self, id: TaskId) {
+        self.after.insert(id);
+    }
+
+    /// The predecessor has left the state.
+    pub(crate) fn forget_predecessor(&mut self, id: &TaskId) {
+        self.after.remove(id);
+    }
+
+    /// The task that this one was to take over from is gone, and its own predecessor is still there.
+    pub(crate) fn take_over_from(&mut self, id: TaskId) {
+        self.takes_over = Some(id.clone());
+        self.add_predecessor(id);
+    }
+
+    /// Lets a new task stand for one that had completed. It gets no container, but passes the gate like any other, so that its dependents
+    /// start after its dependencies.
+    pub(crate) fn inherit_completion(&mut self, now_ms: u64) {
+        self.cleared = true;
+        self.assigned_generation = self.desired_generation;
+        self.status = TaskStatus {
+            task: self.id.clone(),
+            state: TaskState::Exited,
+            exit_code: Some(0),
+            restart_generation: self.desired_generation,
+            finished_at: Some(now_ms),
+            ..TaskStatus::default()
+        };
+    }
+}
+
+/// What the gate tells a task's node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Order {
+    #[default]
+    Nothing,
+    /// From `Start::Pending` to `Start::Created` or `Start::Held`. Changes nothing in later phases.
+    Create,
+    /// In `Start::Held`: the creation has failed, and the node tries it again.
+    CreateAgain,
+    /// To `Start::Released`.
+    Start,
+    /// The present process follows `pause` and `unpause`. A pending restart stays held.
+    FollowPause,
+    /// In `Stop::Held`: a paused task serves again while it waits for its replacement.
+    Unpause,
+    /// To `Stop::Ordered`.
+    Stop,
+    /// The same while a start may be under way: the task counts as running until its node confirms this index of the log.
+    StopAndConfirm { index: u64 },
+}
+
+/// The fields that an [`Order`] writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Told {
+    state: Option<DesiredTask>,
+    generation: u64,
+    is_released: bool,
+    unconfirmed_stop: Option<u64>,
+}
+
+/// The gate and placement.
+impl Task {
+    fn told(&self) -> Told {
+        Told {
+            state: self.assigned,
+            generation: self.assigned_generation,
+            is_released: self.released,
+            unconfirmed_stop: self.unconfirmed_stop,
+        }
+    }
+
+    fn told_after(&self, order: Order) -> Told {
+        let told = match self.phase() {
+            Phase::Start(_) => Told { unconfirmed_stop: None, ..self.told() },
+            Phase::Stop(_) => self.told(),
+        };
+        let created = self.assigned.or(Some(DesiredTask::Created));
+        let desired = Some(self.desired);
+        match order {
+            Order::Nothing => told,
+            Order::Create => Told { state: created, ..told },
+            Order::CreateAgain => Told { state: created, generation: self.desired_generation, ..told },
+            Order::Start => Told { state: desired, generation: self.desired_generation, is_released: true, ..told },
+            Order::FollowPause | Order::Stop => Told { state: desired, ..told },
+            Order::Unpause => Told { state: Some(DesiredTask::Running), ..told },
+            Order::StopAndConfirm { index } => Told { state: desired, unconfirmed_stop: Some(index), ..told },
+        }
+    }
+
+    /// Whether [`Task::give_order`] would write anything.
+    pub(crate) fn is_changed_by(&self, order: Order) -> bool {
+        self.told_after(order) != self.told()
+    }
+
+    /// Whether the order would change something that other tasks may wait for.
+    pub(crate) fn is_advanced_by(&self, order: Order) -> bool {
+        Told { unconfirmed_stop: self.unconfirmed_stop, ..self.told_after(order) } != self.told()
+    }
+
+    pub(crate) fn give_order(&mut self, order: Order) {
+        let told = self.told_after(order);
+        self.assigned = told.state;
+        self.assigned_generation = told.generation;
+        self.released = told.is_released;
+        self.unconfirmed_stop = told.unconfirmed_stop;
+    }
+
+    /// See [`Task::waits`] and [`Task::blocked`].
+    pub(crate) fn wait_for(&mut self, waits: Vec<Wait>, blocked: String) {
+        self.waiting = waits;
+        self.blocked = blocked;
+    }
+
+    pub(crate) fn begin_drain(&mut self, draining: Draining) {
+        self.draining = Some(draining);
+    }
+
+    /// Earlier when all nodes have confirmed the drain, later when another one returns.
+    pub(crate) fn move_drain_deadline(&mut self, deadline: u64) {
+        if let Some(draining) = &mut self.draining {
+            draining.deadline = deadline;
+        }
+    }
+
+    /// Returns the task to load balancing.
+    pub(crate) fn end_drain(&mut self) {
+        self.draining = None;
+    }
+
+    pub(crate) fn place_on(&mut self, node: NodeId) {
+        self.node = Some(node);
+        self.unplaced.clear();
+    }
+
+    pub(crate) fn stay_unplaced(&mut self, reason: &str) {
+        reason.clone_into(&mut self.unplaced);
+    }
+
+    /// Takes the container of a finished task off its node, and keeps the result; see [`Task::is_cleared`].
+    pub(crate) fn clear(&mut self) {
+        self.cleared = true;
+        self.status.container.clear();
+    }
+}
+
+/// Reports, and what follows from them.
+impl Task {
+    /// Stores the status that the node reports. Returns the former one.
+    pub(crate) fn record_status(&mut self, mut status: TaskStatus) -> TaskStatus {
+        if status.confirmed_stop.take() == self.unconfirmed_stop {
+            self.unconfirmed_stop = None;
+        }
+        std::mem::replace(&mut self.status, status)
+    }
+
+    pub(crate) fn record_serving(&mut self, serving: Serving) {
+        self.serving = serving;
+    }
+
+    /// `now`: the log's time.
+    pub(crate) fn record_presence(&mut self, presence: Presence, now: u64) {
+        let since = |known: Option<u64>| known.or(Some(now));
+        (self.unavailable_since, self.missed_since) = match presence {
+            Presence::Available => (None, None),
+            Presence::Unavailable => (since(self.unavailable_since), None),
+            Presence::Missed => (since(self.unavailable_since), since(self.missed_since)),
+        };
+    }
+}
