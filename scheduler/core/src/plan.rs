@@ -50,7 +50,9 @@ pub(crate) use draft::Records;
 pub(crate) use effect::{Difference, are_other_images, difference};
 pub(crate) use left_behind::has_anonymous_volumes;
 pub(crate) use publish::service_keys;
-pub(crate) use replacement::{Relocation, can_overlap, plan_relocations, plan_slots, replaces_beside};
+pub(crate) use replacement::{
+    Relocation, can_overlap, plan_end_of_evictions, plan_relocations, plan_slots, replaces_beside,
+};
 pub(crate) use replicas::completes;
 pub(crate) use rollback::{WayBack, adapt_to_present, plan as plan_way_back, plan_rollback, rollback_rules, up_of};
 

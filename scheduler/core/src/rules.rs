@@ -183,6 +183,8 @@ pub(crate) const LATE_RUNS: u32 = 28;
 pub(crate) const ONE_HISTORY: u32 = 28;
 /// A restore leaves a volume alone that only another stack mounts.
 pub(crate) const HANDED_OVER_VOLUMES: u32 = 28;
+/// The deadline of an eviction ends when its node is neither drained nor faulty any more.
+pub(crate) const ENDED_EVICTIONS: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

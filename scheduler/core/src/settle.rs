@@ -245,7 +245,13 @@ impl Settling<'_> {
 
     fn mark_task_timer(&mut self, id: &TaskId) {
         let Some(task) = self.state.tasks.get(id) else { return };
-        self.marks.services.insert((task.stack.clone(), task.service.clone()));
+        let stack = task.stack.clone();
+        self.marks.services.insert((stack.clone(), task.service.clone()));
+        // No entry says that a faulty node has recovered. The gate must not see the deadline of such an eviction.
+        if relocate::has_needless_deadline(self.state, task) {
+            relocate::end_needless_evictions(self.state, self.moment, &stack, self.changes);
+            self.mark_replanned(&stack);
+        }
     }
 
     /// Marks a single task.

@@ -16,6 +16,8 @@ mod balance;
 mod cluster;
 #[path = "core/data_safety.rs"]
 mod data_safety;
+#[path = "core/evictions.rs"]
+mod evictions;
 #[path = "core/faulty.rs"]
 mod faulty;
 #[path = "core/fleet.rs"]

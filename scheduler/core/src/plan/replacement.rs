@@ -207,6 +207,30 @@ fn relocate(draft: &mut Draft<'_>, moves: &[Relocation]) -> Result<(), Refusal> 
     Ok(())
 }
 
+/// Plans that these evicted tasks lose their deadlines. One that still serves stays, if its replacement would only have been a copy of it.
+pub(crate) fn plan_end_of_evictions(state: &State, stack: &str, tasks: &[&Task], moment: Moment) -> Planned {
+    let mut draft = Draft::new(state, stack, moment);
+    // Of several tasks in one slot, the latest stays.
+    for task in tasks.iter().rev() {
+        draft.task_mut(&task.id).depart(Departure::Planned);
+        let Some(next) = state.slot_replica(task) else { continue };
+        if is_needless_copy(state, task, next) && draft.task(&next.id).is_some_and(Task::is_replica) {
+            draft.retire(&next.id);
+            draft.task_mut(&task.id).stay(next.desired());
+        }
+    }
+    draft.finish_unattended()
+}
+
+/// Whether `next` adds nothing to `task`, which runs: it has the same version, no user has restarted it, and no update waits for it.
+fn is_needless_copy(state: &State, task: &Task, next: &Task) -> bool {
+    let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+    let runs = task.is_told_to_run() && task.has_process() && task.draining().is_none() && !state.is_on_down_node(task);
+    let is_same =
+        next.generation == task.generation && next.revision == task.revision && next.image_id == task.image_id;
+    runs && is_same && next.is_wanted() && next.desired_generation() == 0 && service.is_some_and(|it| !it.is_rolling())
+}
+
 /// Adds one task of a global service per node.
 fn add_global(draft: &mut Draft<'_>, service: &str, nodes: &[NodeId]) -> Result<(), Refusal> {
     let Some(record) = draft.stack.services.get(service).cloned() else { return Ok(()) };

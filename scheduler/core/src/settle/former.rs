@@ -40,6 +40,11 @@ pub(super) fn failed_removal_keeps_no_history(state: &State) -> bool {
     !state.follows(rules::RELEASES)
 }
 
+/// The deadline of a drain stopped a task also after its node was active again.
+pub(super) fn deadline_outlives_eviction(state: &State) -> bool {
+    !state.follows(rules::ENDED_EVICTIONS)
+}
+
 /// A task that had run to its end was replaced when its volume moved, and so ran again.
 pub(super) fn finished_task_follows_volume(state: &State) -> bool {
     !state.follows(rules::VOLUME_STAMPS)

@@ -27,6 +27,7 @@ pub(super) fn step(state: &mut State, moment: Moment, stack: &str, changes: &mut
         return false;
     }
     let mut has_changed = keep_returned_tasks(state, stack);
+    has_changed |= end_needless_evictions(state, moment, stack, changes);
     has_changed |= clear_finished_tasks(state, stack, changes);
     if let Some(planned) = plan::plan_before_relocation(state, stack, moment) {
         has_changed |= carry_out(state, moment, planned, changes);
@@ -154,6 +155,28 @@ fn fits_elsewhere(
     // A joined container follows its network owner.
     task.namespace_parents().next().is_some()
         || state.nodes.iter().any(|(id, node)| Some(id) != task.node.as_ref() && obstacle(&check, id, node).is_none())
+}
+
+/// Whether a task still waits for its replacement with the deadline of an eviction, although its node is neither drained nor faulty.
+pub(super) fn has_needless_deadline(state: &State, task: &Task) -> bool {
+    match task.departure() {
+        Departure::Evicted { .. } if former::deadline_outlives_eviction(state) => false,
+        Departure::Evicted { .. } => {
+            let is_usable = |node: &NodeId| !state.is_on_drained_node(task) && !state.is_faulty_for(node, task);
+            task.waits_for_successor() && task.node.as_ref().is_some_and(is_usable)
+        }
+        Departure::Stays | Departure::Planned | Departure::Lost => false,
+    }
+}
+
+/// Ends the evictions whose cause has ended. Returns whether there was one.
+pub(super) fn end_needless_evictions(state: &mut State, moment: Moment, stack: &str, changes: &mut Changes) -> bool {
+    let tasks: Vec<&Task> = state.stack_tasks(stack).filter(|task| has_needless_deadline(state, task)).collect();
+    if tasks.is_empty() {
+        return false;
+    }
+    let planned = plan::plan_end_of_evictions(state, stack, &tasks, moment);
+    carry_out(state, moment, planned, changes)
 }
 
 /// Removes the containers of tasks that have run to their end from a node that their volume leaves. A replacement would do their work again.

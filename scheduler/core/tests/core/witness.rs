@@ -10,6 +10,8 @@ use orch_spec::task::{DesiredTask, TaskState};
 
 /// How long the manual lets a task on a drained or faulty node wait for its replacement, milliseconds.
 const EVICTION_LIMIT_MS: u64 = 600_000;
+/// From this rule on, that limit ends with the drain.
+const RULE_OF_ENDED_EVICTIONS: u32 = 28;
 
 /// One entry of the log, with the states around it.
 #[derive(Clone, Copy)]
@@ -114,7 +116,7 @@ impl Memory {
             || has_ended(change, task)
             || self.is_slot_unwanted(change.state, task)
             || self.must_make_room(change, task)
-            || self.is_overdue(change)
+            || self.is_overdue(change, task)
     }
 
     fn is_slot_unwanted(&self, state: &State, task: &Task) -> bool {
@@ -142,8 +144,10 @@ impl Memory {
         blocks_replacement || becomes_job || moves && (is_idle || was_paused)
     }
 
-    fn is_overdue(&self, change: Change<'_>) -> bool {
-        self.evicted_at.is_some_and(|at| at + EVICTION_LIMIT_MS <= change.state.time)
+    fn is_overdue(&self, change: Change<'_>, task: &Task) -> bool {
+        let Change { before, state, .. } = change;
+        let has_cause = must_leave_node(before, task) || state.members.rules < RULE_OF_ENDED_EVICTIONS;
+        has_cause && self.evicted_at.is_some_and(|at| at + EVICTION_LIMIT_MS <= state.time)
     }
 }
 

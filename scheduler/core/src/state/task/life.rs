@@ -61,7 +61,7 @@ pub(crate) enum Departure {
     /// A command or an update removes or replaces the task. It waits for its replacement without a limit.
     Planned,
     /// The task must leave a node that is drained or keeps failing it. From `deadline` on, by the log's time, it does not wait for its
-    /// replacement.
+    /// replacement. The deadline ends with its cause.
     Evicted {
         deadline: u64,
     },
