@@ -14,6 +14,8 @@ mod backup_secrets;
 mod balance;
 #[path = "core/cluster.rs"]
 mod cluster;
+#[path = "core/completed.rs"]
+mod completed;
 #[path = "core/data_safety.rs"]
 mod data_safety;
 #[path = "core/evictions.rs"]

@@ -12,8 +12,9 @@ use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
 use crate::error::Missing;
 use crate::operation::{Answer, Targets};
 use crate::state::identity;
-use crate::state::{Network, Phase, Revision, RevisionId, Stack, State, Task, TaskIndex, Tasks, Volume};
+use crate::state::{Network, Phase, Revision, RevisionId, Service, Stack, State, Task, TaskIndex, Tasks, Volume};
 use crate::task::gate;
+use crate::task::one_shot::Intent;
 
 /// New and changed records; executing a plan copies them into the state.
 #[derive(Debug, Default)]
@@ -347,6 +348,24 @@ impl<'s> Draft<'s> {
         task.retire();
         if timeout.is_some() {
             task.set_stop_timeout(timeout);
+        }
+    }
+
+    /// Whether a task has completed, and a replacement that nobody has asked to start can do without a container.
+    pub(crate) fn may_stay_completed(&self, id: &TaskId) -> bool {
+        let Some(task) = self.state.tasks.get(id) else { return false };
+        // A service with `volumes_from` needs a container of its source.
+        let inherits = |service: &Service| {
+            self.revision(service.revision).spec.volumes_from.iter().any(|from| from.source == task.service)
+        };
+        self.state.intent(task) == Intent::Completed && !self.stack.services.values().any(inherits)
+    }
+
+    /// Keeps a service completed if it is: the plan replaces its tasks, and runs nothing again.
+    pub(crate) fn keep_completed(&mut self, service: &str) {
+        let replicas = self.replicas_of(service);
+        if !replicas.is_empty() && replicas.iter().all(|id| self.may_stay_completed(id)) {
+            self.completed.insert(service.to_owned());
         }
     }
 

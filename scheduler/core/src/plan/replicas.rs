@@ -688,7 +688,12 @@ pub(crate) fn plan_followers(
             Some(reason) => {
                 // The follower keeps its own specification, and runs only if it ran before.
                 let own = DesiredService { revision: own, image_id: &image_id, start, ..*desired };
-                recreate(draft, &own, &id, &reason.text)?;
+                let stays_completed = draft.may_stay_completed(&id);
+                let new = recreate(draft, &own, &id, &reason.text)?;
+                if stays_completed {
+                    let now_ms = draft.moment.now_ms;
+                    draft.task_mut(&new).inherit_completion(now_ms);
+                }
                 cascade.recreated.insert(desired.service.to_owned());
             }
             None => keep(draft, desired, &id, follows.as_deref(), cascade),

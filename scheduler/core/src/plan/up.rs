@@ -548,7 +548,9 @@ pub(crate) fn plan_files(state: &State, stack: &str, name: &str, moment: Moment)
     let present = applied_service(state, stack, name)?;
     let mut draft = Draft::new(state, stack, moment);
     let revision = revision::refresh_files(state, state.revision(present.revision));
+    draft.keep_completed(name);
     replan(&mut draft, name, revision, present.replicas, &present.image_id, false)?;
+    stack_data::complete_jobs(&mut draft);
     Ok(draft.finish())
 }
 

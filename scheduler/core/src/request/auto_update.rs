@@ -80,7 +80,7 @@ impl State {
             && stack.data.copy.is_none()
             && self.check_not_restoring(&stack.name).is_ok()
             && replicas().next().is_some()
-            && replicas().all(|task| task.desired() == orch_spec::task::DesiredTask::Running)
+            && replicas().all(|task| self.is_running_server(task))
     }
 
     pub(crate) fn auto_update(

@@ -129,3 +129,13 @@ pub(super) fn records_no_problems(state: &State) -> bool {
 pub(super) fn restore_starts_failed_tools(state: &State) -> bool {
     !state.follows(rules::OWN_DATA)
 }
+
+/// A container with `restart: always` could count as a one-shot.
+pub(super) fn restart_policy_shows_no_server(state: &State) -> bool {
+    !state.follows(rules::COMPLETED_TASKS)
+}
+
+/// A task that had completed counted as one that is to run.
+pub(super) fn completed_task_wants_to_run(state: &State) -> bool {
+    !state.follows(rules::COMPLETED_TASKS)
+}

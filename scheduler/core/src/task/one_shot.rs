@@ -21,6 +21,16 @@ enum Purpose {
     Unstated,
 }
 
+/// What users want of a task now. Unlike [`Task::desired`], this tells a one-shot that has done its work from a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Intent {
+    Run,
+    /// The task was meant to exit, and has done so by itself, with success. Only a request that starts its service runs it again.
+    Completed,
+    /// The task is created, paused, stopped or removed.
+    Rest,
+}
+
 impl Revision {
     /// Whether the service has what only a server has: ports, routes or a health check.
     fn takes_requests(&self) -> bool {
@@ -43,8 +53,24 @@ impl Revision {
 }
 
 impl State {
-    /// Whether a task was meant to exit, and has done so by itself, with success.
-    /// A server exits with success, too, when its host shuts down, and a rollback must start it.
+    pub(crate) fn intent(&self, task: &Task) -> Intent {
+        if task.desired() != DesiredTask::Running {
+            Intent::Rest
+        } else if self.has_completed(task) && !former::completed_task_wants_to_run(self) {
+            Intent::Completed
+        } else {
+            Intent::Run
+        }
+    }
+
+    /// Whether unattended work may start a task anew. Any exit with success rules that out: a one-shot can share an anchor with a server,
+    /// and so have its health check.
+    pub(crate) fn is_running_server(&self, task: &Task) -> bool {
+        let has_succeeded = self.prospect(task) == Prospect::Finished(Some(0));
+        self.intent(task) == Intent::Run && (!has_succeeded || former::completed_task_wants_to_run(self))
+    }
+
+    /// See [`Intent::Completed`]. A server exits with success, too, when its host shuts down, and a rollback must start it.
     pub(crate) fn has_completed(&self, task: &Task) -> bool {
         if task.desired() != DesiredTask::Running || self.prospect(task) != Prospect::Finished(Some(0)) {
             return false;
@@ -61,9 +87,10 @@ impl State {
 
     fn purpose(&self, task: &Task) -> Purpose {
         let revision = self.revision(task.revision);
+        let always_restarts = revision.always_restarts() && !former::restart_policy_shows_no_server(self);
         if revision.spec.deploy.mode.is_job() || self.is_awaited(task) {
             Purpose::Completes
-        } else if revision.takes_requests() {
+        } else if revision.takes_requests() || always_restarts {
             Purpose::Serves
         } else {
             Purpose::Unstated

@@ -1,0 +1,88 @@
+//! A one-shot that has completed runs again only for a request that starts its service.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use orch_core::{ApplyStack, ChangeObject, Command, NewObject, ObjectKind, UpOptions};
+use orch_spec::model::ContentBytes;
+use orch_spec::request::Action;
+use orch_spec::task::TaskState;
+
+use crate::cluster::file;
+use crate::fleet::Fleet;
+
+const SECRET: &str = "secrets: {word: {external: true}}";
+
+fn content(text: &str) -> Arc<ContentBytes> {
+    Arc::new(ContentBytes(text.as_bytes().to_vec()))
+}
+
+/// Brings a stack up whose service `seed` exits with success.
+fn seeded(mut fleet: Fleet, text: &str) -> Fleet {
+    let (kind, name) = (ObjectKind::Secret, "word".to_owned());
+    let secret = NewObject { kind, name, content: content("one"), labels: BTreeMap::new() };
+    fleet.apply(Command::CreateObject(secret)).result.expect("it is new");
+    fleet.ends.insert("seed".to_owned(), 0);
+    fleet.up(&file(text)).expect("it can be brought up");
+    rest(&mut fleet);
+    assert_eq!(runs(&fleet), 1);
+    fleet
+}
+
+fn rest(fleet: &mut Fleet) {
+    fleet.settle();
+    fleet.pass(60_000);
+}
+
+/// How often nodes have reported a start of the seed.
+fn runs(fleet: &Fleet) -> usize {
+    let events = fleet.state.events.since(0).filter(|event| event.name.starts_with("web-seed-1"));
+    events.filter(|event| event.action == "start" || event.action == "restart").count()
+}
+
+#[test]
+fn new_secret_reaches_a_completed_seed_without_running_it() {
+    for fleet in [Fleet::single_host(), Fleet::new(2)] {
+        let text = format!(
+            "services: {{seed: {{image: seed, secrets: [word]}}, app: {{image: app, secrets: [word]}}}}\n{SECRET}"
+        );
+        let mut fleet = seeded(fleet, &text);
+        let server = fleet.tasks("app")[0].id.clone();
+        let change = ChangeObject { kind: ObjectKind::Secret, name: "word".to_owned(), content: content("two") };
+        fleet.apply(Command::ChangeObject(change)).result.expect("it exists");
+        rest(&mut fleet);
+        assert_ne!(fleet.tasks("app")[0].id, server, "the server gets the secret");
+        assert_eq!(runs(&fleet), 1);
+        let status = &fleet.tasks("seed")[0].status;
+        assert_eq!((status.state, status.exit_code), (TaskState::Exited, Some(0)));
+
+        fleet.act(Action::Start, &["seed"]).result.expect("it can be started");
+        rest(&mut fleet);
+        assert_eq!(runs(&fleet), 2);
+        let [seed, app] = ["seed", "app"].map(|name| &fleet.state.revision(fleet.tasks(name)[0].revision).files);
+        assert_eq!(seed, app, "the next run has the new secret");
+    }
+}
+
+#[test]
+fn completed_seed_takes_no_automatic_update() {
+    let text =
+        "x-app: &app {image: app, x-auto-update: 1h, healthcheck: {test: 'true'}}\nservices: {seed: *app, app: *app}";
+    let fleet = seeded(Fleet::new(1), text);
+    let stack = &fleet.state.stacks["web"];
+    let takes = ["seed", "app"].map(|name| fleet.state.takes_auto_updates(stack, name, &stack.services[name]));
+    assert_eq!(takes, [false, true]);
+}
+
+#[test]
+fn completed_seed_follows_the_owner_of_its_network_without_running() {
+    let text =
+        |tag| format!("services: {{db: {{image: 'db:{tag}'}}, seed: {{image: seed, network_mode: 'service:db'}}}}");
+    let mut fleet = seeded(Fleet::single_host(), &text(1));
+    let options = UpOptions { services: vec!["db".to_owned()], ..UpOptions::default() };
+    let request: ApplyStack = fleet.request(&file(&text(2)), options);
+    fleet.apply(Command::ApplyStack(request)).result.expect("it can be updated");
+    rest(&mut fleet);
+    assert_eq!(runs(&fleet), 1);
+    assert_eq!(fleet.tasks("seed")[0].status.exit_code, Some(0));
+}
