@@ -19,7 +19,6 @@ mod node;
 mod notification;
 mod problem;
 mod release;
-mod replacement;
 mod replica;
 mod request;
 mod revision;

@@ -4,6 +4,8 @@
 //! manager needs it to issue certificates, and the log is encrypted on disk. The expiry of tokens is checked against the time in the log
 //! entry, so that all replicas decide alike.
 
+mod replace_authority;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::id::NodeId;

@@ -1,11 +1,11 @@
-//! The steps of the replacement of the certificate authority; see [`authority`](super::authority).
+//! The steps that replace the certificate authority; see [`authority`](crate::state::authority).
 
 use std::collections::BTreeSet;
 
 use orch_spec::id::NodeId;
 
-use super::authority::{AuthorityCommand, Predecessor};
-use super::security::{Security, SecurityFault};
+use super::{Security, SecurityFault};
+use crate::state::authority::{AuthorityCommand, Predecessor};
 
 impl Security {
     /// Whether certificates of two CAs are accepted.
@@ -60,7 +60,7 @@ impl Security {
             AuthorityCommand::Renewed { name, generation } => {
                 if *generation == self.generation {
                     self.needs_no_certificate(name);
-                    // It had a new certificate when the former CA was dropped, but had not confirmed it.
+                    // The node had a new certificate when the former CA was dropped, but had not confirmed it.
                     self.excluded.retain(|node| node.0 != *name);
                 }
             }
