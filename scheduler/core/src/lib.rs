@@ -36,48 +36,84 @@ mod state;
 mod task;
 mod volume;
 
-pub use assignment::Assignments;
-pub use error::ProtectionFault;
-pub use error::{Clash, DataFault, Forbidden, Hint, Missing, Refusal, ReleaseFault, SpecFault, Unmet, VolumeFault};
-pub use guards::trust::TrustCommand;
-pub use log::checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
-pub use log::command::{
-    Act, Action, ApplyStack, AttachTask, ChangeObject, Command, DetachTask, Down, Entry, LabelObject, MoveTask,
-    NewNetwork, NewObject, NewVolume, Outcome, PlaceVolume, PutService, Report, ReserveAddress, RunOneOff, Scale,
-    SetTaskDesired, StartRun, UpOptions, UpdateNode, UpdateService, VolumeStep,
+// The log: what the state machine takes, and what it answers.
+pub use error::{
+    Clash, DataFault, Forbidden, Hint, Missing, ProtectionFault, Refusal, ReleaseFault, SpecFault, Unmet, VolumeFault,
 };
-pub use log::command::{DataCommand, Naming, RestoreStack, RestoreTarget};
+pub use log::checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
+pub use log::command::{Command, Entry, Outcome};
 pub use log::encoding;
-pub use network::endpoint::DRAIN_GRACE_MS;
-pub use network::ingress::ServedRoute;
-pub use node::{drain, rebalance};
 pub use operation::{Answer, Changes, Plan, Targets};
-pub use problem::Now;
+
+// The state, and what is derived from it.
+pub use assignment::Assignments;
+pub use state::{Event, EventRing, IdMap, State, Timer};
+
+// Requests and their results.
+pub use state::{Initiator, OpenRequest, Progress, Requests, TrackedRequest, Wish};
+
+// Stacks, services and jobs.
+pub use log::command::{Act, Action, ApplyStack, Down, PutService, Scale, StartRun, UpOptions, UpdateService};
+pub use state::{JobRun, Removing, Revision, RevisionId, Service, Stack};
+
+// Tasks and their placement.
+pub use log::command::{MoveTask, RunOneOff, SetTaskDesired};
+pub use state::{Crash, Draining, HandOver, Serving, Task, TaskIndex, Tasks, Wait, state_word};
+pub use task::lease;
+pub use task::place::{Explanation, Obstacle};
+pub use task::prospect::{Awaited, Cause, Prospect};
+
+// Updates.
+pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
+pub use state::{Rollout, RolloutRules, RolloutState, SlotReplacement};
+
+// Releases and former versions.
 pub use release::Undo;
+pub use state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Series, ServiceSettings, ServiceVersion};
+
+// Secrets and configs.
+pub use log::command::{ChangeObject, LabelObject, NewObject};
+pub use state::{FileObject, ObjectKind};
+
+// Networks.
+pub use log::command::{AttachTask, DetachTask, NewNetwork, ReserveAddress};
+pub use network::endpoint::DRAIN_GRACE_MS;
 pub use state::address::Pool;
-pub use state::security;
+pub use state::{MeshPort, Network, NetworkDefinition, NetworkPhase, Reservation, Vip};
+
+// The ingress.
+pub use network::ingress::ServedRoute;
 pub use state::{
     AcmeAccount, ExternalAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate,
 };
-pub use state::{
-    AnonymousVolume, AuthorityCommand, Availability, BackupCommand, BackupFailure, BackupSchedule, Backups,
-    ClusterSettings, CopiedFiles, Draining, Event, EventRing, FileObject, Former, HandOver, IdMap, Initiator, JobRun,
-    MadeBackup, Member, MemberChange, MemberRefusal, MemberRole, Members, MeshPort, Network, NetworkDefinition,
-    NetworkPhase, Node, NodeRole, NodeState, ObjectKind, Predecessor, Removing, ReportOrder, Requests, Reservation,
-    Revision, RevisionId, Rollout, RolloutRules, RolloutState, Security, SecurityCommand, SecurityFault, Service,
-    Serving, SlotReplacement, Stack, State, Task, TaskIndex, Tasks, Timer, Usage, Vip, Volume, VolumeMove,
-    VolumeMoveEnd, Wait, state_word,
-};
-pub use state::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
+
+// Volumes.
+pub use log::command::{NewVolume, PlaceVolume, VolumeStep};
+pub use state::{AnonymousVolume, CopiedFiles, Volume, VolumeMove, VolumeMoveEnd};
+pub use volume::moves as volume_move;
+
+// Snapshots, backups and replicas of volumes.
+pub use log::command::{DataCommand, Naming, RestoreStack, RestoreTarget};
 pub use state::{
     BackupRecord, Exchange, Failover, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind, RestoreSummary,
     Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
-pub use state::{Crash, Message, Notification, NotificationCommand, NotificationSettings};
+
+// Nodes.
+pub use log::command::{Report, UpdateNode};
+pub use node::{drain, rebalance};
+pub use state::{Availability, ClusterSettings, Node, NodeRole, NodeState, ReportOrder, Usage};
+
+// Managers, and the backups of their state.
+pub use state::{BackupCommand, BackupFailure, BackupSchedule, Backups, MadeBackup};
+pub use state::{Member, MemberChange, MemberRefusal, MemberRole, Members};
+
+// Certificates, encryption and signatures.
+pub use guards::trust::TrustCommand;
+pub use state::security;
+pub use state::{AuthorityCommand, Predecessor, Security, SecurityCommand, SecurityFault};
 pub use state::{Encryption, EncryptionCommand, KeyStep};
-pub use state::{OpenRequest, Progress, Release, ReleaseOrigin, ReleaseResult, Releases, TrackedRequest, Wish};
-pub use state::{Problem, ProblemKind, Series, ServiceSettings, ServiceVersion};
-pub use task::lease;
-pub use task::place::{Explanation, Obstacle};
-pub use task::prospect::{Awaited, Cause, Prospect};
-pub use volume::moves as volume_move;
+
+// Problems and notifications.
+pub use problem::Now;
+pub use state::{Message, Notification, NotificationCommand, NotificationSettings, Problem, ProblemKind};
