@@ -5,63 +5,22 @@
 //! managers follow the rules of the oldest one. An entry applies the rules in force at its place in the log, so the code of former rules
 //! stays.
 //!
-//! To change a rule: add a constant here, make it [`NEWEST`], and check [`State::follows`] where the rule is applied. All rules of one
-//! release share one number: no user sees the levels between two releases, but each would be a state to reason about.
+//! To change a rule, add a constant to the section of its subject, and make it [`NEWEST`]. Then add a function for the former behaviour to
+//! the module `former` of that subject: it checks [`State::follows`], and today's code asks it. All rules of one release share one number:
+//! no user sees the levels between two releases, but each would be a state to reason about.
+//!
+//! Within a section, the rules are sorted by number. `in_force` has the questions that other crates ask before they propose a command.
+
+mod in_force;
 
 use crate::state::State;
+
+// Requests and plans
 
 /// `up`, `run` and `start` restart replicas that have exited with code 0.
 pub(crate) const START_EXITED: u32 = 1;
 /// `stop` and `rm` of services leave the containers of `run` alone.
 pub(crate) const LEAVE_ONE_OFFS: u32 = 2;
-/// On a single host a restart respects the service's `update_config`, as in a cluster.
-pub(crate) const ROLL_RESTARTS: u32 = 3;
-/// Volumes may be file systems of their own (NFS, tmpfs), and mounts may have the type `image`.
-pub(crate) const MORE_MOUNTS: u32 = 4;
-/// Containers of `run --rm` are removed when they have exited, even if the command is gone.
-pub(crate) const REMOVE_EXITED: u32 = 5;
-/// New networks with the driver `macvlan` or `ipvlan` and a `parent` use that LAN. Without this rule they are bridges.
-pub(crate) const LANS: u32 = 6;
-/// Services get the GPUs and CDI devices that they request, and run on nodes that have them. Without this rule such requests have no
-/// effect.
-pub(crate) const DEVICES: u32 = 7;
-/// Dependents of a service with `x-ready` start when it is ready.
-pub(crate) const READY: u32 = 8;
-/// `pre_start` steps run before the first start of a service's containers. Without this rule they have no effect.
-pub(crate) const PRE_START: u32 = 9;
-/// In a cluster, containers of services without a restart policy are restarted after a failure, and a node stops to count as faulty for a
-/// service when its tasks are healthy there again.
-pub(crate) const RESTART_FAILED: u32 = 10;
-/// Tasks of jobs (`deploy.mode: replicated-job`, `global-job`) run once, and only as many at the same time as the file allows. Without this
-/// rule they are services whose containers exit.
-pub(crate) const JOBS: u32 = 11;
-/// The cluster's certificate authority can be replaced.
-pub(crate) const AUTHORITY: u32 = 14;
-/// Events and updates name who asked for them, and clients can be bound to stacks.
-pub(crate) const RIGHTS: u32 = 15;
-/// Volumes can be moved to another node; their tasks follow them.
-pub(crate) const PLACE_VOLUMES: u32 = 16;
-/// A voter can become a learner ([`MemberChange::Demote`](crate::MemberChange::Demote)), which older versions cannot read.
-pub const DEMOTE_VOTERS: u32 = 17;
-/// Single tasks can be moved to another node.
-pub(crate) const MOVE_TASKS: u32 = 20;
-/// Jobs have numbered runs, deadlines and schedules.
-pub(crate) const JOB_RUNS: u32 = 21;
-/// Shared `pre_start` steps run before a rolling update replaces the first replica, instead of in the first new one.
-pub(crate) const STEPS_BEFORE_UPDATE: u32 = 22;
-/// Tasks with a lease are replaced only when it has run out. Without this rule `x-stop-after-disconnect` has no effect.
-pub(crate) const LEASES: u32 = 23;
-/// The managers write scheduled backups.
-pub(crate) const CLUSTER_WORK: u32 = 24;
-/// Shared `pre_start` steps run before every update, also on a single host without an `update_config`.
-pub(crate) const STEPS_BEFORE_ANY_UPDATE: u32 = 24;
-/// A rollback of a job replaces all of its tasks at once, as `up` does.
-pub(crate) const JOB_ROLLBACKS: u32 = 25;
-/// Nodes report the stamps of their volumes, and the records follow them. The managers move volumes only under this rule.
-pub(crate) const VOLUME_STAMPS: u32 = 26;
-/// New networks and containers of a client that is bound to stacks have names that begin with their stack's.
-pub(crate) const OWN_NAMES: u32 = 26;
-
 /// Plans follow Compose in more cases:
 /// - Scaling down removes outdated replicas first. Orphans give up their names and addresses to new containers.
 /// - Exited containers of `run` are orphans, and a stop removes those of `run --rm`.
@@ -70,64 +29,125 @@ pub(crate) const OWN_NAMES: u32 = 26;
 /// - `--no-deps` keeps the order of the selected services, and starts tasks that wait for others.
 /// - Unused networks and volumes can be created. On a single host, services may join the namespaces of standalone containers.
 pub(crate) const AS_COMPOSE: u32 = 26;
-
-/// `x-ingress` and `x-idle` take effect, and their change recreates no container. Until then the API refuses them.
-/// The removal of a stack changes the version of the published ports.
-pub(crate) const ROUTES_AND_SLEEP: u32 = 26;
-
-/// Traffic between nodes can be encrypted, and networks with the option `encrypted` need that.
-pub(crate) const ENCRYPTION: u32 = 26;
-/// Services with `x-egress` run only where the list is enforced. Until then the API refuses the key.
-pub(crate) const EGRESS: u32 = 26;
-/// Log drivers take effect, need a node that has them, and are closed to clients that are bound to stacks.
-pub(crate) const LOG_DRIVERS: u32 = 26;
-/// An explicit `platform` also fits nodes that emulate it, and a task needs a node that can enforce its limits.
-pub(crate) const NODE_ABILITIES: u32 = 26;
-
-/// Stacks have snapshots, copies, a time to live and replicated volumes. Until then the API refuses them: an older manager would drop them.
-pub(crate) const STACK_DATA: u32 = 26;
-
-/// Pulls check signatures. Until then the API refuses rules for them.
-pub(crate) const SIGNATURES: u32 = 26;
-/// `stop` and `kill` cancel every pending start. Such a task may run until its node confirms the stop.
-pub(crate) const CONFIRMED_STOPS: u32 = 26;
-/// A task is blocked if it would join a namespace of a container that stays down.
-pub(crate) const EXITED_OWNERS: u32 = 26;
-/// `up` replaces stopped replicas at once, and a rolling update does not wait for a replica that a user has stopped.
-pub(crate) const STOPPED_IN_UPDATES: u32 = 26;
 /// `start` can select services without running their completed jobs again.
 pub(crate) const IMPLICIT_START: u32 = 26;
-/// An exit has one `die` event, also if two reports show it.
-pub(crate) const ONE_DIE_EVENT: u32 = 26;
-
-/// The schedule of `x-snapshots` keeps its clock through `down` and `up`.
-pub(crate) const SCHEDULE_CLOCKS: u32 = 27;
-/// A restore records which data a volume has got, so that `keep` tells it from the data that it has replaced.
-pub(crate) const DATA_ORIGINS: u32 = 27;
-/// A client that is bound to stacks restores and creates only volumes that it may mount, also if no service mounts them.
-pub(crate) const OWN_VOLUMES: u32 = 27;
-/// Stacks and snapshots record whether a client that is bound to stacks has chosen the repository of their `x-snapshots`.
-pub(crate) const BOUND_REPOSITORIES: u32 = 27;
-/// Guards judge the effects of every plan, not only those of `up`. Plans refuse a `runtime` that orch does not provide; without this rule
-/// the key has no effect. A rollback makes a new revision, and a service with a replicated volume always has a lease.
-pub(crate) const ADMISSION: u32 = 27;
-/// Nodes have records of the anonymous volumes that containers of stacks have left. An update that no user watches keeps them.
-pub(crate) const ANONYMOUS_VOLUMES: u32 = 27;
-/// A restore replaces only volumes that the stack can have changed, runs no tool of a profile again, and is refused if it has no data to give.
-/// A person can choose the replica from before a restore.
-pub(crate) const OWN_DATA: u32 = 27;
-/// A stack that is down keeps its copies from the folders that it has written to.
-pub(crate) const KEPT_BINDS: u32 = 27;
 /// Statuses, updates and requests have fields for what clients have read from their texts.
 pub(crate) const TYPED_REASONS: u32 = 27;
 /// Requests have records with results, and the planner resolves selections. A task is blocked by a dependency that a user keeps stopped.
 /// `restart` without names runs no completed job again. A repeated request gets its warnings again.
 pub(crate) const REQUEST_RESULTS: u32 = 27;
+/// Services and nodes have versions, and clients of Swarm can write them. `up` takes over the networks that those clients have created for its stack.
+pub const SWARM_WRITES: u32 = 27;
+/// A change of `deploy.labels` recreates no container.
+pub(crate) const SERVICE_LABELS: u32 = 27;
+
+// The life of a task
+
+/// Containers of `run --rm` are removed when they have exited, even if the command is gone.
+pub(crate) const REMOVE_EXITED: u32 = 5;
+/// Dependents of a service with `x-ready` start when it is ready.
+pub(crate) const READY: u32 = 8;
+/// `pre_start` steps run before the first start of a service's containers. Without this rule they have no effect.
+pub(crate) const PRE_START: u32 = 9;
+/// In a cluster, containers of services without a restart policy are restarted after a failure, and a node stops to count as faulty for a
+/// service when its tasks are healthy there again.
+pub(crate) const RESTART_FAILED: u32 = 10;
+/// Tasks with a lease are replaced only when it has run out. Without this rule `x-stop-after-disconnect` has no effect.
+pub(crate) const LEASES: u32 = 23;
+/// `stop` and `kill` cancel every pending start. Such a task may run until its node confirms the stop.
+pub(crate) const CONFIRMED_STOPS: u32 = 26;
+/// A task is blocked if it would join a namespace of a container that stays down.
+pub(crate) const EXITED_OWNERS: u32 = 26;
+/// An exit has one `die` event, also if two reports show it.
+pub(crate) const ONE_DIE_EVENT: u32 = 26;
+/// A service can have `userns_mode: keep-id`.
+pub(crate) const KEEP_ID: u32 = 27;
+/// Tasks record their crashes and since when they are missed, and the state has notifications.
+pub(crate) const PROBLEMS: u32 = 27;
+
+// Jobs
+
+/// Tasks of jobs (`deploy.mode: replicated-job`, `global-job`) run once, and only as many at the same time as the file allows. Without this
+/// rule they are services whose containers exit.
+pub(crate) const JOBS: u32 = 11;
+/// Jobs have numbered runs, deadlines and schedules.
+pub(crate) const JOB_RUNS: u32 = 21;
+/// A rollback of a job replaces all of its tasks at once, as `up` does.
+pub(crate) const JOB_ROLLBACKS: u32 = 25;
+
+// Updates and releases
+
+/// On a single host a restart respects the service's `update_config`, as in a cluster.
+pub(crate) const ROLL_RESTARTS: u32 = 3;
+/// Shared `pre_start` steps run before a rolling update replaces the first replica, instead of in the first new one.
+pub(crate) const STEPS_BEFORE_UPDATE: u32 = 22;
+/// Shared `pre_start` steps run before every update, also on a single host without an `update_config`.
+pub(crate) const STEPS_BEFORE_ANY_UPDATE: u32 = 24;
+/// `up` replaces stopped replicas at once, and a rolling update does not wait for a replica that a user has stopped.
+pub(crate) const STOPPED_IN_UPDATES: u32 = 26;
 /// Stacks have releases, and can be rolled back. An update stops no container while the dependencies of its replacement hold that back.
 pub(crate) const RELEASES: u32 = 27;
-/// The cluster records the newest backups of stacks and the failures of their schedules. A schedule that a restore brings back waits for an `up`.
-/// Snapshots have the folders of `x-snapshots.include`, and those hold their services on their nodes.
-pub(crate) const BACKUP_RECORDS: u32 = 27;
+/// A rolling update also replaces the tasks that join the namespaces of a replaced one, so such a service can have `x-auto-update`.
+pub(crate) const JOINED_UPDATES: u32 = 27;
+/// Containers that share the namespaces of a service are recreated with it also by `service update` and by a new secret.
+pub(crate) const JOINED_FOLLOW: u32 = 27;
+/// The rollback of a service brings back the ports that every node has published for it.
+pub(crate) const ROLLED_BACK_PORTS: u32 = 27;
+
+// Placement
+
+/// Services get the GPUs and CDI devices that they request, and run on nodes that have them. Without this rule such requests have no
+/// effect.
+pub(crate) const DEVICES: u32 = 7;
+/// Single tasks can be moved to another node.
+pub(crate) const MOVE_TASKS: u32 = 20;
+/// An explicit `platform` also fits nodes that emulate it, and a task needs a node that can enforce its limits.
+pub(crate) const NODE_ABILITIES: u32 = 26;
+
+// Nodes and managers
+
+/// The cluster's certificate authority can be replaced.
+pub(crate) const AUTHORITY: u32 = 14;
+/// A voter can become a learner ([`MemberChange::Demote`](crate::MemberChange::Demote)), which older versions cannot read.
+pub const DEMOTE_VOTERS: u32 = 17;
+/// The managers write scheduled backups.
+pub(crate) const CLUSTER_WORK: u32 = 24;
+/// The reports of several nodes can share an entry, and so can their observed states. Timers and steps of updates are settled together.
+pub(crate) const BATCHES: u32 = 27;
+/// The number of nodes has a limit.
+pub(crate) const NODE_LIMIT: u32 = 27;
+
+// Guards and the rights of clients
+
+/// Events and updates name who asked for them, and clients can be bound to stacks.
+pub(crate) const RIGHTS: u32 = 15;
+/// New networks and containers of a client that is bound to stacks have names that begin with their stack's.
+pub(crate) const OWN_NAMES: u32 = 26;
+/// Services with `x-egress` run only where the list is enforced. Until then the API refuses the key.
+pub(crate) const EGRESS: u32 = 26;
+/// Log drivers take effect, need a node that has them, and are closed to clients that are bound to stacks.
+pub(crate) const LOG_DRIVERS: u32 = 26;
+/// Pulls check signatures. Until then the API refuses rules for them.
+pub(crate) const SIGNATURES: u32 = 26;
+/// Guards judge the effects of every plan, not only those of `up`. Plans refuse a `runtime` that orch does not provide; without this rule
+/// the key has no effect. A rollback makes a new revision, and a service with a replicated volume always has a lease.
+pub(crate) const ADMISSION: u32 = 27;
+/// A client that is bound to stacks restores and creates only volumes that it may mount, also if no service mounts them.
+pub(crate) const OWN_VOLUMES: u32 = 27;
+/// Stacks and snapshots record whether a client that is bound to stacks has chosen the repository of their `x-snapshots`.
+pub(crate) const BOUND_REPOSITORIES: u32 = 27;
+/// A client that is bound to stacks may deploy settings that an admin has deployed, as long as it leaves them unchanged.
+pub(crate) const GRANTED_SETTINGS: u32 = 27;
+
+// Networks, ports and the ingress
+
+/// New networks with the driver `macvlan` or `ipvlan` and a `parent` use that LAN. Without this rule they are bridges.
+pub(crate) const LANS: u32 = 6;
+/// `x-ingress` and `x-idle` take effect, and their change recreates no container. Until then the API refuses them.
+/// The removal of a stack changes the version of the published ports.
+pub(crate) const ROUTES_AND_SLEEP: u32 = 26;
+/// Traffic between nodes can be encrypted, and networks with the option `encrypted` need that.
+pub(crate) const ENCRYPTION: u32 = 26;
 /// Routes have `forward_auth`, `sticky`, `compress`, `headers` and `protocol: https`, and lead to the network of a host.
 pub(crate) const ROUTE_KEYS: u32 = 27;
 /// In a cluster, a one-off publishes its ports on its own node.
@@ -144,33 +164,34 @@ pub(crate) const ENCRYPTED_MTU: u32 = 27;
 pub(crate) const ACME_DETAILS: u32 = 27;
 /// A subnet may lie within a wider route of a host, and hosts can choose the pools of addresses.
 pub(crate) const HOST_NETWORKS: u32 = 27;
-/// A rolling update also replaces the tasks that join the namespaces of a replaced one, so such a service can have `x-auto-update`.
-pub(crate) const JOINED_UPDATES: u32 = 27;
-/// A service can have `userns_mode: keep-id`.
-pub(crate) const KEEP_ID: u32 = 27;
-/// Tasks record their crashes and since when they are missed, and the state has notifications.
-pub(crate) const PROBLEMS: u32 = 27;
-/// A client that is bound to stacks may deploy settings that an admin has deployed, as long as it leaves them unchanged.
-pub(crate) const GRANTED_SETTINGS: u32 = 27;
 
-/// A change of `deploy.labels` recreates no container.
-pub(crate) const SERVICE_LABELS: u32 = 27;
+// Volumes
 
-/// Services and nodes have versions, and clients of Swarm can write them. `up` takes over the networks that those clients have created for its stack.
-pub const SWARM_WRITES: u32 = 27;
+/// Volumes may be file systems of their own (NFS, tmpfs), and mounts may have the type `image`.
+pub(crate) const MORE_MOUNTS: u32 = 4;
+/// Volumes can be moved to another node; their tasks follow them.
+pub(crate) const PLACE_VOLUMES: u32 = 16;
+/// Nodes report the stamps of their volumes, and the records follow them. The managers move volumes only under this rule.
+pub(crate) const VOLUME_STAMPS: u32 = 26;
+/// Nodes have records of the anonymous volumes that containers of stacks have left. An update that no user watches keeps them.
+pub(crate) const ANONYMOUS_VOLUMES: u32 = 27;
 
-/// The rollback of a service brings back the ports that every node has published for it.
-pub(crate) const ROLLED_BACK_PORTS: u32 = 27;
+// Snapshots, backups and volume replicas
 
-/// Containers that share the namespaces of a service are recreated with it also by `service update` and by a new secret.
-pub(crate) const JOINED_FOLLOW: u32 = 27;
-
-/// The reports of several nodes can share an entry, and so can their observed states. Timers and steps of updates are settled together.
-pub(crate) const BATCHES: u32 = 27;
-
-/// The number of nodes has a limit.
-pub(crate) const NODE_LIMIT: u32 = 27;
-
+/// Stacks have snapshots, copies, a time to live and replicated volumes. Until then the API refuses them: an older manager would drop them.
+pub(crate) const STACK_DATA: u32 = 26;
+/// The schedule of `x-snapshots` keeps its clock through `down` and `up`.
+pub(crate) const SCHEDULE_CLOCKS: u32 = 27;
+/// A restore records which data a volume has got, so that `keep` tells it from the data that it has replaced.
+pub(crate) const DATA_ORIGINS: u32 = 27;
+/// A restore replaces only volumes that the stack can have changed, runs no tool of a profile again, and is refused if it has no data to give.
+/// A person can choose the replica from before a restore.
+pub(crate) const OWN_DATA: u32 = 27;
+/// A stack that is down keeps its copies from the folders that it has written to.
+pub(crate) const KEPT_BINDS: u32 = 27;
+/// The cluster records the newest backups of stacks and the failures of their schedules. A schedule that a restore brings back waits for an `up`.
+/// Snapshots have the folders of `x-snapshots.include`, and those hold their services on their nodes.
+pub(crate) const BACKUP_RECORDS: u32 = 27;
 /// A container that has a replicated volume by `volumes_from` gets a lease, and a failover waits for it.
 pub(crate) const INHERITED_VOLUMES: u32 = 28;
 /// A `down` that spares the stack of another project is refused.
@@ -187,10 +208,5 @@ impl State {
     /// Whether a rule is in force.
     pub(crate) fn follows(&self, rule: u32) -> bool {
         self.members.rules >= rule
-    }
-
-    /// Whether every manager runs a version that can replace the certificate authority.
-    pub fn can_replace_authority(&self) -> bool {
-        self.follows(AUTHORITY)
     }
 }

@@ -54,11 +54,6 @@ pub enum Due {
 }
 
 impl State {
-    /// Whether all managers know snapshots, copies, times to live and volume replicas.
-    pub fn keeps_stack_data(&self) -> bool {
-        self.follows(rules::STACK_DATA)
-    }
-
     /// The listed snapshots of an original stack, or of all; the oldest first.
     pub fn listed_snapshots(&self, stack: Option<&str>) -> Vec<&StackSnapshot> {
         let is_wanted = |it: &&StackSnapshot| it.is_listed() && stack.is_none_or(|stack| it.stack == stack);

@@ -416,11 +416,6 @@ impl State {
         Ok((!stacks.is_empty()).then(|| Bound { client: client.clone(), stacks }))
     }
 
-    /// Whether all managers respect the limits of clients.
-    pub fn binds_clients(&self) -> bool {
-        self.follows(rules::RIGHTS)
-    }
-
     /// Checks the command of an entry before it is planned.
     pub(crate) fn check_rights(&self, entry: &Entry) -> Result<Option<Bound>, Refusal> {
         let bound = self.bound(entry.initiator.as_ref())?;

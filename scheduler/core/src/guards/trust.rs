@@ -19,11 +19,6 @@ pub enum TrustCommand {
 }
 
 impl State {
-    /// Whether all managers know rules for signatures.
-    pub fn keeps_trust_rules(&self) -> bool {
-        self.follows(crate::rules::SIGNATURES)
-    }
-
     pub(crate) fn change_trust(&mut self, moment: Moment, command: &TrustCommand) {
         let all = Arc::make_mut(&mut self.trust);
         let (action, changed): (_, Vec<_>) = match command {

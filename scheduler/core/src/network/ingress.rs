@@ -14,7 +14,6 @@ use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::error::{Clash, Missing, Refusal};
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::state::{
     IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, RolloutState, Serving, Stack,
     State, Task,
@@ -193,16 +192,6 @@ pub(crate) fn cluster_rows<'p>(state: &State, parts: impl Iterator<Item = &'p Pa
 }
 
 impl State {
-    /// Whether all managers know `x-ingress` and `x-idle`.
-    pub fn serves_routes(&self) -> bool {
-        self.follows(rules::ROUTES_AND_SLEEP)
-    }
-
-    /// Whether all managers know the tokens, times and external accounts of ACME.
-    pub fn knows_acme_details(&self) -> bool {
-        self.follows(rules::ACME_DETAILS)
-    }
-
     /// Records the services that `forward_auth` names, after a plan of this stack.
     pub(crate) fn note_login_services(&mut self, stack: &str, changes: &mut Changes) {
         let known = &self.ingress.login_services;

@@ -22,11 +22,6 @@ fn is_awaited(node: &Node) -> bool {
 }
 
 impl State {
-    /// Whether all managers know encryption and `x-egress`.
-    pub fn protects_traffic(&self) -> bool {
-        self.follows(rules::ENCRYPTION) && self.follows(rules::EGRESS)
-    }
-
     /// Whether a node gets neither tunnels nor new tasks, because its version would send in clear.
     pub(crate) fn is_cut_off(&self, node: &Node) -> bool {
         self.encryption.step >= EncryptionStep::Sending && !node.has_ability(NodeFacts::ENCRYPTION)

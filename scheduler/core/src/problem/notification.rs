@@ -3,18 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::operation::Moment;
-use crate::rules;
 use crate::state::{Message, Notification, NotificationCommand, State};
 
 /// Messages that wait for one receiver: days of a bad time, and less than a megabyte. The oldest are dropped.
 const MAX_QUEUED_MESSAGES: usize = 1000;
 
 impl State {
-    /// Whether all managers know notifications.
-    pub fn keeps_notifications(&self) -> bool {
-        self.follows(rules::PROBLEMS)
-    }
-
     pub(crate) fn change_notification(&mut self, moment: Moment, name: &str, command: &NotificationCommand) {
         match (command, self.notifications.get_mut(name)) {
             (NotificationCommand::Set(settings), present) => {

@@ -31,11 +31,6 @@ impl Volume {
 }
 
 impl State {
-    /// Whether all managers know how to move volumes.
-    pub fn can_place_volumes(&self) -> bool {
-        self.follows(rules::PLACE_VOLUMES)
-    }
-
     /// A volume and all that must be on the same node, because services mount them together.
     pub fn joined_volumes(&self, name: &str) -> BTreeSet<String> {
         let services = self.stacks.values().flat_map(|stack| stack.services.values().map(|service| service.revision));

@@ -37,11 +37,6 @@ impl State {
         }
     }
 
-    /// Whether all managers know runs of jobs.
-    pub fn can_start_runs(&self) -> bool {
-        self.follows(rules::JOB_RUNS)
-    }
-
     /// Starts a run of a job. A scheduled time that had its run, or was skipped, changes nothing.
     pub(crate) fn start_run(
         &mut self,

@@ -6,7 +6,6 @@ use orch_spec::model::MountSource;
 use orch_spec::snapshot::{Cause, Policy, same_repo};
 
 use super::schedule::late_after;
-use crate::rules;
 use crate::state::{KnownBackup, SkipReason, Stack, StackSnapshot, State, Volume};
 
 /// The repositories whose newest backup a stack remembers: its own, and a few that people have pushed to.
@@ -48,11 +47,6 @@ fn may_be_data(path: &str) -> bool {
 }
 
 impl State {
-    /// Whether all managers record backups, and hold back the schedules that restores bring.
-    pub fn records_backups(&self) -> bool {
-        self.follows(rules::BACKUP_RECORDS)
-    }
-
     /// The status of a stack with a schedule at a time, milliseconds since the epoch.
     pub fn backup_status(&self, stack: &Stack, now_ms: u64) -> Option<BackupStatus> {
         let (policy, name, data) =

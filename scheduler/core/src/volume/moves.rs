@@ -10,7 +10,6 @@ use orch_stamp::{Claim, Expected, Phase};
 
 use crate::log::command::{PlaceVolume, VolumeStep};
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::state::{State, Volume, VolumeMoveEnd};
 use crate::volume::home::new_id;
 
@@ -57,16 +56,6 @@ impl Volume {
 }
 
 impl State {
-    /// Whether the managers write scheduled backups by themselves.
-    pub fn works_by_itself(&self) -> bool {
-        self.follows(rules::CLUSTER_WORK)
-    }
-
-    /// Whether the managers carry out moves of volumes, and the records follow the stamps of copies.
-    pub fn follows_stamps(&self) -> bool {
-        self.follows(rules::VOLUME_STAMPS)
-    }
-
     /// The name of a move, which marks its copies on the nodes.
     pub fn move_id(&self, since: u64) -> String {
         format!("{}/{since}", self.cluster)

@@ -1,0 +1,71 @@
+//! What every manager knows. Other crates ask this before they propose a command that an older manager would drop or misread.
+
+use crate::rules;
+use crate::state::State;
+
+impl State {
+    /// Whether all managers can replace the certificate authority.
+    pub fn can_replace_authority(&self) -> bool {
+        self.follows(rules::AUTHORITY)
+    }
+
+    /// Whether all managers respect the limits of clients.
+    pub fn binds_clients(&self) -> bool {
+        self.follows(rules::RIGHTS)
+    }
+
+    /// Whether all managers know how to move volumes.
+    pub fn can_place_volumes(&self) -> bool {
+        self.follows(rules::PLACE_VOLUMES)
+    }
+
+    /// Whether all managers know runs of jobs.
+    pub fn can_start_runs(&self) -> bool {
+        self.follows(rules::JOB_RUNS)
+    }
+
+    /// Whether the managers write scheduled backups by themselves.
+    pub fn works_by_itself(&self) -> bool {
+        self.follows(rules::CLUSTER_WORK)
+    }
+
+    /// Whether the managers carry out moves of volumes, and the records follow the stamps of copies.
+    pub fn follows_stamps(&self) -> bool {
+        self.follows(rules::VOLUME_STAMPS)
+    }
+
+    /// Whether all managers know `x-ingress` and `x-idle`.
+    pub fn serves_routes(&self) -> bool {
+        self.follows(rules::ROUTES_AND_SLEEP)
+    }
+
+    /// Whether all managers know encryption and `x-egress`.
+    pub fn protects_traffic(&self) -> bool {
+        self.follows(rules::ENCRYPTION) && self.follows(rules::EGRESS)
+    }
+
+    /// Whether all managers know snapshots, copies, times to live and volume replicas.
+    pub fn keeps_stack_data(&self) -> bool {
+        self.follows(rules::STACK_DATA)
+    }
+
+    /// Whether all managers know rules for signatures.
+    pub fn keeps_trust_rules(&self) -> bool {
+        self.follows(rules::SIGNATURES)
+    }
+
+    /// Whether all managers record backups, and hold back the schedules that restores bring.
+    pub fn records_backups(&self) -> bool {
+        self.follows(rules::BACKUP_RECORDS)
+    }
+
+    /// Whether all managers know the tokens, times and external accounts of ACME.
+    pub fn knows_acme_details(&self) -> bool {
+        self.follows(rules::ACME_DETAILS)
+    }
+
+    /// Whether all managers know notifications.
+    pub fn keeps_notifications(&self) -> bool {
+        self.follows(rules::PROBLEMS)
+    }
+}
