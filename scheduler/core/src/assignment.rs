@@ -1,5 +1,6 @@
 //! What each node must run, derived from the state.
 
+mod former;
 mod names;
 mod networks;
 mod task;
@@ -18,7 +19,7 @@ use crate::network::tables::{Rows, Tables};
 use crate::network::{endpoint, ingress};
 use crate::operation::Changes;
 use crate::settle::is_leaving;
-use crate::state::{Network, State, TaskIndex, Volume};
+use crate::state::{Network, Node, State, TaskIndex, Volume};
 use crate::task::restart;
 
 /// The assignments of all nodes. A change in one stack costs nothing in the others, and only tasks whose inputs differ are derived again.
@@ -37,10 +38,10 @@ pub struct Assignments {
 #[derive(Debug, Clone, Default)]
 struct DerivedStack {
     inputs: Option<Arc<StackInputs>>,
-    /// Those with tasks.
+    /// The services that have tasks.
     services: BTreeMap<String, DerivedService>,
     names: StackNames,
-    /// Those of its services, with their ports and routes.
+    /// The rows of the stack's services, with their ports and routes.
     service_rows: Rows,
     routes: ingress::Part,
 }
@@ -67,7 +68,7 @@ impl Assignments {
         let copies = state
             .stacks
             .values()
-            .filter(|it| it.data.copy.as_ref().is_some_and(|it| changes.stacks.contains(&it.original)));
+            .filter(|stack| stack.data.copy.as_ref().is_some_and(|copy| changes.stacks.contains(&copy.original)));
         for name in BTreeSet::from_iter(changes.stacks.iter().chain(copies.map(|it| &it.name))) {
             self.refresh_stack(state, name);
         }
@@ -83,7 +84,8 @@ impl Assignments {
     fn refresh_stack(&mut self, state: &State, name: &str) {
         let DerivedStack { inputs, services: mut former, mut names, service_rows: former_rows, .. } =
             self.stacks.remove(name).unwrap_or_default();
-        let (mut services, mut service_rows) = (BTreeMap::new(), Rows::default());
+        let mut services = BTreeMap::new();
+        let mut service_rows = Rows::default();
         let record = state.stacks.get(name);
         let inputs = record.map(|record| StackInputs::new(state, record, inputs));
         let mut gone = Vec::new();
@@ -116,10 +118,13 @@ impl Assignments {
         derived: &mut DerivedService,
         names: &mut StackNames,
     ) -> Vec<((u32, u64), TaskInputs)> {
-        let (is_unchanged, mut gone) = (derived.inputs.as_ref() == Some(&inputs), Vec::new());
+        let is_unchanged = derived.inputs.as_ref() == Some(&inputs);
+        let mut gone = Vec::new();
         let mut former = std::mem::replace(&mut derived.tasks, Vec::with_capacity(ids.len())).into_iter().peekable();
         for (rank, task) in ids.with_ranks().filter_map(|(rank, id)| Some((rank, state.tasks.get_shared(id)?))) {
-            gone.extend(std::iter::from_fn(|| former.next_if(|(other, _)| *other < rank)));
+            while let Some(removed) = former.next_if(|(other, _)| *other < rank) {
+                gone.push(removed);
+            }
             let present = match former.next_if(|(other, _)| *other == rank).map(|(_, it)| it) {
                 Some(former) if is_unchanged && former.are_current(task) => {
                     debug_assert_eq!(
@@ -146,7 +151,8 @@ impl Assignments {
         if former == present {
             return;
         }
-        let [former_rows, rows] = [former, present].map(|it| it.map(TaskInputs::rows).unwrap_or_default());
+        let former_rows = former.map(TaskInputs::rows).unwrap_or_default();
+        let rows = present.map(TaskInputs::rows).unwrap_or_default();
         self.tables.replace(&former_rows, &rows);
         names.replace(former, present, &mut self.tables);
         let mut replaced = None;
@@ -172,93 +178,109 @@ impl Assignments {
         self.parts_of(state, node).whole()
     }
 
-    /// The same in parts. That copies nothing of the node's tables.
+    /// The assignment of one node in parts, which copies nothing of the node's tables.
     pub fn parts_of(&self, state: &State, node: &NodeId) -> Parts {
         self.parts_with(state, node, &Vec::from_iter(state.volumes.values()))
     }
 
-    /// The same for many nodes. It reads each volume once, and not for each node.
+    /// [`Self::parts_of`] for many nodes. Each volume is read once, and not for each node.
     pub fn parts_of_many<'s>(&'s self, state: &'s State) -> impl Fn(&NodeId) -> Parts {
         let mut all: BTreeMap<&NodeId, Vec<&Volume>> = BTreeMap::new();
         for volume in state.volumes.values() {
             let nodes = BTreeSet::from_iter(volume.nodes.iter().chain(&volume.pinned).chain(volume.retired.keys()));
-            nodes.into_iter().for_each(|node| all.entry(node).or_default().push(volume));
+            for node in nodes {
+                all.entry(node).or_default().push(volume);
+            }
         }
         move |node| self.parts_with(state, node, all.get(node).map_or(&[], Vec::as_slice))
     }
 
     /// `volumes`: at least those that name the node, in the order of their names.
     fn parts_with(&self, state: &State, node: &NodeId, volumes: &[&Volume]) -> Parts {
-        let (here, volumes) = (self.networks.of(state, node), || volumes.iter().copied());
-        let (leaving, staying): (Vec<&Network>, Vec<&Network>) = here.partition(|network| is_leaving(network));
-        let assigned = volumes().filter(|volume| volume.nodes.contains(node));
-        let (removed, kept): (Vec<&Volume>, Vec<&Volume>) =
-            assigned.partition(|volume| volume.removing && volume.users.is_empty());
-        let copies = state.nodes.get(node).and_then(|node| node.volumes.as_ref());
-        let is_kept = |volume: &&Volume| {
-            !volume.nodes.contains(node) && (!volume.users.is_empty() || state.stacks.contains_key(&volume.stack))
-        };
-        let unassigned = copies.into_iter().flatten().filter_map(|(name, _)| state.volumes.get(name).filter(is_kept));
-        let retired = |volume: &Volume| Some((volume.name.clone(), volume.retired.get(node)?.clone()));
-        let has_data = |volume: &&Volume| {
-            let is_confirmed = volume.data.as_ref().is_some_and(|data| data.claim == orch_stamp::Claim::Confirmed);
-            is_confirmed && !volume.removing && volume.pinned.as_ref() == Some(node)
-        };
-        let has_tunnels = !state.nodes.get(node).is_some_and(|node| state.is_cut_off(node));
+        let record = state.nodes.get(node);
+        let (leaving, staying): (Vec<&Network>, Vec<&Network>) =
+            self.networks.of(state, node).partition(|network| is_leaving(network));
         let networks = staying.iter().map(|network| Topic::Network(network.name.clone()));
         let topics = [Topic::Nodes, Topic::Ports, Topic::Ingress].into_iter().chain(networks);
         let tables = topics.filter_map(|topic| self.tables.get(&topic).map(|table| (topic, table.clone()))).collect();
-        let endpoints_version = endpoint::version(state, &staying);
-        let tasks = self.tasks.get(node).into_iter().flat_map(|it| it.values());
-        let removed_tasks = Vec::from_iter(tasks.filter(|it| it.desired == DesiredTask::Removed).map(|it| &it.id));
+        let tasks = || self.tasks.get(node).into_iter().flat_map(BTreeMap::values);
+        let removed_tasks = Vec::from_iter(tasks().filter(|it| it.desired == DesiredTask::Removed).map(|it| &it.id));
+        let is_cut_off = record.is_some_and(|record| state.is_cut_off(record));
         let own = Assignment {
-            kept_volumes: unassigned.map(|volume| volume.name.clone()).collect(),
-            held_volumes: state.held_volumes(node, &removed_tasks),
-            anonymous_volumes: state
-                .nodes
-                .get(node)
-                .into_iter()
-                .flat_map(|it| it.anonymous_volumes.keys().cloned())
-                .collect(),
-            volumes_with_data: volumes().filter(has_data).map(|volume| volume.name.clone()).collect(),
-            encryption: state.encryption_of(node),
-            retired_volumes: volumes().filter_map(retired).collect(),
-            volume_reports: match copies {
-                _ if !state.follows_stamps() => VolumeReports::None,
-                None => VolumeReports::All,
-                Some(_) => VolumeReports::Changes,
-            },
             cluster: state.cluster.clone(),
-            mesh: endpoint::mesh(state, node).filter(|_| has_tunnels),
+            mesh: if is_cut_off { None } else { endpoint::mesh(state, node) },
+            encryption: state.encryption_of(node),
             trust: state.trust.clone(),
             removed_networks: leaving.into_iter().map(|network| network.name.clone()).collect(),
-            volumes: kept.into_iter().map(|one| volume(state, one, node)).collect(),
-            removed_volumes: removed
-                .into_iter()
-                .map(|volume| &volume.name)
-                .chain(state.unwanted_anonymous_volumes(node))
-                .cloned()
-                .collect(),
-            lease_removed_at: state.nodes.get(node).map_or(0, |node| node.lease_removed_at),
-            ..Assignment::default()
+            held_volumes: state.held_volumes(node, &removed_tasks),
+            lease_removed_at: record.map_or(0, |record| record.lease_removed_at),
+            ..volumes_of_node(state, node, volumes)
         };
-        let address = state.nodes.get(node).and_then(|node| node.facts.address);
-        let tasks = self.tasks.get(node).into_iter().flat_map(BTreeMap::values).cloned().collect();
-        Parts { version: state.index, endpoints_version, address, own, tasks, tables }
+        Parts {
+            version: state.index,
+            endpoints_version: endpoint::version(state, &staying),
+            address: record.and_then(|record| record.facts.address),
+            own,
+            tasks: tasks().cloned().collect(),
+            tables,
+        }
     }
 }
 
-fn volume(state: &State, volume: &Volume, node: &NodeId) -> VolumeAssignment {
-    let is_home = volume.pinned.as_ref() == Some(node);
-    VolumeAssignment {
-        data: volume.data.clone().filter(|_| is_home),
-        problem: is_home.then(|| state.volume_problem(volume)).flatten().unwrap_or_default(),
-        held_for: volume.moving.as_ref().filter(|_| is_home).map(|it| state.move_id(it.since)).unwrap_or_default(),
+/// An assignment with only the volumes that a node is to create, keep, retire and remove.
+fn volumes_of_node(state: &State, node: &NodeId, volumes: &[&Volume]) -> Assignment {
+    let record = state.nodes.get(node);
+    let assigned = volumes.iter().copied().filter(|volume| volume.nodes.contains(node));
+    let (removed, wanted): (Vec<&Volume>, Vec<&Volume>) =
+        assigned.partition(|volume| volume.removing && volume.users.is_empty());
+    let removed = removed.into_iter().map(|volume| &volume.name).chain(state.unwanted_anonymous_volumes(node));
+    let reported = record.and_then(|record| record.volumes.as_ref()).into_iter().flat_map(BTreeMap::keys);
+    let kept = reported.filter_map(|name| state.volumes.get(name)).filter(|volume| {
+        !volume.nodes.contains(node) && (!volume.users.is_empty() || state.stacks.contains_key(&volume.stack))
+    });
+    let with_data = volumes.iter().filter(|volume| has_confirmed_data(volume, node));
+    let retired = volumes.iter().filter_map(|volume| Some((volume.name.clone(), volume.retired.get(node)?.clone())));
+    Assignment {
+        volumes: wanted.into_iter().map(|volume| volume_assignment(state, volume, node)).collect(),
+        removed_volumes: removed.cloned().collect(),
+        kept_volumes: kept.map(|volume| volume.name.clone()).collect(),
+        anonymous_volumes: record.into_iter().flat_map(|record| record.anonymous_volumes.keys().cloned()).collect(),
+        volumes_with_data: with_data.map(|volume| volume.name.clone()).collect(),
+        retired_volumes: retired.collect(),
+        volume_reports: volume_reports(state, record),
+        ..Assignment::default()
+    }
+}
+
+fn has_confirmed_data(volume: &Volume, node: &NodeId) -> bool {
+    let is_confirmed = volume.data.as_ref().is_some_and(|data| data.claim == orch_stamp::Claim::Confirmed);
+    is_confirmed && !volume.removing && volume.pinned.as_ref() == Some(node)
+}
+
+/// A node reports all its copies of volumes once, and from then on their changes.
+fn volume_reports(state: &State, node: Option<&Node>) -> VolumeReports {
+    if former::asks_for_no_volume_reports(state) {
+        return VolumeReports::None;
+    }
+    if node.is_some_and(|node| node.volumes.is_some()) { VolumeReports::Changes } else { VolumeReports::All }
+}
+
+fn volume_assignment(state: &State, volume: &Volume, node: &NodeId) -> VolumeAssignment {
+    let mut assignment = VolumeAssignment {
         name: volume.name.clone(),
         stack: volume.stack.clone(),
         external: false,
         driver: volume.driver.clone(),
         driver_opts: volume.driver_opts.clone(),
         labels: volume.labels.clone(),
+        data: None,
+        problem: String::new(),
+        held_for: String::new(),
+    };
+    if volume.pinned.as_ref() == Some(node) {
+        assignment.data = volume.data.clone();
+        assignment.problem = state.volume_problem(volume).unwrap_or_default();
+        assignment.held_for = volume.moving.as_ref().map(|moving| state.move_id(moving.since)).unwrap_or_default();
     }
+    assignment
 }

@@ -17,7 +17,7 @@ enum Rank {
     Virtual,
     Healthy,
     Running,
-    /// It has no address, and only makes the name exist.
+    /// The candidate has no address, and only makes the name exist.
     Declared,
 }
 
@@ -35,7 +35,8 @@ pub(super) struct StackNames {
 impl StackNames {
     /// Replaces the candidates of one task, and the rows that follow from them.
     pub(super) fn replace(&mut self, former: Option<&TaskInputs>, present: Option<&TaskInputs>, tables: &mut Tables) {
-        let [former, present] = [former, present].map(|it| it.map(candidates).unwrap_or_default());
+        let former = former.map(candidates).unwrap_or_default();
+        let present = present.map(candidates).unwrap_or_default();
         for (name, candidate) in present.difference(&former) {
             let all = self.candidates.entry(name.clone()).or_default();
             match all.binary_search_by_key(candidate, |(it, _)| *it) {
@@ -68,16 +69,21 @@ fn effect((rank, address): Candidate, others: &[(Candidate, usize)]) -> [Vec<Opt
     let own = address.map(Some).into_iter();
     let Some(((best, _), _)) = others.first() else { return [own.chain([None]).collect(), Vec::new()] };
     let hidden = others.iter().take_while(|((other, _), _)| rank < *best && other == best);
-    [own.filter(|_| rank <= *best).collect(), hidden.filter_map(|((_, address), _)| address.map(Some)).collect()]
+    let shown = if rank <= *best { own.collect() } else { Vec::new() };
+    [shown, hidden.filter_map(|((_, address), _)| address.map(Some)).collect()]
 }
 
 fn write_rows((network, name): &Name, added: Vec<Option<IpAddr>>, removed: Vec<Option<IpAddr>>, tables: &mut Tables) {
     let topic = || Topic::Network(network.clone());
-    added.into_iter().for_each(|address| tables.add(&topic(), Row::Name(name.clone(), address)));
-    removed.into_iter().for_each(|address| tables.remove(&topic(), Row::Name(name.clone(), address)));
+    for address in added {
+        tables.add(&topic(), Row::Name(name.clone(), address));
+    }
+    for address in removed {
+        tables.remove(&topic(), Row::Name(name.clone(), address));
+    }
 }
 
-/// The rank of a task's own addresses; `None` = it is not reachable by its names.
+/// The rank of a task's own addresses; `None` = the task is not reachable by its names.
 fn rank(TaskInputs { task, stack, .. }: &TaskInputs) -> Option<Rank> {
     if stack.is_cluster {
         return match task.serving {
@@ -88,14 +94,20 @@ fn rank(TaskInputs { task, stack, .. }: &TaskInputs) -> Option<Rank> {
     }
     let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused)
         && matches!(task.assigned, Some(DesiredTask::Running | DesiredTask::Paused));
-    runs.then_some(if task.status.health == Health::Unhealthy { Rank::Running } else { Rank::Healthy })
+    if !runs {
+        return None;
+    }
+    Some(if task.status.health == Health::Unhealthy { Rank::Running } else { Rank::Healthy })
+}
+
+/// The candidates for these addresses; `None` = there are none.
+fn ranked(rank: Option<Rank>, addresses: [Option<IpAddr>; 2]) -> Option<Vec<Candidate>> {
+    let rank = rank?;
+    let all = Vec::from_iter(addresses.into_iter().flatten().map(|address| (rank, Some(address))));
+    if all.is_empty() { None } else { Some(all) }
 }
 
 fn candidates(inputs: &TaskInputs) -> BTreeSet<(Name, Candidate)> {
-    let ranked = |rank: Option<Rank>, addresses: [Option<IpAddr>; 2]| {
-        let all = Vec::from_iter(addresses.into_iter().filter_map(|address| Some((rank?, Some(address?)))));
-        (!all.is_empty()).then_some(all)
-    };
     let mut all = BTreeSet::new();
     for (endpoint, of_endpoint) in inputs.task.endpoints().iter().zip(&inputs.endpoints) {
         let addresses = ranked(rank(inputs), [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)]);
@@ -114,11 +126,14 @@ fn candidates(inputs: &TaskInputs) -> BTreeSet<(Name, Candidate)> {
 /// The names of a task on a network: those that give its own addresses, and those that give the virtual ones if its service has any.
 fn names(inputs: &TaskInputs, network: &NetworkName, is_shared_with_original: bool) -> (Vec<String>, Vec<String>) {
     let TaskInputs { task, revision, .. } = inputs;
-    let (stack, service, slot) = (&task.stack, &task.service, task.slot);
+    let stack = &task.stack;
+    let service = &task.service;
+    let slot = task.slot;
     let key = revision.networks.iter().find(|(_, name)| *name == network).map(|(key, _)| key);
     // On a network that only users connected it to, a task has its own name and the given aliases, as in Docker.
     let attached = task.attached.get(network);
-    let (mut own, mut common) = (vec![task.container_name.clone()], attached.cloned().unwrap_or_default());
+    let mut own = vec![task.container_name.clone()];
+    let mut common = attached.cloned().unwrap_or_default();
     if key.is_none() && attached.is_some() {
         return (own, common);
     }
@@ -127,15 +142,20 @@ fn names(inputs: &TaskInputs, network: &NetworkName, is_shared_with_original: bo
     }
     if is_shared_with_original {
         // The other names are the original's.
-        common.extend((!task.one_off).then(|| format!("{service}.{stack}")));
+        if !task.one_off {
+            common.push(format!("{service}.{stack}"));
+        }
         return (own, common);
     }
     if !task.one_off || task.use_aliases {
         common.extend([service.clone(), format!("{service}.{stack}")]);
-        // Swarm's name, which `service ls` shows.
-        common.extend(inputs.stack.is_cluster.then(|| format!("{stack}_{service}")));
-        let attachment = key.and_then(|key| revision.spec.networks.get(key));
-        common.extend(attachment.into_iter().flat_map(|attachment| attachment.aliases.iter().cloned()));
+        if inputs.stack.is_cluster {
+            // Swarm's name, which `service ls` shows.
+            common.push(format!("{stack}_{service}"));
+        }
+        if let Some(attachment) = key.and_then(|key| revision.spec.networks.get(key)) {
+            common.extend(attachment.aliases.iter().cloned());
+        }
     }
     if !task.one_off {
         own.push(format!("{slot}.{service}"));

@@ -12,23 +12,23 @@ use crate::network::tables::{Rows, Tables};
 use crate::state::address::Pool;
 use crate::state::{Network, Reservation, State};
 
-/// See the module.
+/// What is derived from all networks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Networks {
     derived: BTreeMap<NetworkName, DerivedNetwork>,
     of_nodes: BTreeMap<NodeId, BTreeSet<NetworkName>>,
-    /// Of the nodes that have reported one.
+    /// The MTUs of the nodes that have reported one.
     mtus: BTreeMap<NodeId, u32>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct DerivedNetwork {
-    /// Those of its settings and its standalone containers.
+    /// The rows of the network's settings and of its standalone containers.
     rows: Rows,
     nodes: BTreeSet<NodeId>,
     /// The smallest MTU among `nodes`.
     mtu: Option<u32>,
-    /// Those that follow from `nodes` and `mtu`.
+    /// The rows that follow from `nodes` and `mtu`.
     node_rows: Rows,
 }
 
@@ -44,7 +44,8 @@ impl Networks {
         if !has_same_mtus {
             self.mtus = mtus().map(|(id, mtu)| (id.clone(), *mtu)).collect();
         }
-        let (mut former, changes_mtu) = (std::mem::take(&mut self.derived), state.changes_mtu());
+        let mut former = std::mem::take(&mut self.derived);
+        let changes_mtu = state.changes_mtu();
         for (name, network) in &state.networks {
             let mut derived = former.remove(name).unwrap_or_default();
             let rows = rows(state, network, changes_mtu);
@@ -76,22 +77,30 @@ impl Networks {
             self.of_nodes.entry(node.clone()).or_default().insert(name.clone());
         }
         for node in derived.nodes.difference(nodes) {
-            if self.of_nodes.get_mut(node).is_some_and(|names| names.remove(name) && names.is_empty()) {
+            let Some(names) = self.of_nodes.get_mut(node) else { continue };
+            if names.remove(name) && names.is_empty() {
                 self.of_nodes.remove(node);
             }
         }
-        let (mut rows, mtu) = (Rows::default(), self.smallest_mtu(nodes));
+        let mut rows = Rows::default();
+        let mtu = self.smallest_mtu(nodes);
         rows.of_network(name).extend(nodes.iter().cloned().map(Row::Member).chain(mtu.map(Row::Mtu)));
         tables.replace(&derived.node_rows, &rows);
-        (derived.nodes, derived.mtu, derived.node_rows) = (nodes.clone(), mtu, rows);
+        derived.nodes = nodes.clone();
+        derived.mtu = mtu;
+        derived.node_rows = rows;
     }
 }
 
 /// `changes_mtu`: see [`State::changes_mtu`].
 fn rows(state: &State, network: &Network, changes_mtu: bool) -> Rows {
-    let (mut all, overlay) = (Rows::default(), endpoint::overlay(state, network, changes_mtu));
-    let (rows, containers) = (all.of_network(&network.name), network.reservations.values());
-    rows.extend(containers.clone().filter(|_| overlay.is_some()).flat_map(endpoint::reserved).map(Row::Endpoint));
+    let mut all = Rows::default();
+    let overlay = endpoint::overlay(state, network, changes_mtu);
+    let rows = all.of_network(&network.name);
+    let containers = network.reservations.values();
+    if overlay.is_some() {
+        rows.extend(containers.clone().flat_map(endpoint::reserved).map(Row::Endpoint));
+    }
     rows.extend(containers.flat_map(names));
     rows.push(Row::Network(Box::new(assignment(network, overlay))));
     all
