@@ -4,6 +4,7 @@
 //! returns, so a new command, route or origin cannot skip a guard. A new guard belongs here, not in a planner or a handler.
 
 mod data;
+mod former;
 mod preview;
 mod protection;
 mod routes;
@@ -18,7 +19,6 @@ use crate::error::{Missing, Refusal};
 use crate::guards::rights::Bound;
 use crate::operation::Answer;
 use crate::plan::{Planned, Records};
-use crate::rules;
 use crate::state::{Network, Revision, RevisionId, Stack, State, Task, Volume};
 
 /// Why a plan was made.
@@ -36,11 +36,11 @@ pub(crate) enum Origin {
     Restore,
     /// A user asks for the former version of a service.
     Rollback,
-    /// A failed update returns to the former version. It must not get stuck, so it is not refused for what only a user can put right.
+    /// A failed update returns to the former version. That rollback must not get stuck, so it is not refused for what only a user can put right.
     AutomaticRollback,
     /// A schedule, an automatic update or a time to live.
     Unattended,
-    /// The next step of work that was admitted: of an update, a relocation or a job. It brings no new specification.
+    /// The next step of work that was admitted: of an update, a relocation or a job. Such a step brings no new specification.
     Continuation,
 }
 
@@ -87,8 +87,11 @@ impl<'s> Effects<'s> {
         let present = self.present();
         let services = self.records.stack.iter().flat_map(|stack| &stack.services);
         services.filter_map(move |(name, service)| {
-            let former = present.and_then(|it| it.services.get(name)).map(|it| it.revision);
-            (former != Some(service.revision)).then(|| (name, self.revision(service.revision)))
+            let deployed = present.and_then(|stack| stack.services.get(name));
+            if deployed.is_some_and(|deployed| deployed.revision == service.revision) {
+                return None;
+            }
+            Some((name, self.revision(service.revision)))
         })
     }
 
@@ -102,14 +105,21 @@ impl<'s> Effects<'s> {
 
     /// Warns of each node that is down, and has running containers that the plan stops, restarts or removes.
     fn unreachable_nodes(self) -> BTreeSet<String> {
-        let warning = |task: &Task| {
-            let present =
-                self.state.tasks.get(&task.id).filter(|it| it.has_process() && self.state.is_on_down_node(it))?;
-            let host = self.state.hostname(present.node.as_ref()?);
-            ((present.desired, present.desired_generation) != (task.desired, task.desired_generation))
-                .then(|| format!("node {host} is down: its containers may keep running as they are until it returns"))
-        };
-        self.records.tasks.values().filter_map(warning).collect()
+        let mut warnings = BTreeSet::new();
+        for task in self.records.tasks.values() {
+            if let Some(present) = self.state.tasks.get(&task.id)
+                && present.has_process()
+                && self.state.is_on_down_node(present)
+                && (present.desired, present.desired_generation) != (task.desired, task.desired_generation)
+                && let Some(node) = &present.node
+            {
+                let host = self.state.hostname(node);
+                warnings.insert(format!(
+                    "node {host} is down: its containers may keep running as they are until it returns"
+                ));
+            }
+        }
+        warnings
     }
 
     /// Refuses a specification whose networks or volumes have been removed since it was applied.
@@ -137,17 +147,26 @@ pub(crate) fn admit(
         answer.warnings.extend(routes::drop_taken(state, &mut records));
     }
     let effects = Effects { state, records: &records };
+    check(effects, origin, bound)?;
+    answer.warnings.extend(warnings(effects, origin));
+    Ok((Admitted(records), answer))
+}
+
+/// Runs the guards that apply to a plan of this origin. The first refusal counts.
+fn check(effects: Effects<'_>, origin: Origin, bound: Option<&Bound>) -> Result<(), Refusal> {
     // Whole stacks are checked when a user states them. Otherwise what an older version has deployed would block `stop` and `down`.
     let is_stated = matches!(origin, Origin::StackFile | Origin::Specification | Origin::Restore);
     let checks_effects =
-        state.follows(rules::ADMISSION) && !matches!(origin, Origin::Continuation | Origin::AutomaticRollback);
+        !matches!(origin, Origin::Continuation | Origin::AutomaticRollback) && !former::ignores_effects(effects.state);
     let has_new_specification = is_stated || checks_effects && effects.changed_services().next().is_some();
     if has_new_specification {
         routes::check(effects)?;
     } else if origin == Origin::Rollback {
         routes::check_ports_of_all(effects)?;
     }
-    bound.iter().try_for_each(|bound| bound.check_planned(state, &records))?;
+    if let Some(bound) = bound {
+        bound.check_planned(effects.state, effects.records)?;
+    }
     if has_new_specification {
         protection::check_networks(effects)?;
     }
@@ -163,18 +182,19 @@ pub(crate) fn admit(
         data::check_hidden_files(effects)?;
         data::check_copy(effects)?;
     }
-    if origin == Origin::Restore
-        || matches!(origin, Origin::Rollback | Origin::AutomaticRollback) && state.has_releases()
-    {
-        answer.warnings.extend(routes::lost_restrictions(effects));
+    Ok(())
+}
+
+/// The warnings about an admitted plan.
+fn warnings(effects: Effects<'_>, origin: Origin) -> Vec<String> {
+    match origin {
+        Origin::Rollback | Origin::AutomaticRollback if former::rolls_back_routes_silently(effects.state) => Vec::new(),
+        Origin::Specification | Origin::Request if former::ignores_effects(effects.state) => Vec::new(),
+        Origin::Restore | Origin::Rollback | Origin::AutomaticRollback => routes::lost_restrictions(effects),
+        Origin::Specification => data::lost_failovers(effects).collect(),
+        Origin::Request => routes::opened_paths(effects).into_iter().chain(effects.unreachable_nodes()).collect(),
+        Origin::StackFile | Origin::Connection | Origin::Unattended | Origin::Continuation => Vec::new(),
     }
-    if origin == Origin::Specification && checks_effects {
-        answer.warnings.extend(data::lost_failovers(effects));
-    }
-    if origin == Origin::Request && checks_effects {
-        answer.warnings.extend(routes::opened_paths(effects).into_iter().chain(effects.unreachable_nodes()));
-    }
-    Ok((Admitted(records), answer))
 }
 
 /// [`admit`] for the next step of admitted work.

@@ -1,10 +1,11 @@
 //! Clients that are bound to stacks: what they may change.
 //!
 //! Such a client must not reach the host or the containers of others. Every command is checked here, as a part of applying it, so no route
-//! of the API is a way around. Its own settings are limited, and so are those that others have given its stacks: it could otherwise enter a
+//! of the API is a way around. The client's own settings are limited, and so are those that others have given its stacks: it could otherwise enter a
 //! privileged container, or share its namespaces and mounts. Only a release may keep those: see `granted`.
 
 mod backup;
+mod former;
 mod granted;
 mod limits;
 
@@ -13,14 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_assignment::FileAssignment;
 use orch_spec::id::NetworkName;
 use orch_spec::lan::is_lan_driver;
-use orch_spec::model::{ServiceSpec, StackSpec};
+use orch_spec::model::{NetworkSpec, ServiceSpec, StackSpec};
 use orch_spec::network_option::BRIDGE_NAME;
 
 use crate::error::{Forbidden, Refusal};
-use crate::log::command::{ApplyStack, Command, DataCommand, Entry};
+use crate::log::command::{ApplyStack, Command, DataCommand, Entry, RunOneOff};
 use crate::plan::Records;
-use crate::rules;
-use crate::state::{AuthorityCommand, Initiator, Revision, SecurityCommand, SecurityFault, State};
+use crate::state::{AuthorityCommand, Initiator, Revision, SecurityCommand, SecurityFault, Stack, State};
 
 /// A client that is bound to stacks.
 #[derive(Debug, Clone)]
@@ -55,39 +55,52 @@ impl Bound {
     /// `may_keep`: what an admin has deployed may stay. Changes of such services are judged by their plan.
     fn check_spec(&self, state: &State, spec: &StackSpec, may_keep: bool) -> Result<(), Forbidden> {
         self.require_stack(&spec.name)?;
-        let present = state.stacks.get(&spec.name).filter(|_| may_keep);
-        if state.keeps_stack_data() {
-            // A copy shares the snapshots of its original.
-            spec.copy.iter().try_for_each(|copy| self.require_stack(&copy.original))?;
-            match present.filter(|it| it.data.policy.as_ref() == spec.stored_policy()) {
-                Some(_) => self.check_policy_secrets(state, spec)?,
-                None => self.check_policy(state, spec)?,
-            }
-        }
+        let present = if may_keep { state.stacks.get(&spec.name) } else { None };
+        self.check_copy_and_policy(state, spec, present)?;
         for (name, service) in &spec.services {
             let deployed = present.and_then(|it| it.services.get(name)).map(|it| state.revision(it.revision));
             if deployed.is_none_or(|it| self.check_revision(state, name, it).is_ok()) {
-                self.check_service(name, service, state.follows(rules::LOG_DRIVERS))?;
+                self.check_service(name, service, !former::allows_log_drivers(state))?;
             }
         }
+        self.check_volume_options(state, spec, present.is_some())?;
+        self.check_network_options(state, spec, present.is_some())
+    }
+
+    /// `present`: the deployed stack, if its `x-snapshots` may stay.
+    fn check_copy_and_policy(&self, state: &State, spec: &StackSpec, present: Option<&Stack>) -> Result<(), Forbidden> {
+        if former::ignores_copies_and_policy(state) {
+            return Ok(());
+        }
+        // A copy shares the snapshots of its original.
+        if let Some(copy) = &spec.copy {
+            self.require_stack(&copy.original)?;
+        }
+        match present.filter(|it| it.data.policy.as_ref() == spec.stored_policy()) {
+            Some(_) => self.check_policy_secrets(state, spec),
+            None => self.check_policy(state, spec),
+        }
+    }
+
+    /// `may_keep`: a volume that mounts a path of the host may stay as it is.
+    fn check_volume_options(&self, state: &State, spec: &StackSpec, may_keep: bool) -> Result<(), Forbidden> {
         for (key, volume) in &spec.volumes {
             let full = if volume.name.is_empty() { format!("{}_{key}", spec.name) } else { volume.name.clone() };
             let is_present = state.volumes.get(&full).is_some_and(|present| present.driver_opts == volume.driver_opts);
             // The local driver has the options of mount(8). Others may have created a remote file system for the stack.
-            if !volume.driver_opts.is_empty() && (!is_present || is_of_host(&volume.driver_opts) && present.is_none()) {
+            if !volume.driver_opts.is_empty() && (!is_present || is_of_host(&volume.driver_opts) && !may_keep) {
                 return Err(self.setting(format!("volume {key}"), "driver_opts"));
             }
         }
-        let is_kept = |key: &String, network: &orch_spec::model::NetworkSpec| {
-            let mut own =
-                state.networks.values().filter(|it| present.is_some() && it.stack == spec.name && it.key == *key);
-            own.any(|it| {
-                it.name.as_str() == network.name
-                    && it.definition.driver == network.driver.as_deref().unwrap_or("bridge")
-                    && it.definition.driver_opts == network.driver_opts
-            })
-        };
-        for (key, network) in spec.networks.iter().filter(|(key, network)| !is_kept(key, network)) {
+        Ok(())
+    }
+
+    /// `may_keep`: a network that exists may stay as it is.
+    fn check_network_options(&self, state: &State, spec: &StackSpec, may_keep: bool) -> Result<(), Forbidden> {
+        for (key, network) in &spec.networks {
+            if may_keep && is_present_network(state, &spec.name, key, network) {
+                continue;
+            }
             if let Some(driver) = network.driver.as_deref().filter(|driver| is_lan_driver(driver)) {
                 return Err(self.setting(format!("network {key}"), format!("driver: {driver}")));
             }
@@ -99,15 +112,17 @@ impl Bound {
         Ok(())
     }
 
-    /// Checks a present stack. Its services may have been applied by others.
+    /// Checks a present stack, whose services others may have applied.
     pub(crate) fn check_present(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
         self.require_stack(stack)?;
         let Some(record) = state.stacks.get(stack) else { return Ok(()) };
         let of_services = record.services.iter().map(|(name, service)| (name, service.revision));
         let of_tasks = state.stack_tasks(stack).map(|task| (&task.service, task.revision));
         let all: BTreeSet<_> = of_services.chain(of_tasks).collect();
-        all.into_iter()
-            .try_for_each(|(service, revision)| self.check_revision(state, service, state.revision(revision)))
+        for (service, revision) in all {
+            self.check_revision(state, service, state.revision(revision))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn check_revision(&self, state: &State, service: &str, revision: &Revision) -> Result<(), Forbidden> {
@@ -121,7 +136,8 @@ impl Bound {
     }
 
     pub(crate) fn check_apply(&self, state: &State, request: &ApplyStack) -> Result<(), Forbidden> {
-        self.check_spec(state, &request.spec, state.follows(rules::GRANTED_SETTINGS))?;
+        let may_keep = !former::refuses_stacks_with_granted_settings(state);
+        self.check_spec(state, &request.spec, may_keep)?;
         self.check_release(state, &request.spec.name)
     }
 
@@ -133,20 +149,20 @@ impl Bound {
 
     /// Checks a stack before a release, whose plan is judged later.
     pub(crate) fn check_release(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
-        if state.follows(rules::GRANTED_SETTINGS) {
-            self.require_stack(stack)
-        } else {
-            self.check_present(state, stack)
+        if former::refuses_stacks_with_granted_settings(state) {
+            return self.check_present(state, stack);
         }
+        self.require_stack(stack)
     }
 
     /// A folder as repository is a file of the host, and an external secret is not the stack's.
     pub(crate) fn check_policy(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
-        let (policy, of) = (spec.snapshot_policy(), || format!("stack {}", spec.name));
+        let policy = spec.snapshot_policy();
+        let of = || format!("stack {}", spec.name);
         if policy.repo.as_deref().is_some_and(orch_spec::snapshot::is_folder) {
             return Err(self.setting(of(), "a folder as x-snapshots.repo"));
         }
-        if !policy.include.is_empty() && state.records_backups() {
+        if !policy.include.is_empty() && !former::allows_included_folders(state) {
             return Err(self.setting(of(), "x-snapshots.include"));
         }
         self.check_policy_secrets(state, spec)
@@ -162,7 +178,10 @@ impl Bound {
             present.is_some_and(|data| is_same(data) && data.policy.as_ref() == spec.stored_policy())
         };
         let mut external = policy.secrets().filter(|key| !is_unchanged(key)).filter_map(|key| spec.secrets.get(key));
-        external.find(|secret| secret.external).map_or(Ok(()), |secret| Err(self.object("secret", &secret.name)))
+        match external.find(|secret| secret.external) {
+            Some(secret) => Err(self.object("secret", &secret.name)),
+            None => Ok(()),
+        }
     }
 
     fn check_data(&self, state: &State, command: &DataCommand) -> Result<(), Forbidden> {
@@ -180,7 +199,7 @@ impl Bound {
             DataCommand::Complete { id, .. } => of_snapshot(id),
             DataCommand::Import(snapshot) => of_snapshot(&snapshot.id).and(self.require_stack(&snapshot.stack)),
             DataCommand::Remove { ids } => ids.iter().try_for_each(of_snapshot),
-            // Its plan is checked as that of an `up`.
+            // The plan of a restore is checked as that of an `up`.
             DataCommand::Restore(request) => of_snapshot(&request.id),
             DataCommand::Abandon { .. }
             | DataCommand::Forget { .. }
@@ -198,20 +217,9 @@ impl Bound {
         let of_task = |id| state.tasks.get(id).map_or("", |task| task.stack.as_str());
         match command {
             Command::ApplyStack(request) => self.check_apply(state, request),
-            Command::RunOneOff(request) => {
-                self.check_service(&request.service, &request.one_off, state.follows(rules::LOG_DRIVERS))?;
-                if request.container_name.as_deref().is_some_and(limits::is_like_id) {
-                    return Err(self.setting(format!("service {}", request.service), "container_name"));
-                }
-                request.spec.iter().try_for_each(|spec| self.check_spec(state, spec, false))?;
-                self.check_present(state, &request.stack)?;
-                request
-                    .container_name
-                    .iter()
-                    .try_for_each(|name| self.check_container_name(state, &request.stack, name))
-            }
+            Command::RunOneOff(request) => self.check_one_off(state, request),
             Command::UpdateService(request) => {
-                self.check_service(&request.service, &request.spec, state.follows(rules::LOG_DRIVERS))?;
+                self.check_service(&request.service, &request.spec, !former::allows_log_drivers(state))?;
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
@@ -220,14 +228,11 @@ impl Bound {
             Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
             Command::Scale(request) => self.check_present(state, &request.stack),
-            Command::RollbackService { stack, service } => {
-                self.check_present(state, stack)?;
-                let record = state.stacks.get(stack).and_then(|stack| stack.services.get(service));
-                let former = record.and_then(|record| record.history.last());
-                former.map_or(Ok(()), |former| self.check_revision(state, service, state.revision(former.revision)))
-            }
+            Command::RollbackService { stack, service } => self.check_service_rollback(state, stack, service),
             Command::Act(request) => {
-                request.tasks.iter().try_for_each(|task| self.require_stack(of_task(task)))?;
+                for task in &request.tasks {
+                    self.require_stack(of_task(task))?;
+                }
                 self.check_present(state, &request.stack)
             }
             Command::SetTaskDesired(request) => self.check_present(state, of_task(&request.task)),
@@ -252,7 +257,7 @@ impl Bound {
             | Command::ObserveNodes(_)
             | Command::ObserveSilence { .. }
             | Command::Tick => Ok(()),
-            // It has a certificate of the present CA.
+            // The client confirms that it has a certificate of the present CA.
             Command::Security(SecurityCommand::Authority(AuthorityCommand::Renewed { name, .. }))
                 if *name == self.client =>
             {
@@ -281,6 +286,30 @@ impl Bound {
             | Command::Notification { .. }
             | Command::Backups(_)
             | Command::RemoveNode { .. } => self.require_stack(""),
+        }
+    }
+
+    fn check_one_off(&self, state: &State, request: &RunOneOff) -> Result<(), Forbidden> {
+        self.check_service(&request.service, &request.one_off, !former::allows_log_drivers(state))?;
+        if request.container_name.as_deref().is_some_and(limits::is_like_id) {
+            return Err(self.setting(format!("service {}", request.service), "container_name"));
+        }
+        if let Some(spec) = &request.spec {
+            self.check_spec(state, spec, false)?;
+        }
+        self.check_present(state, &request.stack)?;
+        if let Some(name) = &request.container_name {
+            self.check_container_name(state, &request.stack, name)?;
+        }
+        Ok(())
+    }
+
+    fn check_service_rollback(&self, state: &State, stack: &str, service: &str) -> Result<(), Forbidden> {
+        self.check_present(state, stack)?;
+        let record = state.stacks.get(stack).and_then(|stack| stack.services.get(service));
+        match record.and_then(|record| record.history.last()) {
+            Some(previous) => self.check_revision(state, service, state.revision(previous.revision)),
+            None => Ok(()),
         }
     }
 
@@ -320,74 +349,127 @@ impl Bound {
 
     /// Checks what the names in the new specifications refer to.
     pub(crate) fn check_planned(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
-        let Some(stack) = records.stack.as_ref().map(|stack| stack.name.as_str()) else { return Ok(()) };
-        if state.follows(rules::GRANTED_SETTINGS) {
+        let Some(planned) = &records.stack else { return Ok(()) };
+        let stack = planned.name.as_str();
+        if !former::refuses_stacks_with_granted_settings(state) {
             self.check_changed_services(state, records)?;
         }
         let foreign = state.foreign_hosts(|other| !self.stacks.contains(other));
         let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect();
-        // A way back brings no new specification, but a stored one.
-        let deployed = |name| Some(state.stacks.get(stack)?.services.get(name)?.revision);
-        let services = records.stack.iter().flat_map(|it| &it.services).filter(|_| state.follows(rules::ADMISSION));
-        let changed = services.filter(|(name, it)| it.job(name).is_none() && deployed(*name) != Some(it.revision));
-        for revision in
-            records.revisions.values().chain(changed.filter_map(|(_, it)| state.revisions.get(&it.revision)))
-        {
-            if let Some(route) =
-                revision.routes.iter().find(|it| foreign(it).is_some() && !present.contains(&it.place()))
-            {
+        for revision in records.revisions.values().map(|it| &**it).chain(returning_revisions(state, planned)) {
+            let taken = revision.routes.iter().find(|it| foreign(it).is_some() && !present.contains(&it.place()));
+            if let Some(route) = taken {
                 return Err(self.object("host", &route.host));
             }
-            // The client would read the answers of a service that has no route for her.
-            let mut asked = revision.routes.iter().filter_map(|it| it.forward_auth.as_ref());
-            let is_given = |auth| state.stack_routes(stack).any(|it| it.route.forward_auth.as_ref() == Some(auth));
-            if let Some(auth) = asked
-                .find(|it| !self.stacks.contains(it.target(stack).0) && it.target(stack).0 != stack && !is_given(*it))
-            {
-                return Err(self.object("stack", auth.target(stack).0));
-            }
-            let mut images = revision.spec.further_images().chain([&revision.spec.image]);
-            if let Some(image) = images.find(|it| orch_spec::sent_files::is_foreign(it, &self.stacks))
-                && state.follows(rules::GRANTED_SETTINGS)
-            {
-                return Err(self.object("image", image));
-            }
-            for name in revision.networks.values() {
-                let network = state.networks.get(name).or_else(|| records.networks.get(name));
-                self.check_network(state, stack, name, network.map(|network| network.stack.as_str()))?;
-                if !state.networks.contains_key(name) && !may_take(state, stack, name.as_str()) {
-                    return Err(self.object("network", name.as_str()));
-                }
-            }
+            self.check_login_services(state, stack, revision)?;
+            self.check_sent_files(state, revision)?;
+            self.check_planned_networks(state, records, stack, revision)?;
             if let Some(name) = &revision.spec.container_name
                 && !present_revisions(state, stack).any(|present| present.spec.container_name.as_ref() == Some(name))
             {
                 self.check_container_name(state, stack, name)?;
             }
-            revision.volumes.values().try_for_each(|name| self.check_volume(state, stack, name))?;
-            for file in revision.all_files().filter(|file| file.external) {
-                let is_same = |used: &FileAssignment| used.name == file.name && used.secret == file.secret;
-                // A key that others gave to a route does not get into a container.
-                let is_mounted = revision.files.iter().any(is_same);
-                let has = |present: &Revision| {
-                    present.files.iter().any(is_same) || !is_mounted && present.unmounted_secrets.values().any(is_same)
-                };
-                if !present_revisions(state, stack).any(has) {
-                    return Err(self.object(if file.secret { "secret" } else { "config" }, &file.name));
-                }
+            for name in revision.volumes.values() {
+                self.check_volume(state, stack, name)?;
             }
+            self.check_external_files(state, stack, revision)?;
+        }
+        if former::checks_only_mounted_volumes(state) {
+            return Ok(());
         }
         // Restores and `--all-resources` also record volumes that no service mounts. The record makes them the stack's.
-        let is_new = |name: &&String| state.follows(rules::OWN_VOLUMES) && !state.volumes.contains_key(*name);
-        let restored = records.restored_volumes.iter().filter(|_| state.follows(rules::OWN_VOLUMES));
-        records.volumes.keys().filter(is_new).chain(restored).try_for_each(|name| self.check_volume(state, stack, name))
+        let new = records.volumes.keys().filter(|name| !state.volumes.contains_key(*name));
+        for name in new.chain(&records.restored_volumes) {
+            self.check_volume(state, stack, name)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a new `forward_auth` to another stack: the client would read the answers of a service that has no route for it.
+    fn check_login_services(&self, state: &State, stack: &str, revision: &Revision) -> Result<(), Forbidden> {
+        for auth in revision.routes.iter().filter_map(|route| route.forward_auth.as_ref()) {
+            let (target, _) = auth.target(stack);
+            let is_own = target == stack || self.stacks.contains(target);
+            if !is_own && !state.stack_routes(stack).any(|it| it.route.forward_auth.as_ref() == Some(auth)) {
+                return Err(self.object("stack", target));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses an image with the files that another stack has sent.
+    fn check_sent_files(&self, state: &State, revision: &Revision) -> Result<(), Forbidden> {
+        if former::allows_foreign_files(state) {
+            return Ok(());
+        }
+        for image in revision.spec.further_images().chain([&revision.spec.image]) {
+            if orch_spec::sent_files::is_foreign(image, &self.stacks) {
+                return Err(self.object("image", image));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_planned_networks(
+        &self,
+        state: &State,
+        records: &Records,
+        stack: &str,
+        revision: &Revision,
+    ) -> Result<(), Forbidden> {
+        for name in revision.networks.values() {
+            let network = state.networks.get(name).or_else(|| records.networks.get(name));
+            self.check_network(state, stack, name, network.map(|network| network.stack.as_str()))?;
+            if !state.networks.contains_key(name) && !may_take(state, stack, name.as_str()) {
+                return Err(self.object("network", name.as_str()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses an external secret or config that the stack does not have already.
+    fn check_external_files(&self, state: &State, stack: &str, revision: &Revision) -> Result<(), Forbidden> {
+        for file in revision.all_files().filter(|file| file.external) {
+            let is_same = |used: &FileAssignment| used.name == file.name && used.secret == file.secret;
+            // A key that others gave to a route does not get into a container.
+            let is_mounted = revision.files.iter().any(is_same);
+            let has = |present: &Revision| {
+                present.files.iter().any(is_same) || !is_mounted && present.unmounted_secrets.values().any(is_same)
+            };
+            if !present_revisions(state, stack).any(has) {
+                return Err(self.object(if file.secret { "secret" } else { "config" }, &file.name));
+            }
+        }
+        Ok(())
     }
 }
 
 /// Whether a new name begins with that of the stack. Any other might be one that another stack needs later.
 fn may_take(state: &State, stack: &str, name: &str) -> bool {
     let is_own = name.strip_prefix(stack).is_some_and(|rest| rest.is_empty() || rest.starts_with(['_', '-']));
-    is_own || !state.follows(rules::OWN_NAMES)
+    is_own || former::allows_any_name(state)
+}
+
+/// The stored specifications to which the services of a planned stack return. A way back brings no new one.
+fn returning_revisions<'s>(state: &'s State, planned: &Stack) -> Vec<&'s Revision> {
+    if former::checks_only_new_revisions(state) {
+        return Vec::new();
+    }
+    let deployed = |name| Some(state.stacks.get(&planned.name)?.services.get(name)?.revision);
+    let changed =
+        planned.services.iter().filter(|(name, it)| it.job(name).is_none() && deployed(*name) != Some(it.revision));
+    changed.filter_map(|(_, service)| state.revisions.get(&service.revision)).map(|it| &**it).collect()
+}
+
+/// Whether a stack has this network already, with the same driver and options.
+fn is_present_network(state: &State, stack: &str, key: &str, network: &NetworkSpec) -> bool {
+    state.networks.values().any(|present| {
+        present.stack == stack
+            && present.key == key
+            && present.name.as_str() == network.name
+            && present.definition.driver == network.driver.as_deref().unwrap_or("bridge")
+            && present.definition.driver_opts == network.driver_opts
+    })
 }
 
 /// Whether the options of a volume may mount a path or a device of the host: they do not name a remote file system or memory.
@@ -405,21 +487,26 @@ pub(crate) fn present_revisions<'s>(state: &'s State, stack: &str) -> impl Itera
 impl State {
     /// The limits of an entry's initiator; `None` = there are none.
     pub(crate) fn bound(&self, initiator: Option<&Initiator>) -> Result<Option<Bound>, Refusal> {
-        let Some(Initiator::Client(client)) = initiator.filter(|_| self.follows(rules::RIGHTS)) else {
+        if former::binds_no_clients(self) {
             return Ok(None);
-        };
+        }
+        let Some(Initiator::Client(client)) = initiator else { return Ok(None) };
         // Revoked since the request was admitted.
         let Some(grant) = self.security.clients.get(client) else {
             return Err(SecurityFault::Client(client.clone()).into());
         };
-        let stacks = grant.stacks.clone();
-        Ok((!stacks.is_empty()).then(|| Bound { client: client.clone(), stacks }))
+        if grant.stacks.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Bound { client: client.clone(), stacks: grant.stacks.clone() }))
     }
 
     /// Checks the command of an entry before it is planned.
     pub(crate) fn check_rights(&self, entry: &Entry) -> Result<Option<Bound>, Refusal> {
         let bound = self.bound(entry.initiator.as_ref())?;
-        bound.iter().try_for_each(|bound| bound.check_command(self, &entry.command))?;
+        if let Some(bound) = &bound {
+            bound.check_command(self, &entry.command)?;
+        }
         Ok(bound)
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::operation::Moment;
 use crate::state::State;
 
-/// See the module.
+/// A change of the rules for signatures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrustCommand {
@@ -20,11 +20,19 @@ pub enum TrustCommand {
 
 impl State {
     pub(crate) fn change_trust(&mut self, moment: Moment, command: &TrustCommand) {
-        let all = Arc::make_mut(&mut self.trust);
-        let (action, changed): (_, Vec<_>) = match command {
-            TrustCommand::Add(rule) => ("create", Vec::from_iter(all.insert(rule.clone()).then_some(rule))),
-            TrustCommand::Remove(rules) => ("remove", rules.iter().filter(|rule| all.remove(rule)).collect()),
-        };
-        changed.iter().for_each(|rule| self.event(moment, "trust", action, &rule.pattern, &rule.pattern, "", &[]));
+        match command {
+            TrustCommand::Add(rule) => {
+                if Arc::make_mut(&mut self.trust).insert(rule.clone()) {
+                    self.event(moment, "trust", "create", &rule.pattern, &rule.pattern, "", &[]);
+                }
+            }
+            TrustCommand::Remove(rules) => {
+                for rule in rules {
+                    if Arc::make_mut(&mut self.trust).remove(rule) {
+                        self.event(moment, "trust", "remove", &rule.pattern, &rule.pattern, "", &[]);
+                    }
+                }
+            }
+        }
     }
 }

@@ -21,15 +21,22 @@ impl State {
     /// Why it is refused.
     pub fn plan_up(&self, initiator: Option<&Initiator>, request: &ApplyStack) -> Result<Answer, Refusal> {
         let bound = self.bound(initiator)?;
-        bound.iter().try_for_each(|bound| bound.check_apply(self, request))?;
-        let reads_only = matches!(initiator, Some(Initiator::Client(name)) if self.security.clients.get(name).is_none_or(|client| client.role == Role::Read));
-        let blind = (reads_only && !request.spec.secrets.is_empty()).then(|| self.with_present_secrets(request));
+        if let Some(bound) = &bound {
+            bound.check_apply(self, request)?;
+        }
+        let hides_secrets = self.may_only_read(initiator) && !request.spec.secrets.is_empty();
+        let blind = if hides_secrets { Some(self.with_present_secrets(request)) } else { None };
         let planned = plan::plan_up(self, blind.as_ref().unwrap_or(request), Moment::default())?;
         let (_, mut answer) = admit(self, Origin::StackFile, bound.as_ref(), planned)?;
-        if blind.is_some() {
+        if hides_secrets {
             answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
         }
         Ok(answer)
+    }
+
+    fn may_only_read(&self, initiator: Option<&Initiator>) -> bool {
+        let Some(Initiator::Client(name)) = initiator else { return false };
+        self.security.clients.get(name).is_none_or(|client| client.role == Role::Read)
     }
 
     /// The state once these networks are removed with the standalone containers on them, to plan what follows.
@@ -47,7 +54,9 @@ impl State {
     /// Why it is refused.
     pub fn plan_change(&self, initiator: Option<&Initiator>, stack: &str, change: &Change) -> Result<Answer, Refusal> {
         let bound = self.bound(initiator)?;
-        bound.iter().try_for_each(|bound| bound.check_present(self, stack))?;
+        if let Some(bound) = &bound {
+            bound.check_present(self, stack)?;
+        }
         let planned = plan::plan_change(self, stack, change, Moment::default())?;
         admit(self, Origin::Request, bound.as_ref(), planned).map(|(_, answer)| answer)
     }
@@ -59,13 +68,11 @@ impl State {
         let of_policy = self.stacks.get(&request.spec.name).into_iter().flat_map(|stack| stack.data.secrets.values());
         let of_policy: BTreeMap<_, _> = of_policy.map(|secret| (&secret.name, &secret.content)).collect();
         for secret in spec.secrets.values_mut().filter(|secret| secret.content.is_some()) {
-            let present = files().find(|file| file.secret && file.name == secret.name);
-            secret.content = Some(
-                present
-                    .map(|file| (*file.content).clone())
-                    .or_else(|| (*of_policy.get(&secret.name)?).clone())
-                    .unwrap_or_default(),
-            );
+            let content = match files().find(|file| file.secret && file.name == secret.name) {
+                Some(file) => Some((*file.content).clone()),
+                None => of_policy.get(&secret.name).and_then(|content| (*content).clone()),
+            };
+            secret.content = Some(content.unwrap_or_default());
         }
         ApplyStack { spec: spec.into(), ..request.clone() }
     }

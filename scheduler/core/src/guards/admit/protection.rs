@@ -3,9 +3,8 @@
 use ipnet::IpNet;
 use orch_assignment::EncryptionStep;
 
-use super::Effects;
+use super::{Effects, former};
 use crate::error::ProtectionFault;
-use crate::rules;
 use crate::state::Network;
 
 /// The addresses that netd gives nodes inside WireGuard.
@@ -14,7 +13,7 @@ const INNER_RANGES: [&str; 2] = ["240.0.0.0/20", "fd6f:7263:6877::/116"];
 /// Checks the networks of a plan, and those of its stack.
 pub(super) fn check_networks(effects: Effects<'_>) -> Result<(), ProtectionFault> {
     let Effects { state, records } = effects;
-    if state.has_overlay() && state.follows(rules::ENCRYPTION) && !state.encryption.is_on() {
+    if state.has_overlay() && !state.encryption.is_on() && !former::allows_unencrypted_networks(state) {
         // Also unchanged networks: an older version has created them with a warning.
         let services = records.stack.iter().flat_map(|stack| stack.services.values());
         let used = services.flat_map(|service| effects.revision(service.revision).networks.values());
@@ -32,17 +31,23 @@ pub(super) fn check_networks(effects: Effects<'_>) -> Result<(), ProtectionFault
 /// Checks the changed services and the new tasks of a plan. What an older version has deployed does not block other services.
 pub(super) fn check_runtimes(effects: Effects<'_>) -> Result<(), ProtectionFault> {
     let new = effects.new_tasks().map(|task| (&task.service, effects.revision(task.revision)));
-    effects.changed_services().chain(new).try_for_each(|(service, revision)| {
-        revision.spec.check_runtime().map_err(|runtime| ProtectionFault::Runtime { service: service.clone(), runtime })
-    })
+    for (service, revision) in effects.changed_services().chain(new) {
+        if let Err(runtime) = revision.spec.check_runtime() {
+            return Err(ProtectionFault::Runtime { service: service.clone(), runtime });
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a network whose route would take the traffic of all tunnels.
 pub(crate) fn check_inner_ranges(network: &Network) -> Result<(), ProtectionFault> {
     let subnets = || network.pools().chain(network.planned().pools()).map(|pool| pool.subnet);
-    let mut ranges = INNER_RANGES.iter().filter_map(|text| text.parse::<IpNet>().ok());
-    let taken = ranges.find(|range| subnets().any(|subnet| subnet.contains(range) || range.contains(&subnet)));
-    taken.map_or(Ok(()), |range| Err(ProtectionFault::InnerRange { network: network.name.clone(), range }))
+    for range in INNER_RANGES.iter().filter_map(|text| text.parse::<IpNet>().ok()) {
+        if subnets().any(|subnet| subnet.contains(&range) || range.contains(&subnet)) {
+            return Err(ProtectionFault::InnerRange { network: network.name.clone(), range });
+        }
+    }
+    Ok(())
 }
 
 /// Checks the services and tasks of a plan that have `x-egress`.

@@ -9,19 +9,21 @@ use super::Effects;
 use crate::error::{Clash, Refusal, SpecFault};
 use crate::network::ingress::{ServedRoute, check_ports, guard_above, is_open, routes_of};
 use crate::plan::Records;
-use crate::state::{Revision, State};
+use crate::state::{Revision, Stack, State};
 
 pub(super) fn check(effects: Effects<'_>) -> Result<(), Refusal> {
-    let (state, Some(own)) = (effects.state, &effects.records.stack) else { return Ok(()) };
+    let state = effects.state;
+    let Some(own) = &effects.records.stack else { return Ok(()) };
     let others = state.routes().filter(|it| it.stack != own.name);
-    let (mut places, mut hosts) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_place = BTreeMap::new();
+    let mut first_by_host = BTreeMap::new();
     for served in others.chain(routes_of(own, |id| effects.revision(id))) {
-        let (owner, first) =
-            (places.insert(served.route.place(), served), *hosts.entry(&served.route.host).or_insert(served));
+        let route = served.route;
+        let owner = by_place.insert(route.place(), served);
+        let first = *first_by_host.entry(&route.host).or_insert(served);
         if served.stack != own.name {
             continue;
         }
-        let ServedRoute { service, revision, route, .. } = served;
         if let Some(owner) = owner {
             let owner = state.routes().find(|it| it.route.place() == route.place()).unwrap_or(owner);
             let route = format!("{}{}", route.host, route.path);
@@ -29,48 +31,56 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), Refusal> {
         }
         // The content of a secret may differ: stacks get a renewed one in turn.
         if discriminant(&first.route.tls) != discriminant(&route.tls) {
-            return Err(Clash::Tls {
-                host: route.host.clone(),
-                stack: first.stack.to_owned(),
-                service: first.service.to_owned(),
-            }
-            .into());
+            let host = route.host.clone();
+            return Err(Clash::Tls { host, stack: first.stack.to_owned(), service: first.service.to_owned() }.into());
         }
-        let invalid = |why: &str| Err(SpecFault::Options(format!("service {service}: `{KEY}`: {why}")).into());
-        let settings = &state.ingress.settings;
-        if let Some(auth) = route.forward_auth.as_ref().filter(|it| settings.has_port(it.port)) {
-            let (stack, name) = auth.target(&own.name);
-            let login = [own].into_iter().chain(state.stacks.get(stack)).find(|it| it.name == stack);
-            if login.and_then(|it| it.services.get(name)).is_some_and(|it| effects.revision(it.revision).is_on_host()) {
-                return invalid("with `network_mode: host`, `forward_auth` needs a port that the ingress does not use");
-            }
-        }
-        if revision.is_on_host() {
-            // The proxy would send each request to itself.
-            if route.redirect.is_none() && route.port.is_none_or(|port| settings.has_port(port)) {
-                return invalid("with `network_mode: host`, a route needs a `port` that the ingress does not use");
-            }
-        } else if !revision.networks.values().filter_map(|name| effects.network(name)).any(is_open) {
-            return invalid("the service needs a network with IPv4 that is not `internal`, macvlan or ipvlan");
-        }
-        if own.data.copy.is_some() && !host::is_localhost(&route.host) {
-            return invalid("a copy has only names below .localhost");
+        if let Some(why) = why_unservable(effects, own, served) {
+            return Err(SpecFault::Options(format!("service {}: `{KEY}`: {why}", served.service)).into());
         }
     }
     Ok(check_ports_of_all(effects)?)
 }
 
+/// Why the proxies cannot serve a route of the planned stack `own`.
+fn why_unservable(effects: Effects<'_>, own: &Stack, served: ServedRoute<'_>) -> Option<&'static str> {
+    let ServedRoute { revision, route, .. } = served;
+    let settings = &effects.state.ingress.settings;
+    if let Some(auth) = route.forward_auth.as_ref().filter(|it| settings.has_port(it.port)) {
+        let (stack, name) = auth.target(&own.name);
+        let login = [own].into_iter().chain(effects.state.stacks.get(stack)).find(|it| it.name == stack);
+        if login.and_then(|it| it.services.get(name)).is_some_and(|it| effects.revision(it.revision).is_on_host()) {
+            return Some("with `network_mode: host`, `forward_auth` needs a port that the ingress does not use");
+        }
+    }
+    if revision.is_on_host() {
+        // The proxy would send each request to itself.
+        if route.redirect.is_none() && route.port.is_none_or(|port| settings.has_port(port)) {
+            return Some("with `network_mode: host`, a route needs a `port` that the ingress does not use");
+        }
+    } else if !revision.networks.values().filter_map(|name| effects.network(name)).any(is_open) {
+        return Some("the service needs a network with IPv4 that is not `internal`, macvlan or ipvlan");
+    }
+    if own.data.copy.is_some() && !host::is_localhost(&route.host) {
+        return Some("a copy has only names below .localhost");
+    }
+    None
+}
+
 /// Refuses a published port that the ingress needs.
 pub(super) fn check_ports_of_all(effects: Effects<'_>) -> Result<(), Clash> {
-    let (state, Some(own)) = (effects.state, &effects.records.stack) else { return Ok(()) };
+    let state = effects.state;
+    let Some(own) = &effects.records.stack else { return Ok(()) };
     let has_routes = routes_of(own, |id| effects.revision(id)).next().is_some();
+    let listens = has_routes || state.routes().any(|it| it.stack != own.name);
+    if !listens {
+        return Ok(());
+    }
     // A port of another stack concerns only a stack with routes.
     let others = state.stacks.values().filter(|it| has_routes && it.name != own.name);
-    let listens = has_routes || state.routes().any(|it| it.stack != own.name);
-    for stack in others.chain([own]).filter(|_| listens) {
-        stack.services.iter().try_for_each(|(name, it)| {
-            check_ports(&state.ingress.settings, stack, name, effects.revision(it.revision))
-        })?;
+    for stack in others.chain([own]) {
+        for (name, service) in &stack.services {
+            check_ports(&state.ingress.settings, stack, name, effects.revision(service.revision))?;
+        }
     }
     Ok(())
 }
@@ -92,15 +102,15 @@ pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
             !taken.contains(&route.place()) && (own.contains(&route.place()) || foreign(route).is_none())
         };
         let (free, taken): (Vec<Route>, Vec<Route>) = revision.routes.iter().cloned().partition(is_free);
-        warnings.extend(
-            taken
-                .iter()
-                .map(|it| format!("service {name} does not get {}{} back: another service has it", it.host, it.path)),
-        );
+        for Route { host, path, .. } in &taken {
+            warnings.push(format!("service {name} does not get {host}{path} back: another service has it"));
+        }
         revision.set_routes(free);
         let Some(id) = records.stack.as_ref().map(|stack| stack.services[&name].revision) else { continue };
         let id = records.revise(state, id, revision);
-        records.stack.iter_mut().filter_map(|stack| stack.services.get_mut(&name)).for_each(|it| it.revision = id);
+        if let Some(service) = records.stack.as_mut().and_then(|stack| stack.services.get_mut(&name)) {
+            service.revision = id;
+        }
     }
     warnings
 }
@@ -116,22 +126,22 @@ pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
         };
         planned().all(|it| it.route.host != lost.route.host) && planned().any(is_guarded)
     };
-    let lost = effects
-        .state
-        .policy_routes(&stack.name)
-        .filter(|it| it.route.is_restricted() && !stays(it.route) && !is_renamed(it));
-    let opened = planned().filter_map(|ServedRoute { route, .. }| {
-        let guard = guard_above(route, effects.state.policy_routes(&stack.name))?.route;
-        let text =
-            format!("{}{} is back, without the restrictions of {}{}", route.host, route.path, guard.host, guard.path);
-        (guard.restrictions() != route.restrictions()).then_some(text)
-    });
-    lost.map(|ServedRoute { service, route, .. }| {
+    let present = || effects.state.policy_routes(&stack.name);
+    let mut warnings = Vec::new();
+    for lost in present().filter(|it| it.route.is_restricted() && !stays(it.route) && !is_renamed(it)) {
+        let ServedRoute { service, route, .. } = lost;
         let keys = if route.forward_auth.is_some() { "`forward_auth`" } else { "`allow` or `basic_auth`" };
-        format!("{}{} loses its {keys} with service {service}", route.host, route.path)
-    })
-    .chain(opened)
-    .collect()
+        warnings.push(format!("{}{} loses its {keys} with service {service}", route.host, route.path));
+    }
+    for ServedRoute { route, .. } in planned() {
+        if let Some(ServedRoute { route: guard, .. }) = guard_above(route, present())
+            && guard.restrictions() != route.restrictions()
+        {
+            let Route { host, path, .. } = route;
+            warnings.push(format!("{host}{path} is back, without the restrictions of {}{}", guard.host, guard.path));
+        }
+    }
+    warnings
 }
 
 /// For the removal of a service with a restricted route: an open route may get its requests.
@@ -139,9 +149,14 @@ pub(super) fn opened_paths(effects: Effects<'_>) -> Vec<String> {
     let Some(stack) = &effects.records.stack else { return Vec::new() };
     let planned = || routes_of(stack, |id| effects.revision(id));
     let is_lost = |it: &ServedRoute<'_>| it.route.is_restricted() && !stack.services.contains_key(it.service);
-    let warning = |ServedRoute { route, .. }| {
-        let open = planned().find(|it| it.route.covers(route) && guard_above(route, planned()).is_none())?;
-        Some(format!("{}{} loses its restrictions: service {} gets its requests", route.host, route.path, open.service))
-    };
-    effects.state.stack_routes(&stack.name).filter(is_lost).filter_map(warning).collect()
+    let mut warnings = Vec::new();
+    for ServedRoute { route, .. } in effects.state.stack_routes(&stack.name).filter(is_lost) {
+        if let Some(open) = planned().find(|it| it.route.covers(route))
+            && guard_above(route, planned()).is_none()
+        {
+            let Route { host, path, .. } = route;
+            warnings.push(format!("{host}{path} loses its restrictions: service {} gets its requests", open.service));
+        }
+    }
+    warnings
 }

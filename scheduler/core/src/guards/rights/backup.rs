@@ -6,17 +6,19 @@ use std::sync::Arc;
 use orch_spec::model::ServiceSpec;
 use orch_spec::snapshot;
 
-use super::present_revisions;
+use super::{former, present_revisions};
 use crate::error::Refusal;
 use crate::plan::Records;
-use crate::rules;
 use crate::state::{Initiator, StackData, StackSnapshot, State};
 
 impl State {
     /// Records whether a bound client has chosen the repository, if a plan changes that of its stack.
     pub(crate) fn record_who_chose_repo(&self, records: &mut Records, is_bound: bool) {
+        if former::forgets_who_chose_repo(self) {
+            return;
+        }
         let repo = |data: &StackData| data.repo().cloned();
-        if let Some(stack) = records.stack.as_mut().filter(|_| self.follows(rules::BOUND_REPOSITORIES))
+        if let Some(stack) = &mut records.stack
             && repo(&stack.data) != self.stacks.get(&stack.name).and_then(|present| repo(&present.data))
         {
             stack.data.has_bound_repo = is_bound;
@@ -35,16 +37,15 @@ impl State {
     /// mount, and an `x-snapshots` with the keys to a repository of others. Returns their names.
     pub fn withhold_secrets(&self, snapshot: &mut StackSnapshot) -> BTreeSet<String> {
         let spec = Arc::make_mut(&mut Arc::make_mut(&mut snapshot.content).spec);
-        let (mut withheld, policy) = (BTreeSet::new(), spec.snapshot_policy());
-        for key in policy.secrets().filter(|_| !snapshot.has_bound_repo) {
-            spec.extensions.remove(snapshot::KEY);
-            withheld.insert(snapshot::KEY.to_owned());
-            let uses = |service: &ServiceSpec| {
-                service.secrets.iter().any(|it| it.source == key)
-                    || service.unmounted_secrets().iter().any(|it| it == key)
-            };
-            if !spec.services.values().any(uses) {
-                spec.secrets.remove(key);
+        let mut withheld = BTreeSet::new();
+        let policy = spec.snapshot_policy();
+        if !snapshot.has_bound_repo {
+            for key in policy.secrets() {
+                spec.extensions.remove(snapshot::KEY);
+                withheld.insert(snapshot::KEY.to_owned());
+                if !spec.services.values().any(|service| uses_secret(service, key)) {
+                    spec.secrets.remove(key);
+                }
             }
         }
         // The key of a route may come from a file that only others have.
@@ -68,4 +69,8 @@ impl State {
         }
         withheld
     }
+}
+
+fn uses_secret(service: &ServiceSpec, key: &str) -> bool {
+    service.secrets.iter().any(|it| it.source == key) || service.unmounted_secrets().iter().any(|it| it == key)
 }

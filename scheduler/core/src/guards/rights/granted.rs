@@ -1,6 +1,6 @@
 //! What a bound client may do with settings that only an admin can deploy.
 //!
-//! It may release new versions of a service that keeps its folders of data and its log driver. Any other such setting makes the service
+//! The client may release new versions of a service that keeps its folders of data and its log driver. Any other such setting makes the service
 //! as good as root on its host: that service must stay exactly as it is, with its image, and no other may join it.
 
 use std::collections::BTreeSet;
@@ -46,32 +46,34 @@ impl Bound {
         };
         let present = state.stacks.get(&planned.name).map(|stack| &stack.services);
         for (name, service) in &planned.services {
-            let former = present.and_then(|all| all.get(name)).map(|it| (it, &**state.revision(it.revision)));
-            let is_same = |(old, its): (&Service, &Revision)| {
-                (old.image_id == service.image_id || service.image_id.is_empty())
-                    && is_same_version(its, revision(service))
-            };
-            if former.is_some_and(|it| is_same(it) && it.0.replicas == service.replicas)
+            let new = revision(service);
+            let deployed = present.and_then(|all| all.get(name));
+            let old = deployed.map(|it| &**state.revision(it.revision));
+            if let Some((deployed, old)) = deployed.zip(old)
+                && (deployed.image_id == service.image_id || service.image_id.is_empty())
+                && deployed.replicas == service.replicas
+                && is_same_version(old, new)
                 && !starts_stopped(state, records, name)
             {
                 continue;
             }
-            let rest = without_granted(state, revision(service), former.map(|(_, its)| its));
+            let rest = without_granted(state, new, old);
             self.check_revision(state, name, &rest)?;
             self.check_joined(state, (planned, records), name, &rest.spec)?;
-            let mut others =
-                planned.services.iter().map(|(other, it)| (other, revision(it))).filter(|(other, _)| *other != name);
-            let is_exposed = |(other, its): &(&String, &Revision)| {
-                writes_to(revision(service), its) && self.check_released(state, other, its).is_err()
-            };
-            if let Some((other, _)) = others.find(is_exposed) {
-                return Err(self.setting(format!("service {name}"), format!("writing to a mount of service {other}")));
+            for (other, record) in planned.services.iter().filter(|(other, _)| *other != name) {
+                let mounting = revision(record);
+                if writes_to(new, mounting) && self.check_released(state, other, mounting).is_err() {
+                    return Err(
+                        self.setting(format!("service {name}"), format!("writing to a mount of service {other}"))
+                    );
+                }
             }
         }
         let removed = present.into_iter().flatten().filter(|(name, _)| !planned.services.contains_key(*name));
-        removed
-            .into_iter()
-            .try_for_each(|(name, service)| self.check_released(state, name, state.revision(service.revision)))
+        for (name, service) in removed {
+            self.check_released(state, name, state.revision(service.revision))?;
+        }
+        Ok(())
     }
 
     /// Refuses a service that is as good as root.
@@ -87,7 +89,8 @@ impl Bound {
         name: &str,
         spec: &ServiceSpec,
     ) -> Result<(), Forbidden> {
-        let (mut queue, mut seen) = (Vec::from_iter(joined(spec).cloned()), BTreeSet::new());
+        let mut queue = Vec::from_iter(joined(spec).cloned());
+        let mut seen = BTreeSet::new();
         while let Some(other) = queue.pop() {
             let of_tasks = state.service_tasks(&stack.name, &other).map(|task| task.revision);
             for id in of_tasks.chain(stack.services.get(&other).map(|it| it.revision)).filter(|id| seen.insert(*id)) {
@@ -169,7 +172,10 @@ fn is_data(state: &State, mount: &MountSpec) -> bool {
     let is_home = ["/home", "/root"].map(Path::new).contains(&path) || path.parent() == Some(Path::new("/home"));
     let is_hidden = |part: Component<'_>| part.as_os_str().as_encoded_bytes().starts_with(b".");
     // The container could put a link to any path in the place of a mount below its own.
-    let is_below = |other: &MountSpec| matches!(&other.source, MountSource::Bind { path: other, .. } if Path::new(other) != path && Path::new(other).starts_with(path));
+    let is_below = |other: &MountSpec| match &other.source {
+        MountSource::Bind { path: other, .. } => Path::new(other) != path && Path::new(other).starts_with(path),
+        _ => false,
+    };
     let has_mount_below = || state.revisions.values().flat_map(|it| &it.spec.volumes).any(is_below);
     !data_dirs.chain(SYSTEM_FOLDERS).any(is_system)
         && !is_home
@@ -214,7 +220,8 @@ impl State {
         let is_used =
             self.stacks.values().any(|stack| stack.services.iter().any(|(name, it)| is_protected(stack, name, it)));
         if has_registry || is_used || !owner.is_some_and(|owner| bound.stacks.contains(owner)) {
-            let (client, stacks) = (bound.client, bound.stacks.into_iter().collect());
+            let client = bound.client;
+            let stacks = bound.stacks.into_iter().collect();
             return Err(Forbidden::Image { name: image.to_owned(), client, stacks }.into());
         }
         Ok(())

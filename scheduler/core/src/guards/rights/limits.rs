@@ -138,20 +138,28 @@ pub(super) fn beyond_container(spec: &ServiceSpec, has_log_drivers: bool) -> Opt
         (has_privileged(post_start), "post_start: privileged"),
         (has_privileged(pre_stop), "pre_stop: privileged"),
     ];
-    let flag = flags.into_iter().find_map(|(is_set, key)| is_set.then(|| key.to_owned()));
-    let capability = || cap_add.iter().find(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str()));
-    let namespaces = [(pid, "pid"), (ipc, "ipc"), (uts, "uts"), (cgroup, "cgroup")];
-    flag.or_else(|| capability().map(|name| format!("cap_add: {name}")))
-        .or_else(|| namespaces.into_iter().find_map(|(mode, key)| Some(format!("{key}: {}", foreign_namespace(mode)?))))
-        .or_else(|| foreign_network(network_mode).map(|mode| format!("network_mode: {mode}")))
-        .or_else(|| unconfined(security_opt).map(|option| format!("security_opt: {option}")))
-        .or_else(|| volumes.iter().find_map(|mount| foreign_mount(&mount.source)))
-        .or_else(|| {
-            volumes_from
-                .iter()
-                .find(|from| from.container)
-                .map(|from| format!("volumes_from: container:{}", from.source))
-        })
+    if let Some((_, key)) = flags.into_iter().find(|(is_set, _)| *is_set) {
+        return Some(key.to_owned());
+    }
+    if let Some(name) = cap_add.iter().find(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str())) {
+        return Some(format!("cap_add: {name}"));
+    }
+    for (mode, key) in [(pid, "pid"), (ipc, "ipc"), (uts, "uts"), (cgroup, "cgroup")] {
+        if let Some(namespace) = foreign_namespace(mode) {
+            return Some(format!("{key}: {namespace}"));
+        }
+    }
+    if let Some(mode) = foreign_network(network_mode) {
+        return Some(format!("network_mode: {mode}"));
+    }
+    if let Some(option) = unconfined(security_opt) {
+        return Some(format!("security_opt: {option}"));
+    }
+    if let Some(mount) = volumes.iter().find_map(|mount| foreign_mount(&mount.source)) {
+        return Some(mount);
+    }
+    let from = volumes_from.iter().find(|from| from.container)?;
+    Some(format!("volumes_from: container:{}", from.source))
 }
 
 /// Whether a name could be the id of a container, or the beginning of one that commands accept.
@@ -194,15 +202,18 @@ fn foreign_network(mode: &NetworkMode) -> Option<String> {
 
 fn unconfined(options: &SecurityOptions) -> Option<String> {
     let SecurityOptions { no_new_privileges: _, seccomp, apparmor, label, systempaths_unconfined, other: _ } = options;
-    let seccomp = match seccomp {
-        Some(SeccompProfile::Unconfined) => Some("seccomp=unconfined".to_owned()),
-        Some(SeccompProfile::Profile(_)) => Some("seccomp with a profile".to_owned()),
-        Some(SeccompProfile::Builtin) | None => None,
-    };
-    seccomp
-        .or_else(|| apparmor.as_ref().map(|profile| format!("apparmor={profile}")))
-        .or_else(|| systempaths_unconfined.then(|| "systempaths=unconfined".to_owned()))
-        .or_else(|| label.first().map(|label| format!("label={label}")))
+    match seccomp {
+        Some(SeccompProfile::Unconfined) => return Some("seccomp=unconfined".to_owned()),
+        Some(SeccompProfile::Profile(_)) => return Some("seccomp with a profile".to_owned()),
+        Some(SeccompProfile::Builtin) | None => {}
+    }
+    if let Some(profile) = apparmor {
+        return Some(format!("apparmor={profile}"));
+    }
+    if *systempaths_unconfined {
+        return Some("systempaths=unconfined".to_owned());
+    }
+    label.first().map(|label| format!("label={label}"))
 }
 
 fn foreign_mount(source: &MountSource) -> Option<String> {
