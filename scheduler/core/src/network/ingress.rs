@@ -1,5 +1,7 @@
 //! The ingress: the containers behind each route, its certificates, and which nodes serve them.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,30 +11,26 @@ use orch_assignment::{
     Backend, IngressAssignment, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend, RouteKey, Row,
 };
 use orch_spec::ingress::{Route, Tls, host, image_port};
-use orch_spec::model::{ContentBytes, NetworkMode};
+use orch_spec::model::{ContentBytes, NetworkMode, Protocol};
 use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::error::{Clash, Missing, Refusal};
 use crate::operation::{Changes, Moment};
 use crate::state::{
-    IngressCommand, IngressSettings, Network, Node, NodeState, Revision, RevisionId, RolloutState, Serving, Stack,
-    State, Task,
+    IngressCommand, IngressSettings, IssuedCertificate, Network, Node, NodeState, Revision, RevisionId, RolloutState,
+    Serving, Stack, State, Task,
 };
 
 /// Between failed orders. Let's Encrypt pauses a name that fails every hour for weeks.
 const LONGEST_PAUSE_MINUTES: u64 = 24 * 60;
-const FORMER_LONGEST_PAUSE_MINUTES: u64 = 60;
 
 /// A route with its service.
 #[derive(Debug, Clone, Copy)]
 pub struct ServedRoute<'s> {
-    /// Its stack.
     pub stack: &'s str,
-    /// Its service.
     pub service: &'s str,
     /// The specification of that service.
     pub revision: &'s Revision,
-    /// The route.
     pub route: &'s Route,
 }
 
@@ -88,22 +86,22 @@ pub(crate) fn check_ports(
     service: &str,
     revision: &Revision,
 ) -> Result<(), Clash> {
-    let tcp = revision
-        .spec
-        .ports
-        .iter()
-        .filter(|port| port.protocol == orch_spec::model::Protocol::Tcp && stack.data.copy.is_none());
+    let is_original = stack.data.copy.is_none();
+    let tcp = revision.spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp && is_original);
     let fixed = tcp.filter_map(|port| port.published).filter(|range| range.start == range.end).map(|range| range.start);
     let on_host = revision.routes.iter().filter(|it| revision.is_on_host() && it.redirect.is_none());
-    let taken = fixed.chain(on_host.filter_map(|it| it.port)).find(|port| settings.has_port(*port));
-    taken
-        .map_or(Ok(()), |port| Err(Clash::IngressPort { port, stack: stack.name.clone(), service: service.to_owned() }))
+    for port in fixed.chain(on_host.filter_map(|it| it.port)) {
+        if settings.has_port(port) {
+            return Err(Clash::IngressPort { port, stack: stack.name.clone(), service: service.to_owned() });
+        }
+    }
+    Ok(())
 }
 
 /// What the rows of the whole cluster need to know of one stack.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Part {
-    /// It has routes, or containers that may have requests.
+    /// The stack has routes, or containers that may have requests.
     is_served: bool,
     /// The routes with `forward_auth`. Their login service may belong to another stack.
     guarded: Vec<(RouteKey, RouteAssignment)>,
@@ -140,7 +138,9 @@ pub(crate) fn add_stack<'s>(
     };
     for (position, it) in routes.into_iter().enumerate() {
         let key = (stack.to_owned(), position);
-        part.certified_hosts.extend((it.route.tls == Tls::Auto).then(|| it.route.host.clone()));
+        if it.route.tls == Tls::Auto {
+            part.certified_hosts.push(it.route.host.clone());
+        }
         match it.route.forward_auth {
             Some(_) => part.guarded.push((key, it)),
             None => rows.extend(it.into_rows(&key)),
@@ -165,7 +165,8 @@ fn with_logins(mut routes: Vec<RouteAssignment>) -> Vec<RouteAssignment> {
 
 /// The rows that no single stack decides; none if nothing is served.
 pub(crate) fn cluster_rows<'p>(state: &State, parts: impl Iterator<Item = &'p Part>) -> Vec<Row> {
-    let (settings, parts) = (&state.ingress.settings, Vec::from_iter(parts.filter(|it| it.is_served)));
+    let settings = &state.ingress.settings;
+    let parts = Vec::from_iter(parts.filter(|it| it.is_served));
     if parts.is_empty() {
         return Vec::new();
     }
@@ -174,7 +175,7 @@ pub(crate) fn cluster_rows<'p>(state: &State, parts: impl Iterator<Item = &'p Pa
         https_port: settings.https_port,
         trusted_proxies: settings.trusted_proxies.clone(),
         thumbprint: state.ingress.account.as_ref().map(|account| account.thumbprint.clone()),
-        tokens: state.knows_acme_details().then(|| state.ingress.tokens()),
+        tokens: if former::sends_no_tokens(state) { None } else { Some(state.ingress.tokens()) },
         ..IngressAssignment::default()
     };
     let mut rows = vec![Row::Ingress(Box::new(settings)), Row::IngressVersion(state.mesh_changed)];
@@ -204,7 +205,8 @@ impl State {
         }
         if named != *known {
             changes.stacks.extend(known.keys().chain(named.keys()).filter(|it| self.stacks.contains_key(*it)).cloned());
-            (self.ingress.login_services, self.mesh_changed) = (named, self.index);
+            self.ingress.login_services = named;
+            self.mesh_changed = self.index;
         }
     }
 
@@ -215,20 +217,23 @@ impl State {
 
     /// The routes of one stack.
     pub fn stack_routes(&self, stack: &str) -> impl Iterator<Item = ServedRoute<'_>> + use<'_> {
-        let all = |stack| routes_of(stack, |id| self.revision(id)).chain(self.former_routes(stack));
+        let all = |stack| routes_of(stack, |id| self.revision(id)).chain(self.lingering_routes(stack));
         self.stacks.get(stack).into_iter().flat_map(all)
     }
 
-    /// Whether an update has yet to replace a task. It keeps the routes of its own version, so a release that fails leaves the site as it was.
+    /// Whether an update has yet to replace a task. Such a task keeps the routes of its own version, so a release that fails leaves the site as it was.
     fn is_outdated(&self, task: &Task) -> bool {
         !task.one_off && self.unfinished_generation(&task.stack, &task.service).is_some_and(|it| task.generation < it)
     }
 
     /// The generation of a service whose update is in progress or paused.
     fn unfinished_generation(&self, stack: &str, service: &str) -> Option<u64> {
-        let service = self.stacks.get(stack)?.services.get(service).filter(|_| self.has_releases())?;
+        if former::switches_routes_at_once(self) {
+            return None;
+        }
+        let service = self.stacks.get(stack)?.services.get(service)?;
         let is_over = matches!(service.rollout.as_ref()?.state, RolloutState::Completed | RolloutState::RolledBack);
-        (!is_over).then_some(service.generation)
+        if is_over { None } else { Some(service.generation) }
     }
 
     /// The routes of a service's outdated tasks, the newest version first.
@@ -244,8 +249,8 @@ impl State {
     }
 
     /// The routes of a stack's outdated tasks that clash with no present route.
-    fn former_routes<'s>(&'s self, stack: &'s Stack) -> Vec<ServedRoute<'s>> {
-        let mut former: Vec<ServedRoute<'s>> = Vec::new();
+    fn lingering_routes<'s>(&'s self, stack: &'s Stack) -> Vec<ServedRoute<'s>> {
+        let mut lingering: Vec<ServedRoute<'s>> = Vec::new();
         for served in stack.services.keys().flat_map(|service| self.outdated_routes(&stack.name, service)) {
             let route = served.route;
             let clashes = |it: ServedRoute<'_>| {
@@ -254,32 +259,39 @@ impl State {
             };
             let present = [stack].into_iter().chain(self.stacks.values());
             let present = present.flat_map(|stack| routes_of(stack, |id| self.revision(id)));
-            if !present.chain(former.iter().copied()).any(clashes) {
-                former.push(served);
+            if !present.chain(lingering.iter().copied()).any(clashes) {
+                lingering.push(served);
             }
         }
-        former
+        lingering
     }
 
-    /// A route as the proxies get it, and its passwords. It is that of the outdated tasks until a new one serves. It has the present
-    /// restrictions of its path, and without any keeps those of the outdated tasks.
+    /// A route as the proxies get it, and its passwords. Until a new task serves, the proxies get the route of the outdated tasks. That route
+    /// has the present restrictions of its path, and without any keeps those of the outdated tasks.
     fn effective_route(&self, served: &ServedRoute<'_>) -> (Route, Option<Arc<ContentBytes>>) {
         let ServedRoute { stack, service, route, .. } = *served;
         let outdated = self.outdated_routes(stack, service).find(|it| it.route.place() == route.place());
         let is_updated =
             || self.service_tasks(stack, service).any(|it| it.is_replica() && !self.is_outdated(it) && it.is_ready());
-        let base = outdated.filter(|_| !is_updated()).unwrap_or(*served).route;
-        let record = outdated.and_then(|_| self.stacks.get(stack)?.services.get(service));
-        let present = record.map(|it| &**self.revision(it.revision)).and_then(|revision| {
-            let same_path = revision.routes.iter().filter(|it| it.path == route.path);
-            let route = same_path.max_by_key(|it| (it.host == route.host, it.is_restricted()))?;
-            Some(ServedRoute { revision, route, ..*served })
-        });
+        let base = match outdated {
+            Some(outdated) if !is_updated() => outdated.route,
+            _ => route,
+        };
+        let present = if outdated.is_some() { self.present_route_of_path(served) } else { None };
         let guard = [present, outdated].into_iter().flatten().find(|it| it.route.is_restricted()).unwrap_or(*served);
         let users = guard.route.basic_auth.as_ref().and_then(|key| guard.revision.unmounted_secrets.get(key));
         let mut effective = Route { tls: route.tls.clone(), ..base.clone() };
         effective.restrict(guard.route.restrictions());
         (effective, users.map(|it| Arc::clone(&it.content)))
+    }
+
+    /// The route with the same path in the present specification of the service. One with the same host comes first.
+    fn present_route_of_path<'s>(&'s self, served: &ServedRoute<'s>) -> Option<ServedRoute<'s>> {
+        let service = self.stacks.get(served.stack)?.services.get(served.service)?;
+        let revision = &**self.revision(service.revision);
+        let same_path = revision.routes.iter().filter(|it| it.path == served.route.path);
+        let route = same_path.max_by_key(|it| (it.host == served.route.host, it.is_restricted()))?;
+        Some(ServedRoute { revision, route, ..*served })
     }
 
     /// The hosts whose certificates the leader provides.
@@ -291,8 +303,11 @@ impl State {
     fn task_routes(&self, task: &Task) -> Option<&[Route]> {
         let service = self.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
         let is_served = !task.one_off && service.is_none_or(|it| it.job(&task.service).is_none());
+        if !is_served {
+            return None;
+        }
         let revision = if self.is_outdated(task) { Some(task.revision) } else { service.map(|it| it.revision) };
-        is_served.then(|| revision.and_then(|it| self.revisions.get(&it)).map_or(&[][..], |it| &it.routes))
+        Some(revision.and_then(|it| self.revisions.get(&it)).map_or(&[][..], |it| &it.routes))
     }
 
     /// Whether a task may have requests of the ingress.
@@ -324,7 +339,8 @@ impl State {
 
     /// A route with its containers.
     pub fn route_assignment(&self, served: &ServedRoute<'_>) -> RouteAssignment {
-        let (ServedRoute { stack, service, .. }, (route, users)) = (*served, self.effective_route(served));
+        let ServedRoute { stack, service, .. } = *served;
+        let (route, users) = self.effective_route(served);
         let is_same = |it: &Route| it.place() == route.place() && it.redirect.is_none();
         let serves = |task: &&Task| self.task_routes(task).is_some_and(|routes| routes.iter().any(is_same));
         let is_served = |task: &&Task| route.redirect.is_none() && serves(task);
@@ -365,7 +381,8 @@ impl State {
         // As for published ports, healthy tasks on suspect nodes are better than none.
         let best = if tasks().any(|task| task.serving == Serving::Ready) { Serving::Ready } else { Serving::Unready };
         let backend = |task: &Task| {
-            let (own, revision) = (way(task), self.revision(task.revision));
+            let own = way(task);
+            let revision = self.revision(task.revision);
             let port = own.port.or_else(|| image_port(task.status.image_ports.as_ref()?).ok())?;
             Some(RouteBackend {
                 task: task.id.clone(),
@@ -405,58 +422,70 @@ impl State {
     pub(crate) fn change_ingress(&mut self, moment: Moment, command: &IngressCommand) -> Result<(), Refusal> {
         match command {
             IngressCommand::Configure(settings) => self.configure_ingress(settings)?,
-            IngressCommand::Account(account) => _ = self.ingress.account.get_or_insert_with(|| account.clone()),
+            IngressCommand::Account(account) => {
+                self.ingress.account.get_or_insert_with(|| account.clone());
+            }
             IngressCommand::NewAccount(account) => self.ingress.account = Some(account.clone()),
             IngressCommand::Token(host, token) => {
                 self.ingress.certificates.entry(host.clone()).or_default().token.clone_from(token)
             }
             IngressCommand::Schedule(host, at) => {
-                self.ingress.certificates.get_mut(host).into_iter().for_each(|it| it.schedule(*at))
+                if let Some(certificate) = self.ingress.certificates.get_mut(host) {
+                    certificate.schedule(*at);
+                }
             }
-            IngressCommand::Authority(pair) => _ = self.ingress.authority.get_or_insert_with(|| pair.clone()),
+            IngressCommand::Authority(pair) => {
+                self.ingress.authority.get_or_insert_with(|| pair.clone());
+            }
             IngressCommand::Renew(host) if !self.certified_hosts().contains(&**host) => {
                 return Err(Missing::Host(host.clone()).into());
             }
             IngressCommand::Renew(host) => {
                 self.ingress.certificates.entry(host.clone()).or_default().is_requested = true
             }
-            IngressCommand::Ordered(host, outcome) => {
-                let wanted: BTreeSet<String> = self.certified_hosts().into_iter().map(str::to_owned).collect();
-                let longest =
-                    if self.knows_acme_details() { LONGEST_PAUSE_MINUTES } else { FORMER_LONGEST_PAUSE_MINUTES };
-                let (all, now) = (&mut self.ingress.certificates, moment.now_ms);
-                let is_costly = |name: &str, until| !host::is_local(name) && until > now;
-                all.retain(|name, it| {
-                    wanted.contains(name) || is_costly(name, it.issued.as_ref().map_or(it.retry_at, |it| it.not_after))
-                });
-                all.entry(host.clone()).or_default().record(outcome, now, longest);
-                let stack =
-                    self.routes().find(|it| it.route.host == *host).map(|it| it.stack.to_owned()).unwrap_or_default();
-                match outcome {
-                    Ok(_) => self.event(moment, "certificate", "issue", host, host, &stack, &[]),
-                    Err(why) => {
-                        self.event(moment, "certificate", "fail", host, host, &stack, &[("error", why.clone())])
-                    }
-                }
-            }
+            IngressCommand::Ordered(host, outcome) => self.record_order(moment, host, outcome),
         }
         self.mesh_changed = self.index;
         Ok(())
     }
 
+    /// Records the outcome of an order of a certificate.
+    fn record_order(&mut self, moment: Moment, host: &str, outcome: &Result<IssuedCertificate, String>) {
+        let now = moment.now_ms;
+        self.drop_unused_certificates(now);
+        let longest =
+            if former::retries_orders_hourly(self) { former::LONGEST_PAUSE_MINUTES } else { LONGEST_PAUSE_MINUTES };
+        self.ingress.certificates.entry(host.to_owned()).or_default().record(outcome, now, longest);
+        let stack = self.routes().find(|it| it.route.host == host).map(|it| it.stack.to_owned()).unwrap_or_default();
+        match outcome {
+            Ok(_) => self.event(moment, "certificate", "issue", host, host, &stack, &[]),
+            Err(why) => self.event(moment, "certificate", "fail", host, host, &stack, &[("error", why.clone())]),
+        }
+    }
+
+    /// Drops the records of hosts without a route. That of a public host stays until its certificate or its pause ends: CAs limit orders.
+    fn drop_unused_certificates(&mut self, now: u64) {
+        let wanted: BTreeSet<String> = self.certified_hosts().into_iter().map(str::to_owned).collect();
+        self.ingress.certificates.retain(|name, record| {
+            let end = record.issued.as_ref().map_or(record.retry_at, |issued| issued.not_after);
+            wanted.contains(name) || !host::is_local(name) && end > now
+        });
+    }
+
     fn configure_ingress(&mut self, settings: &IngressSettings) -> Result<(), Clash> {
         if self.routes().next().is_some() {
             for stack in self.stacks.values() {
-                stack
-                    .services
-                    .iter()
-                    .try_for_each(|(name, it)| check_ports(settings, stack, name, self.revision(it.revision)))?;
+                for (name, service) in &stack.services {
+                    check_ports(settings, stack, name, self.revision(service.revision))?;
+                }
             }
         }
         if self.ingress.settings != *settings {
             self.ingress.settings = settings.clone();
             // The change may have removed the cause.
-            self.ingress.certificates.values_mut().for_each(|it| it.is_requested |= it.failures > 0);
+            for certificate in self.ingress.certificates.values_mut() {
+                certificate.is_requested |= certificate.failures > 0;
+            }
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use crate::state::{Network, Node, NodeState, State};
 
 /// What VXLAN adds to a packet, over IPv4 and over IPv6.
 const VXLAN_BYTES: [u32; 2] = [50, 70];
-/// The same for WireGuard.
+/// What WireGuard adds to a packet, over IPv4 and over IPv6.
 const WIREGUARD_BYTES: [u32; 2] = [60, 80];
 /// RFC 8200 §5.
 pub(crate) const IPV6_MIN_MTU: u32 = 1280;
@@ -18,7 +18,7 @@ impl Node {
         self.facts.mtu.checked_sub(VXLAN_BYTES[family] + if is_encrypted { WIREGUARD_BYTES[family] } else { 0 })
     }
 
-    /// The same, if that is too small for IPv6.
+    /// [`Node::overlay_mtu`], if that is too small for IPv6.
     pub(crate) fn mtu_without_ipv6(&self, is_encrypted: bool) -> Option<u32> {
         self.overlay_mtu(is_encrypted).filter(|mtu| *mtu < IPV6_MIN_MTU)
     }

@@ -20,7 +20,7 @@ impl Rows {
     }
 }
 
-/// A table has the rows of all sources. It stays the same allocation until one of them changes it.
+/// A table has the rows of all sources, and stays the same allocation until one of them changes it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tables {
     merged: BTreeMap<Topic, Arc<Table>>,
@@ -29,7 +29,7 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    /// `None` = it is empty.
+    /// `None` = the table is empty.
     pub(crate) fn get(&self, topic: &Topic) -> Option<&Arc<Table>> {
         self.merged.get(topic)
     }
@@ -38,10 +38,14 @@ impl Tables {
     pub(crate) fn replace(&mut self, Rows(former): &Rows, Rows(present): &Rows) {
         for topic in BTreeSet::from_iter(former.keys().chain(present.keys())) {
             if former.get(topic) != present.get(topic) {
-                let [former, present] =
-                    [former, present].map(|rows| BTreeSet::from_iter(rows.get(topic).into_iter().flatten()));
-                present.difference(&former).for_each(|row| self.add(topic, (*row).clone()));
-                former.difference(&present).for_each(|row| self.remove(topic, (*row).clone()));
+                let former = BTreeSet::from_iter(former.get(topic).into_iter().flatten());
+                let present = BTreeSet::from_iter(present.get(topic).into_iter().flatten());
+                for row in present.difference(&former) {
+                    self.add(topic, (*row).clone());
+                }
+                for row in former.difference(&present) {
+                    self.remove(topic, (*row).clone());
+                }
             }
         }
     }
@@ -60,7 +64,9 @@ impl Tables {
     pub(crate) fn remove(&mut self, topic: &Topic, row: Row) {
         let key = (topic.clone(), row);
         if let Some(further) = self.repeats.remove(&key) {
-            self.repeats.extend((further > 1).then_some((key, further - 1)));
+            if further > 1 {
+                self.repeats.insert(key, further - 1);
+            }
         } else if let Some(table) = self.merged.get_mut(topic) {
             Arc::make_mut(table).remove(&key.1);
             if table.is_empty() {
