@@ -2,6 +2,7 @@
 
 pub mod drain;
 pub(crate) mod encryption;
+mod former;
 pub mod rebalance;
 pub(crate) mod report;
 
@@ -14,10 +15,9 @@ use orch_spec::role::Role;
 use crate::error::{Missing, Refusal, Unmet};
 use crate::log::command::UpdateNode;
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::settle::Settling;
 use crate::state::SecurityCommand;
-use crate::state::{ClusterSettings, Network, NetworkPhase, NodeRole, NodeState, State, Timer};
+use crate::state::{ClusterSettings, NetworkPhase, NodeRole, NodeState, State, Timer};
 use crate::task::job;
 
 impl State {
@@ -27,7 +27,8 @@ impl State {
             return;
         }
         let is_new = !self.nodes.contains_key(id);
-        let (number, role) = (self.free_number(), self.first_role(id));
+        let number = self.free_number();
+        let role = self.first_role(id);
         let index = self.index;
         let node = self.nodes.get_or_insert_with(id, Default::default);
         if node.facts == *facts && !is_new {
@@ -37,8 +38,10 @@ impl State {
         node.facts = facts.clone();
         node.changed = index;
         if is_new {
-            (node.number, node.role) = (number, role);
-            (node.joined_at, node.since) = (moment.now_ms, moment.now_ms);
+            node.number = number;
+            node.role = role;
+            node.joined_at = moment.now_ms;
+            node.since = moment.now_ms;
         }
         changes.objects = true;
         if is_new {
@@ -116,7 +119,9 @@ impl State {
         let mut services: BTreeSet<(String, String)> = BTreeSet::new();
         let nodes = ids.iter().filter_map(|id| self.nodes.get(*id));
         let tasks: Vec<TaskId> = nodes.flat_map(|node| &node.tasks).cloned().collect();
-        tasks.iter().for_each(|task| self.refresh_availability(task));
+        for task in &tasks {
+            self.refresh_availability(task);
+        }
         for task in tasks.iter().filter_map(|id| self.tasks.get(id)) {
             if !stacks.contains(&task.stack) {
                 stacks.insert(task.stack.clone());
@@ -162,15 +167,19 @@ impl State {
         Ok(())
     }
 
-    /// The same for several nodes. Settling looks at all tasks of their stacks, so it happens once.
+    /// Records the observed states of several nodes. Settling looks at all tasks of their stacks, so it happens once.
     pub(crate) fn observe_nodes(
         &mut self,
         moment: Moment,
         observed: &BTreeMap<NodeId, NodeState>,
         changes: &mut Changes,
     ) {
-        let affected = observed.iter().filter(|(id, state)| self.record_observation(moment, id, **state, changes));
-        let affected = Vec::from_iter(affected.map(|(id, _)| id));
+        let mut affected = Vec::new();
+        for (id, state) in observed {
+            if self.record_observation(moment, id, *state, changes) {
+                affected.push(id);
+            }
+        }
         if !affected.is_empty() {
             self.settle_nodes(moment, &affected, changes);
         }
@@ -178,16 +187,21 @@ impl State {
 
     /// Returns whether the node must be settled.
     fn record_observation(&mut self, moment: Moment, id: &NodeId, observed: NodeState, changes: &mut Changes) -> bool {
-        let (now, index, has_leases) = (self.time, self.index, self.follows(rules::LEASES));
+        let now = self.time;
+        let index = self.index;
+        let notes_contact = !former::ignores_contact(self);
         let Some(node) = self.nodes.get_mut(id) else { return false };
         let was_silent = node.silent_ms > 0;
-        if has_leases && node.observed != observed {
+        if notes_contact && node.observed != observed {
             node.note_contact(observed, index);
         }
         let changed = node.observe(observed, now);
-        let (state, ready_at, name) = (node.state, node.ready_at, node.facts.hostname.clone());
+        let state = node.state;
+        let ready_at = node.ready_at;
+        let name = node.facts.hostname.clone();
         if changed {
-            (node.changed, node.since) = (index, moment.now_ms);
+            node.changed = index;
+            node.since = moment.now_ms;
         }
         if let Some(at) = ready_at {
             self.set_timer(at, Timer::Node(id.clone()));
@@ -222,26 +236,28 @@ impl State {
         request: &UpdateNode,
         changes: &mut Changes,
     ) -> Result<(), Refusal> {
-        let (index, has_versions) = (self.index, self.follows(rules::SWARM_WRITES));
+        let index = self.index;
+        let has_versions = !former::has_no_node_versions(self);
         let Some(node) = self.nodes.get_mut(&request.node) else {
             return Err(Missing::Node(request.node.0.clone()).into());
         };
         if request.version.is_some_and(|version| version != node.version) {
             return Err(Unmet::OtherVersion(format!("node {}", node.facts.hostname)).into());
         }
-        let former = node.clone();
+        let before = node.clone();
         node.availability = request.availability.unwrap_or(node.availability);
         node.labels.retain(|label, _| !request.remove_labels.contains(label));
         node.labels.extend(request.labels.clone());
         // Also without a change: a new role follows in an entry of its own, and only one of two writers may get there.
-        if has_versions && (*node != former || request.version.is_some()) {
+        if has_versions && (*node != before || request.version.is_some()) {
             node.version = index;
         }
-        if *node == former {
+        if *node == before {
             return Ok(());
         }
         node.changed = index;
-        let (name, availability) = (node.facts.hostname.clone(), node.availability);
+        let name = node.facts.hostname.clone();
+        let availability = node.availability;
         let attributes = [("availability", availability.as_str().to_owned())];
         self.event(moment, "node", "update", &request.node.0, &name, "", &attributes);
         changes.objects = true;
@@ -259,10 +275,12 @@ impl State {
                 roles.push((id.clone(), role));
             }
         }
-        let version = if self.follows(rules::SWARM_WRITES) { self.index } else { 0 };
+        let version = if former::has_no_node_versions(self) { 0 } else { self.index };
         for (id, role) in roles {
             if let Some(node) = self.nodes.get_mut(&id) {
-                (node.role, node.changed, node.version) = (role, self.index, version);
+                node.role = role;
+                node.changed = self.index;
+                node.version = version;
             }
             self.settle_node(moment, &id, changes);
         }
@@ -288,19 +306,10 @@ impl State {
             return Err(Refusal::Alive { node: node.facts.hostname.clone() });
         }
         let node = node.facts.hostname.clone();
-        if let Some(task) = self.leased_task(id).filter(|_| !force) {
+        if force {
+            self.give_up_only_copies(id);
+        } else if let Some(task) = self.leased_task(id) {
             return Err(Refusal::MayRun { node, container: task.container_name.clone() });
-        }
-        // The refusal without `force` has named these volumes. Between other copies and an empty one, a person has to choose.
-        let has_replica = |name: &String| self.volumes.get(name).is_some_and(|volume| volume.replica.is_some());
-        // The user of a restore has asked for data, not for an empty volume.
-        let is_awaited = |name: &String| self.follows(rules::OWN_DATA) && self.is_restoring(name);
-        let has_others =
-            |name: &String| has_replica(name) || is_awaited(name) || self.stamps(name).any(|(other, _)| other != id);
-        let given_up: Vec<String> =
-            self.only_copies(id).into_iter().filter(|name| force && !has_others(name)).collect();
-        for name in &given_up {
-            self.volumes.get_mut(name).and_then(|volume| volume.data.take());
         }
         // Also revokes its membership, unless it is the last manager.
         if self.security.members.contains_key(id) {
@@ -308,6 +317,23 @@ impl State {
         }
         self.drop_node(moment, id, changes);
         Ok(())
+    }
+
+    /// Lets the volumes start empty whose only copy is on this node. The refusal without `force` has named them.
+    fn give_up_only_copies(&mut self, id: &NodeId) {
+        for name in self.only_copies(id) {
+            // Between other copies and an empty one, a person has to choose.
+            let has_replica = self.volumes.get(&name).is_some_and(|volume| volume.replica.is_some());
+            let has_others = has_replica || self.stamps(&name).any(|(other, _)| other != id);
+            // The user of a restore has asked for data, not for an empty volume.
+            let is_awaited = self.is_restoring(&name) && !former::gives_up_restored_volumes(self);
+            if !has_others
+                && !is_awaited
+                && let Some(volume) = self.volumes.get_mut(&name)
+            {
+                volume.data = None;
+            }
+        }
     }
 
     /// Volumes in use whose only copy is on this node.
@@ -319,40 +345,72 @@ impl State {
     fn drop_node(&mut self, moment: Moment, id: &NodeId, changes: &mut Changes) {
         let Some(node) = self.nodes.get_mut(id) else { return };
         // As if it were down, so that its tasks are replaced on other nodes first.
-        (node.state, node.silent_ms) = (NodeState::Down, u64::MAX);
+        node.state = NodeState::Down;
+        node.silent_ms = u64::MAX;
         let name = node.facts.hostname.clone();
-        for volume in self.volumes.values_mut() {
-            volume.nodes.remove(id);
-            volume.retired.remove(id);
-            volume.replica = volume.replica.take().filter(|replica| replica.node != *id);
-            if volume.pinned.as_ref() == Some(id) {
-                (volume.pinned, volume.moving) = (None, None);
-            }
-            volume.moving = volume.moving.take().filter(|moving| moving.to != *id);
-            volume.moved_from = volume.moved_from.take().filter(|former| former != id);
-        }
+        self.remove_from_volumes(id);
         self.removed_nodes.insert(id.clone());
         changes.objects = true;
         self.settle_node(moment, id, changes);
-        let tasks: BTreeSet<TaskId> = self.nodes.get(id).map(|node| node.tasks.clone()).unwrap_or_default();
-        // Otherwise the work of these tasks would be done again.
-        let is_done = |id: &&TaskId| {
-            let task = self.tasks.get(id).filter(|task| task.is_replica() && task.bound.is_none());
-            task.is_some_and(|task| job::has_ended(self, task))
-        };
-        let kept: BTreeSet<TaskId> = tasks.iter().filter(is_done).cloned().collect();
+        self.remove_node_tasks(moment, id, changes);
+        self.nodes.remove(id);
+        let networks: Vec<NetworkName> = self.networks.keys().cloned().collect();
+        let volumes: BTreeSet<String> = self.volumes.keys().cloned().collect();
+        self.remove_from_networks(id);
+        self.event(moment, "node", "remove", &id.0, &name, "", &[]);
+        if !former::ignores_copies(self) {
+            self.follow_copies(moment, &volumes, changes);
+        }
+        let stacks: Vec<String> = self.stacks.keys().cloned().collect();
         let mut settling = Settling::new(self, moment, changes);
-        for task in tasks.iter().filter(|task| !kept.contains(*task)) {
+        for network in &networks {
+            settling.mark_network(network);
+        }
+        for volume in &volumes {
+            settling.mark_volume(volume);
+        }
+        for stack in &stacks {
+            settling.mark_stack(stack);
+        }
+        settling.mark_draining();
+        settling.mark_placement();
+        settling.run();
+    }
+
+    fn remove_from_volumes(&mut self, id: &NodeId) {
+        for volume in self.volumes.values_mut() {
+            volume.nodes.remove(id);
+            volume.retired.remove(id);
+            volume.replica.take_if(|replica| replica.node == *id);
+            if volume.pinned.as_ref() == Some(id) {
+                volume.pinned = None;
+                volume.moving = None;
+            }
+            volume.moving.take_if(|moving| moving.to == *id);
+            volume.moved_from.take_if(|source| source == id);
+        }
+    }
+
+    /// Removes the tasks of a node. Ended tasks of jobs stay: their work would be done again otherwise.
+    fn remove_node_tasks(&mut self, moment: Moment, id: &NodeId, changes: &mut Changes) {
+        let mut tasks: BTreeSet<TaskId> = self.nodes.get(id).map(|node| node.tasks.clone()).unwrap_or_default();
+        tasks.retain(|id| {
+            let task = self.tasks.get(id).filter(|task| task.is_replica() && task.bound.is_none());
+            !task.is_some_and(|task| job::has_ended(self, task))
+        });
+        let mut settling = Settling::new(self, moment, changes);
+        for task in &tasks {
             settling.remove_task(task);
         }
         settling.run();
-        self.nodes.remove(id);
-        let networks: Vec<NetworkName> = self.networks.keys().cloned().collect();
-        let (index, volumes) = (self.index, self.volumes.keys().cloned().collect::<Vec<_>>());
+    }
+
+    fn remove_from_networks(&mut self, id: &NodeId) {
+        let index = self.index;
         for network in self.networks.values_mut().filter(|network| network.nodes.contains(id)) {
             network.nodes.remove(id);
             network.endpoints_changed = index;
-            // It may keep running its standalone containers, but they receive no more traffic.
+            // The node may keep running its standalone containers, but they receive no more traffic.
             let there = network.reservations.iter().filter(|(_, container)| container.node.as_ref() == Some(id));
             let there: Vec<String> = there.map(|(container, _)| container.clone()).collect();
             for container in &there {
@@ -360,18 +418,6 @@ impl State {
             }
         }
         self.mesh_changed = index;
-        self.event(moment, "node", "remove", &id.0, &name, "", &[]);
-        if self.follows(rules::VOLUME_STAMPS) {
-            self.follow_copies(moment, &volumes.iter().cloned().collect(), changes);
-        }
-        let stacks: Vec<String> = self.stacks.keys().cloned().collect();
-        let mut settling = Settling::new(self, moment, changes);
-        networks.iter().for_each(|network| settling.mark_network(network));
-        volumes.iter().for_each(|volume| settling.mark_volume(volume));
-        stacks.iter().for_each(|stack| settling.mark_stack(stack));
-        settling.mark_draining();
-        settling.mark_placement();
-        settling.run();
     }
 
     /// Turns a single host into a cluster: networks of stacks get a VXLAN number, and volumes are tied to the node that has their data.
@@ -385,21 +431,23 @@ impl State {
             network.endpoints_changed = index;
         }
         if is_new {
-            if self.follows(rules::RESTART_FAILED) {
+            if !former::restarts_no_failed_tasks(self) {
                 self.keep_ended_tasks();
             }
             let names: Vec<NetworkName> = self.networks.keys().cloned().collect();
             self.assign_vnis(&names);
             for volume in self.volumes.values_mut().filter(|volume| !volume.stack.is_empty()) {
-                if let (1, Some(node)) = (volume.nodes.len(), volume.nodes.first()) {
-                    volume.pinned = Some(node.clone());
+                if volume.nodes.len() == 1 {
+                    volume.pinned = volume.nodes.first().cloned();
                 }
             }
             self.event(moment, "cluster", "form", "", "", "", &[]);
         }
         let stacks: Vec<String> = self.stacks.keys().cloned().collect();
         let mut settling = Settling::new(self, moment, changes);
-        stacks.iter().for_each(|stack| settling.mark_stack(stack));
+        for stack in &stacks {
+            settling.mark_stack(stack);
+        }
         settling.run();
     }
 
@@ -416,11 +464,11 @@ impl State {
                     network.vni = Some(vni);
                 }
             }
-            let successor = |network: &Network| match &network.phase {
-                NetworkPhase::Replacing(successor) => successor.vni.is_none() && successor.spans_nodes(),
-                _ => false,
-            };
-            if self.networks.get(name).is_some_and(successor) {
+            if let Some(network) = self.networks.get(name)
+                && let NetworkPhase::Replacing(successor) = &network.phase
+                && successor.vni.is_none()
+                && successor.spans_nodes()
+            {
                 let vni = self.next_vni();
                 if let Some(network) = self.networks.get_mut(name) {
                     network.planned_mut().vni = Some(vni);

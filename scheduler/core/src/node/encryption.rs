@@ -2,13 +2,15 @@
 //!
 //! Each step waits until all nodes that are not down have confirmed the one before. A node that returns gets the present step.
 
+use std::collections::BTreeSet;
+
 use orch_assignment::{EncryptionAssignment, EncryptionReport, EncryptionStep, NodeFacts, NodeKeys, Row};
 use orch_spec::id::NodeId;
 use orch_spec::network_option::ENCRYPTION_PORT;
 
+use super::former;
 use crate::error::ProtectionFault;
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::state::{EncryptionCommand, KeyStep, Node, NodeState, State, Timer};
 
 /// How long nodes test a new way, milliseconds. WireGuard repeats a handshake three times meanwhile.
@@ -41,7 +43,10 @@ impl State {
     /// A network needs it.
     pub fn check_needs_no_encryption(&self) -> Result<(), ProtectionFault> {
         let found = self.networks.values().find(|network| network.is_encrypted() || network.planned().is_encrypted());
-        found.map_or(Ok(()), |network| Err(ProtectionFault::Needed { network: network.name.clone() }))
+        match found {
+            Some(network) => Err(ProtectionFault::Needed { network: network.name.clone() }),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn change_encryption(
@@ -79,11 +84,17 @@ impl State {
 
     /// Checks that each node could still run the overlay networks with IPv6.
     fn check_encrypted_mtu(&self) -> Result<(), ProtectionFault> {
-        let with_ipv6 = self.networks.values().find(|it| it.is_ipv6_overlay());
-        let Some(network) = with_ipv6.filter(|_| self.follows(rules::ENCRYPTED_MTU)) else { return Ok(()) };
-        let small =
-            self.nodes.values().find_map(|it| it.mtu_without_ipv6(true).map(|mtu| (it.facts.hostname.clone(), mtu)));
-        small.map_or(Ok(()), |(node, mtu)| Err(ProtectionFault::SmallMtu { network: network.name.clone(), node, mtu }))
+        if former::encrypts_with_any_mtu(self) {
+            return Ok(());
+        }
+        let Some(network) = self.networks.values().find(|it| it.is_ipv6_overlay()) else { return Ok(()) };
+        for node in self.nodes.values() {
+            if let Some(mtu) = node.mtu_without_ipv6(true) {
+                let node = node.facts.hostname.clone();
+                return Err(ProtectionFault::SmallMtu { network: network.name.clone(), node, mtu });
+            }
+        }
+        Ok(())
     }
 
     fn reverse_encryption(&mut self, changes: &mut Changes) {
@@ -93,7 +104,8 @@ impl State {
 
     /// Has all nodes apply and confirm the present record.
     fn assign_encryption(&mut self, changes: &mut Changes) {
-        (self.encryption.index, self.mesh_changed) = (self.index, self.index);
+        self.encryption.index = self.index;
+        self.mesh_changed = self.index;
         changes.objects = true;
         if self.encryption.is_testing() {
             self.encryption.deadline = self.time + TEST_TIMEOUT_MS;
@@ -102,18 +114,23 @@ impl State {
     }
 
     pub(crate) fn record_encryption(&mut self, id: &NodeId, report: &EncryptionReport, changes: &mut Changes) {
+        if self.encryption.step == EncryptionStep::Off {
+            return;
+        }
         let mut report = report.clone();
         // Peers know a node by its key alone.
         let others =
             || self.nodes.iter().filter(|(other, _)| *other != id).filter_map(|(_, it)| it.encryption.as_ref());
         let is_own = |key: &Option<String>| key.is_some() && (*key == report.key || *key == report.next_key);
-        let former = self.nodes.get(id).and_then(|node| node.encryption.as_ref());
-        let has_new_key = former.is_none_or(|it| (&it.key, &it.next_key) != (&report.key, &report.next_key));
+        let last = self.nodes.get(id).and_then(|node| node.encryption.as_ref());
+        let has_new_key = last.is_none_or(|it| (&it.key, &it.next_key) != (&report.key, &report.next_key));
         if has_new_key && others().flat_map(|other| [&other.key, &other.next_key]).any(is_own) {
-            (report.key, report.next_key, report.error) = (None, None, Some("another node has its key".to_owned()));
+            report.key = None;
+            report.next_key = None;
+            report.error = Some("another node has its key".to_owned());
         }
-        let Some(node) = self.nodes.get_mut(id).filter(|_| self.encryption.step != EncryptionStep::Off) else { return };
-        if node.encryption.as_ref().is_none_or(|former| former.key != report.key) {
+        let Some(node) = self.nodes.get_mut(id) else { return };
+        if node.encryption.as_ref().is_none_or(|last| last.key != report.key) {
             self.mesh_changed = self.index;
         }
         changes.objects |= node.encryption.as_ref() != Some(&report);
@@ -143,47 +160,59 @@ impl State {
             return Some("an older orch without encryption".to_owned());
         }
         let report = node.encryption.as_ref()?;
-        let names = |peers: &std::collections::BTreeSet<NodeId>| {
-            let peers = peers.iter().filter_map(|id| self.nodes.get(id)).filter(|peer| is_awaited(peer));
-            let names: Vec<&str> = peers.map(|peer| peer.facts.hostname.as_str()).collect();
-            match names.split_at_checked(MAX_NAMED_PEERS).filter(|(_, more)| !more.is_empty() && self.has_batches()) {
-                Some((first, more)) => Some(format!("{} and {} more", first.join(", "), more.len())),
-                None => (!names.is_empty()).then(|| names.join(", ")),
-            }
-        };
         let port = self.cluster_settings.as_ref()?.overlay_port;
         // A broken interface must not keep a cluster from switching off.
         if !self.encryption.is_wanted {
-            return names(&report.unheard).map(|peers| format!("no packet from {peers}: is UDP {port} open?"));
+            return self
+                .name_peers(&report.unheard)
+                .map(|peers| format!("no packet from {peers}: is UDP {port} open?"));
         }
-        let unreached =
-            names(&report.unreached).map(|peers| format!("no handshake with {peers}: is UDP {ENCRYPTION_PORT} open?"));
-        let unheard = names(&report.unheard).map(|peers| {
+        let unreached = self
+            .name_peers(&report.unreached)
+            .map(|peers| format!("no handshake with {peers}: is UDP {ENCRYPTION_PORT} open?"));
+        let unheard = self.name_peers(&report.unheard).map(|peers| {
             format!("no packet from {peers}: does the host's firewall admit UDP {port} on the links orw-*?")
         });
         report.error.clone().or(unreached).or(unheard)
     }
 
+    /// The host names of those of these peers that the steps wait for; `None` = there are none.
+    fn name_peers(&self, peers: &BTreeSet<NodeId>) -> Option<String> {
+        let peers = peers.iter().filter_map(|id| self.nodes.get(id)).filter(|peer| is_awaited(peer));
+        let names: Vec<&str> = peers.map(|peer| peer.facts.hostname.as_str()).collect();
+        if names.is_empty() {
+            return None;
+        }
+        if names.len() <= MAX_NAMED_PEERS || former::names_all_peers(self) {
+            return Some(names.join(", "));
+        }
+        let (first, more) = names.split_at(MAX_NAMED_PEERS);
+        Some(format!("{} and {} more", first.join(", "), more.len()))
+    }
+
     /// Why the test of the new way has not succeeded. Silence explains most, then a node's own error, then a missing handshake.
     fn test_failure(&self) -> Option<String> {
         let failures = self.nodes.values().filter(|node| is_awaited(node)).filter_map(|node| {
-            let is_confirmed = self.has_confirmed_encryption(node);
-            let problem = if is_confirmed { self.encryption_problem(node)? } else { "no answer".to_owned() };
-            let report = node.encryption.as_ref().filter(|_| is_confirmed);
-            Some((
-                report.map(|report| (report.error.is_none(), report.unreached.is_empty())),
-                format!("{}: {problem}", node.facts.hostname),
-            ))
+            let host = &node.facts.hostname;
+            if !self.has_confirmed_encryption(node) {
+                return Some((None, format!("{host}: no answer")));
+            }
+            let problem = self.encryption_problem(node)?;
+            let rank = node.encryption.as_ref().map(|report| (report.error.is_none(), report.unreached.is_empty()));
+            Some((rank, format!("{host}: {problem}")))
         });
         failures.min().map(|(_, failure)| failure)
     }
 
     /// Takes the next step, if the nodes are ready for it.
     pub(crate) fn advance_encryption(&mut self, moment: Moment, changes: &mut Changes) {
-        let Some(next) = self.encryption.next_step().filter(|_| self.encryption.rotating.is_none()) else {
-            return self.advance_rotation(moment, changes);
+        let next = match self.encryption.next_step() {
+            Some(next) if self.encryption.rotating.is_none() => next,
+            _ => return self.advance_rotation(moment, changes),
         };
-        if let Some(failure) = self.encryption.is_testing().then(|| self.test_failure()).flatten() {
+        if self.encryption.is_testing()
+            && let Some(failure) = self.test_failure()
+        {
             if self.time >= self.encryption.deadline {
                 self.event(moment, "cluster", "encryption_fails", "", "", "", &[("why", failure.clone())]);
                 self.encryption.error = Some(failure);
@@ -199,7 +228,9 @@ impl State {
         match next {
             EncryptionStep::On => self.event(moment, "cluster", "encryption_on", "", "", "", &[]),
             EncryptionStep::Off => {
-                self.nodes.values_mut().for_each(|node| node.encryption = None);
+                for node in self.nodes.values_mut() {
+                    node.encryption = None;
+                }
                 self.event(moment, "cluster", "encryption_off", "", "", "", &[]);
                 let old = self.nodes.iter().filter(|(_, node)| !node.has_ability(NodeFacts::ENCRYPTION));
                 for id in old.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
@@ -232,7 +263,7 @@ impl State {
                     let name = self.nodes.get(&id).map(|node| node.facts.hostname.clone()).unwrap_or_default();
                     self.event(moment, "node", "new_key", &id.0, &name, "", &[]);
                 }
-                // The state was restored, and the node no longer has this key. It begins again.
+                // The state was restored, and the node no longer has this key. Its rotation begins again.
                 KeyStep::Publish(_) | KeyStep::Change(_) => {}
             }
         }
@@ -253,7 +284,10 @@ impl State {
 
     /// A node's part in the encryption, without [`State::encryption_rows`].
     pub(crate) fn encryption_of(&self, own: &NodeId) -> Option<EncryptionAssignment> {
-        let encryption = Some(&self.encryption).filter(|it| it.step != EncryptionStep::Off)?;
+        let encryption = &self.encryption;
+        if encryption.step == EncryptionStep::Off {
+            return None;
+        }
         Some(EncryptionAssignment {
             step: encryption.step,
             index: encryption.index,
@@ -267,12 +301,16 @@ impl State {
     /// What all nodes know of each other's encryption.
     pub(crate) fn encryption_rows(&self) -> impl Iterator<Item = Row> {
         let reports = self.nodes.iter().filter_map(|(id, node)| Some((id, node.encryption.as_ref()?)));
-        let user_space = reports.clone().any(|(_, report)| report.is_user_space).then_some(Row::UserSpace);
+        let has_user_space = reports.clone().any(|(_, report)| report.is_user_space);
+        let user_space = if has_user_space { Some(Row::UserSpace) } else { None };
         let keys = reports.filter_map(|(id, report)| {
             let mut keys = NodeKeys { key: report.key.clone()?, ..NodeKeys::default() };
             match self.key_step(id) {
                 Some(KeyStep::Publish(next)) => keys.next_key = Some(next.clone()),
-                Some(KeyStep::Change(next)) => (keys.is_changing, keys.key) = (keys.key != *next, next.clone()),
+                Some(KeyStep::Change(next)) => {
+                    keys.is_changing = keys.key != *next;
+                    keys.key = next.clone();
+                }
                 Some(KeyStep::Make) | None => {}
             }
             Some(Row::Keys(id.clone(), keys))
