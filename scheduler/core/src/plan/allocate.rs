@@ -1,5 +1,7 @@
 //! Subnets for networks and addresses for tasks.
 
+mod former;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -10,17 +12,16 @@ use orch_spec::id::{NetworkName, TaskId};
 
 use super::draft::Draft;
 use crate::error::{Clash, Missing, Refusal, SpecFault};
-use crate::rules;
-use crate::state::NetworkDefinition;
 use crate::state::address::Pool;
 use crate::state::identity;
+use crate::state::{NetworkDefinition, State};
 
 /// Source of IPv4 subnets, in this order, unless a host has its own. Docker uses 172.17–31 and 192.168, Kubernetes distributions 10.42–43, 10.96 and 10.244, home
 /// routers and clouds the low ends of 10, 172.16 and 192.168; conflicts are least likely in the middle of 10/8. The other two are for hosts
 /// that route all of 10/8 into a VPN.
 const IPV4_POOLS: [(Ipv4Addr, u8); 3] =
     [(Ipv4Addr::new(10, 210, 0, 0), 15), (Ipv4Addr::new(172, 28, 0, 0), 14), (Ipv4Addr::new(192, 168, 160, 0), 19)];
-/// Subnets of one pool that are tried. It bounds the time of a plan, and is far more than the networks of a cluster.
+/// Subnets of one pool that are tried. The limit bounds the time of a plan, and is far more than the networks of a cluster.
 const MAX_CANDIDATES: usize = 1 << 16;
 /// Largest network: 4093 containers. A Linux bridge has 1023 ports, so a larger one would be useless.
 const SHORTEST_PREFIX4: u8 = 20;
@@ -40,25 +41,37 @@ pub(crate) fn pools(
     is_lan: bool,
 ) -> Result<(Option<Pool>, Option<Pool>), Refusal> {
     let used = UsedSubnets::of(draft, network);
-    let pool4 = match declared(network, definition, true)? {
+    let mut pool4 = match declared(network, definition, true)? {
         Some(pool) => Some(used.check(network, pool, is_lan)?),
         None if definition.enable_ipv4 => Some(used.free4(network, endpoints, draft.state.has_overlay())?),
         None => None,
     };
-    let pool6 = match declared(network, definition, false)? {
+    let mut pool6 = match declared(network, definition, false)? {
         Some(pool) => Some(used.check(network, pool, is_lan)?),
         None if definition.enable_ipv6 => Some(used.free6(network, &draft.state.cluster)?),
         None => None,
     };
-    let (pool4, pool6) = (pool4.filter(|_| definition.enable_ipv4), pool6.filter(|_| definition.enable_ipv6));
-    for subnet in pool4.iter().chain(&pool6).map(|pool| pool.subnet).filter(|_| !is_lan) {
-        if let Some((_, route)) = used.routes.iter().find(|(route, _)| Overlap::of(subnet, *route) == Overlap::Hides) {
-            draft.warn(format!(
-                "subnet {subnet} of network {network} lies within {route}, and hides the machines with its addresses"
-            ));
+    // The declared subnet of a family that is switched off is checked, but not used.
+    if !definition.enable_ipv4 {
+        pool4 = None;
+    }
+    if !definition.enable_ipv6 {
+        pool6 = None;
+    }
+    if !is_lan {
+        for pool in pool4.iter().chain(&pool6) {
+            warn_of_hidden_route(draft, &used, network, pool.subnet);
         }
     }
     Ok((pool4, pool6))
+}
+
+fn warn_of_hidden_route(draft: &mut Draft<'_>, used: &UsedSubnets, network: &NetworkName, subnet: IpNet) {
+    if let Some((_, route)) = used.routes.iter().find(|(route, _)| Overlap::of(subnet, *route) == Overlap::Hides) {
+        draft.warn(format!(
+            "subnet {subnet} of network {network} lies within {route}, and hides the machines with its addresses"
+        ));
+    }
 }
 
 /// The pool that the file defines in one address family.
@@ -116,47 +129,30 @@ struct UsedSubnets {
     tolerated: Overlap,
     /// Where IPv4 subnets come from.
     pools: Vec<AddressPool>,
-    /// Those that are taken last: see [`crate::Node::stale_subnets`].
+    /// A pool that is too small for a network is skipped.
+    skips_small_pools: bool,
+    /// The subnets that are taken last: see [`crate::Node::stale_subnets`].
     stale: BTreeSet<IpNet>,
 }
 
 impl UsedSubnets {
     fn of(draft: &Draft<'_>, except: &NetworkName) -> Self {
-        let (mut networks, mut routes) = (Vec::new(), Vec::new());
-        let names = draft.state.networks.keys().chain(draft.records.networks.keys());
+        let state = draft.state;
+        let mut networks = Vec::new();
+        let names = state.networks.keys().chain(draft.records.networks.keys());
         for network in names.filter(|name| *name != except).filter_map(|name| draft.network(name)) {
             for pool in network.pools().chain(network.planned().pools()) {
                 networks.push((pool.subnet, format!("network {} ({})", network.name, pool.subnet)));
             }
         }
-        for node in draft.state.nodes.values() {
-            for route in node.facts.routes.iter().filter_map(|route| route.parse::<IpNet>().ok()) {
-                if route.prefix_len() >= SHORTEST_ROUTE_PREFIX {
-                    let what = match route.prefix_len() == route.max_prefix_len() {
-                        true => format!("the address {}, which is needed by", route.addr()),
-                        false => format!("the route {route} of"),
-                    };
-                    routes.push((route, format!("{what} host {}", node.facts.hostname)));
-                }
-            }
+        Self {
+            networks,
+            routes: host_routes(state),
+            tolerated: if former::avoids_all_host_routes(state) { Overlap::None } else { Overlap::Hides },
+            pools: address_pools(state),
+            skips_small_pools: former::skips_small_pools(state),
+            stale: state.nodes.values().flat_map(|node| &node.stale_subnets).copied().collect(),
         }
-        let is_new = draft.state.follows(rules::HOST_NETWORKS);
-        let chosen = draft
-            .state
-            .nodes
-            .values()
-            .filter_map(|node| node.facts.labels.get(NodeFacts::ADDRESS_POOLS))
-            .filter(|_| is_new);
-        let mut pools: Vec<AddressPool> = Vec::new();
-        for pool in chosen.flat_map(|list| list.split(',')).filter_map(|text| text.parse().ok()) {
-            pools.extend((!pools.contains(&pool)).then_some(pool));
-        }
-        if pools.is_empty() {
-            let base = |(address, length)| Ipv4Net::new(address, length).expect("the pools' prefixes are valid");
-            pools.extend(IPV4_POOLS.map(|pool| AddressPool { base: base(pool), size: DEFAULT_SIZE }));
-        }
-        let stale = draft.state.nodes.values().flat_map(|node| &node.stale_subnets).copied().collect();
-        Self { networks, routes, stale, tolerated: if is_new { Overlap::Hides } else { Overlap::None }, pools }
     }
 
     fn is_free(&self, subnet: IpNet, tolerated: Overlap) -> bool {
@@ -172,7 +168,9 @@ impl UsedSubnets {
         let route = route.filter(|(route, _)| *route != pool.subnet).map(|(_, owner)| owner.as_str());
         match first_overlap(self.networks.iter(), pool.subnet).or(route) {
             Some(other) => {
-                let (network, subnet, other) = (network.clone(), pool.subnet.to_string(), other.to_owned());
+                let network = network.clone();
+                let subnet = pool.subnet.to_string();
+                let other = other.to_owned();
                 Err(Clash::Subnet { network, subnet, other }.into())
             }
             None => Ok(pool),
@@ -184,8 +182,7 @@ impl UsedSubnets {
         let wanted = endpoints.saturating_mul(SUBNET_HEADROOM);
         let fits = |prefix: &u8| (1_usize << (32 - prefix)).saturating_sub(3) >= wanted;
         let subnets = |pool: &AddressPool| {
-            // The former rules skip a pool that is too small.
-            let largest = if self.tolerated == Overlap::None { 0 } else { pool.base.prefix_len() };
+            let largest = if self.skips_small_pools { 0 } else { pool.base.prefix_len() };
             let shortest = shortest.max(largest).min(pool.size);
             let prefix = (shortest..=pool.size).rev().find(fits).unwrap_or(shortest);
             pool.base.subnets(prefix).into_iter().flatten().map(IpNet::V4).take(MAX_CANDIDATES)
@@ -220,6 +217,43 @@ impl UsedSubnets {
     }
 }
 
+/// The routes of all hosts, each with its name in messages.
+fn host_routes(state: &State) -> Vec<(IpNet, String)> {
+    let mut routes = Vec::new();
+    for node in state.nodes.values() {
+        let parsed = node.facts.routes.iter().filter_map(|route| route.parse::<IpNet>().ok());
+        for route in parsed.filter(|route| route.prefix_len() >= SHORTEST_ROUTE_PREFIX) {
+            let what = if route.prefix_len() == route.max_prefix_len() {
+                format!("the address {}, which is needed by", route.addr())
+            } else {
+                format!("the route {route} of")
+            };
+            routes.push((route, format!("{what} host {}", node.facts.hostname)));
+        }
+    }
+    routes
+}
+
+/// The pools of IPv4 subnets that the hosts have chosen, or else the default ones.
+fn address_pools(state: &State) -> Vec<AddressPool> {
+    if former::ignores_pools_of_hosts(state) {
+        return default_pools();
+    }
+    let lists = state.nodes.values().filter_map(|node| node.facts.labels.get(NodeFacts::ADDRESS_POOLS));
+    let mut pools: Vec<AddressPool> = Vec::new();
+    for pool in lists.flat_map(|list| list.split(',')).filter_map(|text| text.parse().ok()) {
+        if !pools.contains(&pool) {
+            pools.push(pool);
+        }
+    }
+    if pools.is_empty() { default_pools() } else { pools }
+}
+
+fn default_pools() -> Vec<AddressPool> {
+    let base = |(address, length)| Ipv4Net::new(address, length).expect("the pools' prefixes are valid");
+    IPV4_POOLS.map(|pool| AddressPool { base: base(pool), size: DEFAULT_SIZE }).into()
+}
+
 fn first_overlap<'t>(mut used: impl Iterator<Item = &'t (IpNet, String)>, subnet: IpNet) -> Option<&'t str> {
     used.find(|(other, _)| overlaps(*other, subnet)).map(|(_, owner)| owner.as_str())
 }
@@ -232,7 +266,7 @@ fn overlaps(one: IpNet, other: IpNet) -> bool {
 pub(crate) struct Claim<'a> {
     /// The holder's name in pools.
     pub(crate) holder: String,
-    /// Its name in messages.
+    /// The holder's name in messages.
     pub(crate) name: &'a str,
     /// Fixed addresses.
     pub(crate) fixed: [Option<IpAddr>; 2],
@@ -267,7 +301,9 @@ pub(crate) fn addresses(draft: &mut Draft<'_>, network: &NetworkName, claim: &Cl
             Decision::Any => pool.take_next(&claim.holder),
         };
         if address.is_none() {
-            let (network, subnet, wants) = (network.clone(), pool.subnet.to_string(), claim.name.to_owned());
+            let network = network.clone();
+            let subnet = pool.subnet.to_string();
+            let wants = claim.name.to_owned();
             return Err(Clash::Exhausted { network, subnet, wants }.into());
         }
         *slot = address;
@@ -315,7 +351,8 @@ fn decide(draft: &Draft<'_>, network: &NetworkName, claim: &Claim<'_>, family: u
         return match (present, retiring) {
             (Some(present), None) => {
                 let has = holder_name(draft, network, present);
-                let (network, wants) = (network.clone(), claim.name.to_owned());
+                let network = network.clone();
+                let wants = claim.name.to_owned();
                 Err(Clash::Address { address, network, wants, has }.into())
             }
             (_, retiring) => Ok(Decision::Certain(address, retiring)),

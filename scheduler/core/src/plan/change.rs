@@ -16,7 +16,7 @@ use crate::operation::Targets;
 use crate::state::State;
 
 pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) -> Result<Planned, Refusal> {
-    if !state.tracks_requests() {
+    if former::knows_no_selections(state) {
         return Err(SpecFault::Options("a manager of an older version does not know this request".to_owned()).into());
     }
     let Change { selection, effect, precondition } = change;
@@ -51,7 +51,8 @@ pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) 
     let answer = &mut planned.answer;
     answer.warnings.extend(selected.warnings);
     answer.notes.splice(0..0, selected.notes);
-    (answer.images, answer.is_whole) = (selected.images, selected.is_whole);
+    answer.images = selected.images;
+    answer.is_whole = selected.is_whole;
     Ok(planned)
 }
 
@@ -60,7 +61,8 @@ fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {
     let services = stack.into_iter().flat_map(|stack| &stack.services).map(|(name, service)| {
         let spec = &state.revision(service.revision).spec;
         let of_file = service.job(name).unwrap_or(name);
-        let (has_profiles, is_orphan) = (!spec.profiles.is_empty(), service.orphan);
+        let has_profiles = !spec.profiles.is_empty();
+        let is_orphan = service.orphan;
         (name.as_str(), DeployedService { of_file, image: &spec.image, has_profiles, is_orphan })
     });
     let volumes = state.volumes.values().filter(|volume| volume.stack == name);
@@ -84,7 +86,9 @@ fn named_tasks(services: &Services) -> Vec<TaskId> {
 
 fn action_on(stack: &str, services: &Services, selected: &Selected, action: Action, options: &ActOptions) -> Act {
     let ActOptions { timeout, signal, no_deps, remove_volumes, stop } = options.clone();
-    let (stack, tasks, implicit) = (stack.to_owned(), named_tasks(services), *services == Services::All);
+    let stack = stack.to_owned();
+    let tasks = named_tasks(services);
+    let implicit = *services == Services::All;
     let services = selected.services.iter().cloned().collect();
     Act { stack, services, tasks, action, timeout, signal, no_deps, remove_volumes, stop, implicit }
 }
@@ -100,23 +104,33 @@ fn check_tasks(state: &State, request: &Act, precondition: &Precondition) -> Res
             _ => {}
         }
     }
-    let of_services = request.services.iter().flat_map(|name| state.service_tasks(&request.stack, name));
-    let mut all = of_services.filter(|task| !task.one_off).chain(named()).filter(|_| precondition.is_not_paused);
-    all.find(|task| task.desired == DesiredTask::Paused)
-        .map_or(Ok(()), |it| Err(Unmet::Paused(it.container_name.clone())))
+    if precondition.is_not_paused {
+        let of_services = request.services.iter().flat_map(|name| state.service_tasks(&request.stack, name));
+        let mut all = of_services.filter(|task| !task.one_off).chain(named());
+        if let Some(task) = all.find(|task| task.desired == DesiredTask::Paused) {
+            return Err(Unmet::Paused(task.container_name.clone()));
+        }
+    }
+    Ok(())
 }
 
 fn check_removals(planned: &Planned, precondition: &Precondition) -> Result<(), Unmet> {
     let Some(shown) = &precondition.removals else { return Ok(()) };
-    let operations = planned.answer.plan.operations();
-    let mut removals = operations.into_iter().map(|(_, operation, _)| operation).filter(|it| it.verb == Verb::Remove);
-    let other = removals.find(|it| it.task.as_ref().is_some_and(|id| !shown.contains(id.as_str())));
-    other.map_or(Ok(()), |it| Err(Unmet::NotShown(it.name.clone())))
+    for (_, operation, _) in planned.answer.plan.operations() {
+        if operation.verb == Verb::Remove
+            && let Some(task) = &operation.task
+            && !shown.contains(task.as_str())
+        {
+            return Err(Unmet::NotShown(operation.name.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// The targets of a request that changes nothing.
 fn awaited(draft: &Draft<'_>, services: &Services, selected: &Selected) -> Result<Targets, Refusal> {
-    let (state, name) = (draft.state, draft.stack.name.as_str());
+    let state = draft.state;
+    let name = draft.stack.name.as_str();
     let stack = state.stacks.get(name).ok_or_else(|| Missing::Stack(name.to_owned()))?;
     draft.check_services(&selected.services)?;
     let is_own = |name: &&String| *services != Services::All || stack.is_of_file(name);

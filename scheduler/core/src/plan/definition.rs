@@ -3,6 +3,8 @@
 //! Clients of Swarm have no stack file, and so no keys. Keys must mean the same in all services of a stack, because snapshots and releases
 //! join the services to one file. So they are chosen here, where the whole stack is known.
 
+mod former;
+
 use std::collections::BTreeMap;
 
 use orch_assignment::FileAssignment;
@@ -12,7 +14,6 @@ use orch_spec::model::{
 };
 use orch_spec::swarm;
 
-use crate::rules;
 use crate::state::{Network, Revision, Service, ServiceSettings, State};
 
 /// The name of a secret or config in a definition. One that a stack file has brought is no object, and its name is none that an object can have.
@@ -46,7 +47,8 @@ fn with_names(stack: &str, revision: &Revision) -> ServiceSpec {
         name.clone_from(&revision.volumes[name.as_str()]);
     }
     for (grant, file) in spec.secrets.iter_mut().chain(&mut spec.configs).zip(&revision.files) {
-        (grant.source, grant.target) = (file_name(stack, &grant.source, file), file.target.clone());
+        grant.source = file_name(stack, &grant.source, file);
+        grant.target = file.target.clone();
     }
     spec
 }
@@ -86,16 +88,19 @@ impl Service {
 }
 
 impl State {
-    /// Whether `docker stack deploy` has created a network for a stack. It belongs to none until an `up`.
+    /// Whether `docker stack deploy` has created a network for a stack. Such a network belongs to no stack until an `up`.
     pub(crate) fn is_deployed_for(&self, network: &Network, stack: &str) -> bool {
-        let label = network.definition.labels.get(swarm::NAMESPACE);
-        self.follows(rules::SWARM_WRITES) && network.stack.is_empty() && label.is_some_and(|it| it == stack)
+        if former::ignores_swarm_networks(self) {
+            return false;
+        }
+        network.stack.is_empty() && network.definition.labels.get(swarm::NAMESPACE).is_some_and(|label| label == stack)
     }
 
     /// The definition of a service of a stack. One without networks has a network to itself.
     pub fn definition(&self, stack: &str, settings: &ServiceSettings) -> ServiceSpec {
         let mut spec = with_names(stack, self.revision(settings.revision));
-        (spec.scale, spec.deploy.replicas) = (None, Some(settings.replicas));
+        spec.scale = None;
+        spec.deploy.replicas = Some(settings.replicas);
         spec
     }
 
@@ -126,8 +131,11 @@ impl State {
         let mut spec = definition.clone();
         let former = applied.map(|it| (with_names(stack, it), &*it.spec));
         let former = former.as_ref().map(|(named, keyed)| (named, *keyed));
-        if let Some(applied) = applied.filter(|_| present.is_some_and(|it| it.replicas == spec.replicas())) {
-            (spec.scale, spec.deploy.replicas) = (applied.spec.scale, applied.spec.deploy.replicas);
+        if let Some(applied) = applied
+            && present.is_some_and(|it| it.replicas == spec.replicas())
+        {
+            spec.scale = applied.spec.scale;
+            spec.deploy.replicas = applied.spec.deploy.replicas;
         }
         file.networks = self.key_networks((stack, service), &revisions, former, &mut spec);
         file.volumes = self.key_volumes(stack, &revisions, former, &mut spec);
@@ -153,22 +161,32 @@ impl State {
             Keys { stack, known: used.chain(own).map(|(key, name)| (key.clone(), name.0.clone())).collect() };
         let is_same = |named: &ServiceSpec| named.networks == spec.networks && named.network_mode == spec.network_mode;
         if let Some((_, keyed)) = former.filter(|(named, _)| is_same(named)) {
-            (spec.networks, spec.network_mode) = (keyed.networks.clone(), keyed.network_mode.clone());
+            spec.networks = keyed.networks.clone();
+            spec.network_mode = keyed.network_mode.clone();
         } else if spec.networks.is_empty() && spec.network_mode == NetworkMode::Stack {
             spec.networks.insert(swarm::own_network_key(service), NetworkAttachment::default());
         } else {
             spec.networks =
                 std::mem::take(&mut spec.networks).into_iter().map(|(name, it)| (keys.key(&name), it)).collect();
         }
-        let network = |key: &String| match swarm::is_own_network_key(key) {
-            true => NetworkSpec { name: format!("{stack}_{key}"), ..NetworkSpec::default() },
-            false => NetworkSpec { name: keys.name(key), external: true, ..NetworkSpec::default() },
-        };
+        let mut used = Vec::from_iter(spec.networks.keys());
         // A specification without networks has the default one.
-        let implicit =
-            revisions.first().filter(|_| spec.networks.is_empty() && spec.network_mode == NetworkMode::Stack);
-        let all = spec.networks.keys().chain(implicit.into_iter().flat_map(|it| it.networks.keys()));
-        all.map(|key| (key.clone(), network(key))).collect()
+        if used.is_empty()
+            && spec.network_mode == NetworkMode::Stack
+            && let Some(first) = revisions.first()
+        {
+            used.extend(first.networks.keys());
+        }
+        let mut networks = BTreeMap::new();
+        for key in used {
+            let network = if swarm::is_own_network_key(key) {
+                NetworkSpec { name: format!("{stack}_{key}"), ..NetworkSpec::default() }
+            } else {
+                NetworkSpec { name: keys.name(key), external: true, ..NetworkSpec::default() }
+            };
+            networks.insert(key.clone(), network);
+        }
+        networks
     }
 
     fn key_volumes(
@@ -183,7 +201,11 @@ impl State {
         let mut keys = Keys { stack, known: used.chain(own).map(|(key, name)| (key.clone(), name.clone())).collect() };
         match former.filter(|(named, _)| named.volumes == spec.volumes) {
             Some((_, keyed)) => spec.volumes.clone_from(&keyed.volumes),
-            None => volume_names(spec).for_each(|name| *name = keys.key(name)),
+            None => {
+                for name in volume_names(spec) {
+                    *name = keys.key(name);
+                }
+            }
         }
         let volume = |key: &str| VolumeSpec { name: keys.name(key), external: true, ..VolumeSpec::default() };
         volume_names(spec).map(|key| (key.clone(), volume(key))).collect()
@@ -205,12 +227,18 @@ fn key_files(
     let mut keys = Keys { stack, known: known.map(|(key, file)| (key.clone(), file_name(stack, key, file))).collect() };
     match kept {
         Some(kept) => grants.clone_from(kept),
-        None => grants.iter_mut().for_each(|grant| grant.source = keys.key(&grant.source)),
+        None => {
+            for grant in grants.iter_mut() {
+                grant.source = keys.key(&grant.source);
+            }
+        }
     }
     let external = |key: &str| FileObjectSpec { name: keys.name(key), external: true, ..FileObjectSpec::default() };
     let mut objects: BTreeMap<_, _> = grants.iter().map(|it| (it.source.clone(), external(&it.source))).collect();
     for (key, file) in applied.into_iter().flat_map(|it| files(it, is_secret)) {
-        let (name, external, content) = (file.name.clone(), file.external, Some((*file.content).clone()));
+        let name = file.name.clone();
+        let external = file.external;
+        let content = Some((*file.content).clone());
         objects.insert(key.clone(), FileObjectSpec { name, external, content, ..FileObjectSpec::default() });
     }
     objects

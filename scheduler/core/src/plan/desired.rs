@@ -59,7 +59,7 @@ impl<'a> DesiredService<'a> {
 /// Why a container must be recreated.
 pub(crate) struct RecreateReason {
     pub(super) text: String,
-    /// It cannot wait for its turn in a rolling update, because something that it needs is removed.
+    /// The container cannot wait for its turn in a rolling update, because something that it needs is removed.
     pub(super) at_once: bool,
 }
 

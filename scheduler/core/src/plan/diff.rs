@@ -207,7 +207,8 @@ fn compare_files(old: &Revision, new: &Revision, reasons: &mut Reasons) {
                 reasons.push((format!("secret {}", file.target), "changed".to_owned()));
             }
             Some(former) if former.digest != file.digest => {
-                let (former, now) = (short(&former.digest), short(&file.digest));
+                let former = short(&former.digest);
+                let now = short(&file.digest);
                 reasons.push((format!("config {}", file.target), format!("changed ({former} → {now})")));
             }
             _ => {}

@@ -74,7 +74,9 @@ fn step_spec(service: &ServiceSpec, step: &HookSpec) -> ServiceSpec {
     spec.ports.clear();
     for attachment in spec.networks.values_mut() {
         attachment.aliases.clear();
-        (attachment.ipv4_address, attachment.ipv6_address, attachment.mac_address) = (None, None, None);
+        attachment.ipv4_address = None;
+        attachment.ipv6_address = None;
+        attachment.mac_address = None;
     }
     spec.mac_address = None;
     spec.deploy.mode = DeployMode::ReplicatedJob;
@@ -90,7 +92,8 @@ fn step_spec(service: &ServiceSpec, step: &HookSpec) -> ServiceSpec {
 
 fn service(draft: &Draft<'_>, name: &str) -> Result<Service, Refusal> {
     draft.stack.services.get(name).cloned().ok_or_else(|| {
-        let (stack, has) = (draft.stack.name.clone(), draft.stack.services.keys().cloned().collect());
+        let stack = draft.stack.name.clone();
+        let has = draft.stack.services.keys().cloned().collect();
         Missing::Service { stack, service: name.to_owned(), has }.into()
     })
 }

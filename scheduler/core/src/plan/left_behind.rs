@@ -1,12 +1,13 @@
 //! Warns when a change gives a service's containers other volumes than those with its data.
 
+mod former;
+
 use std::collections::BTreeSet;
 
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{MountSource, ServiceSpec};
 
 use super::draft::Draft;
-use crate::rules;
 use crate::state::{Revision, State, Task};
 use crate::task::place::{NodeCheck, Obstacle};
 use crate::volume::home::Home;
@@ -21,12 +22,15 @@ fn paths<'s>(state: &'s State, stack: &str, name: &str, spec: &'s ServiceSpec) -
 
 fn anonymous(draft: &Draft<'_>, name: &str, spec: &ServiceSpec) -> Option<String> {
     let paths = paths(draft.state, &draft.stack.name, name, spec);
-    (!paths.is_empty()).then(|| Vec::from_iter(paths).join(", "))
+    if paths.is_empty() { None } else { Some(Vec::from_iter(paths).join(", ")) }
 }
 
 /// Whether `start-first` would cost a service data. An update that warns no user of that must stop each container first.
 pub(crate) fn has_anonymous_volumes(state: &State, stack: &str, name: &str, spec: &ServiceSpec) -> bool {
-    state.follows(rules::ANONYMOUS_VOLUMES) && !paths(state, stack, name, spec).is_empty()
+    if former::starts_first_without_volumes(state) {
+        return false;
+    }
+    !paths(state, stack, name, spec).is_empty()
 }
 
 /// For a new specification, which may place the service's tasks on other nodes.
@@ -72,7 +76,7 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
     let Some((home, node)) = task.node.as_ref().and_then(|home| state.nodes.get_key_value(home)) else { return };
     let leaves = NodeCheck::with(state, task, new).obstacle(home, node, Some(task)).as_ref().is_some_and(is_lasting)
         || has_data_elsewhere(draft, new, home);
-    if let Some(paths) = anonymous(draft, &task.service, &state.revision(task.revision).spec).filter(|_| leaves) {
+    if leaves && let Some(paths) = anonymous(draft, &task.service, &state.revision(task.revision).spec) {
         warn_of_move(draft, &task.service, &paths);
     }
 }
@@ -82,7 +86,8 @@ pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
     if !draft.state.places_tasks() || draft.replaces_data {
         return;
     }
-    let (state, stack) = (draft.state, draft.stack.name.clone());
+    let state = draft.state;
+    let stack = draft.stack.name.clone();
     let homes = state.slot_homes(&stack, service);
     if homes.is_empty() {
         return;

@@ -16,7 +16,8 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
     if !draft.state.places_tasks() || desired.keep {
         return;
     }
-    let (mut moves, mut stuck) = (Vec::new(), None);
+    let mut moves = Vec::new();
+    let mut stuck = None;
     {
         let revision = draft.revision(desired.revision);
         let mut check: Option<NodeCheck<'_>> = None;
@@ -29,9 +30,10 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
             let check = check.get_or_insert_with(|| NodeCheck::with(draft.state, task, revision));
             let fits =
                 draft.state.nodes.iter().any(|(id, node)| id != home && check.obstacle(id, node, None).is_none());
-            match fits {
-                true => moves.push((task.id.clone(), format!("{} {}", name(node, home), missed.on_one()))),
-                false => stuck = Some((missed, home)),
+            if fits {
+                moves.push((task.id.clone(), format!("{} {}", name(node, home), missed.on_one())));
+            } else {
+                stuck = Some((missed, home));
             }
         }
     }
@@ -45,11 +47,14 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
 
 /// Says why the tasks on `home` cannot move, and what becomes of them.
 fn no_other_node(draft: &Draft<'_>, desired: &DesiredService<'_>, missed: &Obstacle, home: &NodeId) -> String {
-    let (state, revision, service) = (draft.state, draft.revision(desired.revision), desired.service);
+    let state = draft.state;
+    let revision = draft.revision(desired.revision);
+    let service = desired.service;
     let result = if stops_on_unsuitable_node(state, &revision.spec) { "stop" } else { "stay where they are" };
     let is_here = |name: &&String| state.volumes[*name].pinned.as_ref() == Some(home);
     if let Some(volume) = place::local_volumes(state, revision).find(is_here) {
-        let (node, missed) = (state.hostname(home), missed.on_one());
+        let node = state.hostname(home);
+        let missed = missed.on_one();
         return format!(
             "service {service}: volume {volume} is on {node}, which {missed}, so its tasks {result}; `orch volume mv {volume} NODE` moves it"
         );

@@ -1,9 +1,11 @@
 //! Networks and volumes: those of stacks, and those created manually.
 
+mod former;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use orch_spec::id::NetworkName;
+use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::lan::{self, Lan};
 use orch_spec::model::{StackSpec, VolumeSpec};
 
@@ -13,7 +15,6 @@ use super::revision::{BRIDGE_NETWORK, network_spec};
 use super::{Moment, Planned, ResourceKind, Verb};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::log::command::{NewNetwork, NewVolume, ReserveAddress};
-use crate::rules;
 use crate::state::{
     Network, NetworkDefinition, NetworkPhase, NodeState, Reservation, State, Volume, reservation_holder,
 };
@@ -65,7 +66,7 @@ pub(crate) fn ensure_networks(
 
 fn warn_of_local_network(draft: &mut Draft<'_>, name: &NetworkName) {
     let is_local = draft.network(name).is_some_and(|it| !it.spans_nodes() && it.lan.is_none());
-    if is_local && draft.state.has_several_nodes() && draft.state.follows(rules::LOCAL_NETWORKS) {
+    if is_local && draft.state.has_several_nodes() && !former::overlooks_local_networks(draft.state) {
         draft.warn(format!("network {name} connects only containers on the same node; `orch network create -d overlay` makes one for all nodes"));
     }
 }
@@ -74,7 +75,9 @@ pub(super) fn require_network(draft: &Draft<'_>, key: &str, name: &NetworkName) 
     match draft.network(name) {
         Some(network) if network.phase != NetworkPhase::Removing => Ok(()),
         _ => {
-            let (name, key, stack) = (name.0.clone(), key.to_owned(), draft.stack.name.clone());
+            let name = name.0.clone();
+            let key = key.to_owned();
+            let stack = draft.stack.name.clone();
             Err(Missing::External { kind: "network", name, key, stack }.into())
         }
     }
@@ -94,38 +97,24 @@ fn ensure_network(
             return require_network(draft, key, name);
         }
         let network = draft.network_mut(name);
-        (network.stack, network.key) = (stack.clone(), key.to_owned());
+        network.stack = stack.clone();
+        network.key = key.to_owned();
     }
-    // In a stack both reach all nodes, and each is the default of one client.
-    let spans = |driver: &str| matches!(driver, "overlay" | "bridge");
-    let is_alike = |it: &Network| {
-        let driver = &it.definition.driver;
-        it.stack == stack
-            && it.phase == NetworkPhase::Active
-            && *driver != definition.driver
-            && spans(driver)
-            && spans(&definition.driver)
-    };
-    if draft.state.has_versions() && draft.network(name).is_some_and(is_alike) {
-        draft.network_mut(name).definition.driver.clone_from(&definition.driver);
-    }
+    take_equal_driver(draft, name, &definition.driver);
     let Some(present) = draft.network(name) else {
         return add_network(draft, &stack, key, name, definition, endpoints);
     };
-    if present.stack != draft.stack.name {
-        let owner = if present.stack.is_empty() {
-            "no stack (it was created manually)".to_owned()
-        } else {
-            format!("stack {}", present.stack)
-        };
-        let (name, stack) = (name.0.clone(), draft.stack.name.clone());
-        return Err(Clash::Owner { kind: "network", name, owner, stack }.into());
+    if present.stack != stack {
+        return Err(other_owner(draft, "network", name.as_str(), &present.stack));
     }
     let removing = present.phase == NetworkPhase::Removing;
     let mut change = changed(&present.planned().definition, &definition);
-    if change.is_empty() && draft.recreates && present.planned().lan.is_none() {
-        let lan = lan_of(draft.state, name, &definition)?;
-        change = lan.map_or_else(String::new, |lan| format!("moved from a bridge to the LAN of {}", lan.parent));
+    if change.is_empty()
+        && draft.recreates
+        && present.planned().lan.is_none()
+        && let Some(lan) = lan_of(draft.state, name, &definition)?
+    {
+        change = format!("moved from a bridge to the LAN of {}", lan.parent);
     }
     if change.is_empty() && !removing {
         if present.planned().definition.labels != definition.labels {
@@ -134,11 +123,35 @@ fn ensure_network(
         return Ok(());
     }
     let is_in_use = !removing && !present.users.is_empty();
-    if is_in_use && !draft.recreates && draft.state.follows(crate::rules::AS_COMPOSE) {
+    if is_in_use && !draft.recreates && !former::replaces_networks_in_use(draft.state) {
         draft.warn(format!("network {name} stays as it is ({change}); `orch up` recreates it with its containers"));
         return Ok(());
     }
     replace_network(draft, key, name, definition, endpoints, &change)
+}
+
+/// Changes a network of the stack between `overlay` and `bridge` in place. Both reach all nodes, and each is the default of one client.
+fn take_equal_driver(draft: &mut Draft<'_>, name: &NetworkName, driver: &str) {
+    if !draft.state.is_cluster() || former::tells_overlay_from_bridge(draft.state) {
+        return;
+    }
+    let spans = |driver: &str| matches!(driver, "overlay" | "bridge");
+    if let Some(present) = draft.network(name)
+        && present.stack == draft.stack.name
+        && present.is_active()
+        && present.definition.driver != driver
+        && spans(&present.definition.driver)
+        && spans(driver)
+    {
+        driver.clone_into(&mut draft.network_mut(name).definition.driver);
+    }
+}
+
+/// The refusal of a network or volume that belongs to the stack `owner`, or to none.
+fn other_owner(draft: &Draft<'_>, kind: &'static str, name: &str, owner: &str) -> Refusal {
+    let owner =
+        if owner.is_empty() { "no stack (it was created manually)".to_owned() } else { format!("stack {owner}") };
+    Clash::Owner { kind, name: name.to_owned(), owner, stack: draft.stack.name.clone() }.into()
 }
 
 /// Replaces a network under the same name. Only possible if no other stack and no standalone container uses it.
@@ -155,16 +168,17 @@ fn replace_network(
     let mut users: Vec<String> = strangers.map(|task| task.container_name.clone()).collect();
     users.extend(present.reservations.values().map(|reservation| reservation.name.clone()));
     // Containers of `run` are not recreated, and the network would wait for them without end.
-    let one_offs = present.users.iter().filter_map(|id| draft.task(id)).filter(|task| {
-        task.one_off
-            && task.stack == draft.stack.name
-            && !task.is_retiring()
-            && draft.state.follows(crate::rules::AS_COMPOSE)
-    });
-    let (exited, others): (Vec<_>, Vec<_>) =
-        one_offs.partition(|task| task.status.state == orch_spec::task::TaskState::Exited);
-    users.extend(others.iter().map(|task| task.container_name.clone()));
-    let exited: Vec<_> = exited.iter().map(|task| task.id.clone()).collect();
+    let mut exited: Vec<TaskId> = Vec::new();
+    if !former::waits_for_one_offs(draft.state) {
+        let own = present.users.iter().filter_map(|id| draft.task(id)).filter(|task| task.stack == draft.stack.name);
+        for task in own.filter(|task| task.one_off && !task.is_retiring()) {
+            if task.status.state == orch_spec::task::TaskState::Exited {
+                exited.push(task.id.clone());
+            } else {
+                users.push(task.container_name.clone());
+            }
+        }
+    }
     if !users.is_empty() {
         return Err(Clash::NetworkShared { name: name.0.clone(), change: change.to_owned(), users }.into());
     }
@@ -174,7 +188,9 @@ fn replace_network(
     }
     let lan = lan_of(draft.state, name, &definition)?;
     let (pool4, pool6) = allocate::pools(draft, name, &definition, endpoints, lan.is_some())?;
-    let (stack, key, created_at) = (draft.stack.name.clone(), key.to_owned(), draft.moment.now_ms);
+    let stack = draft.stack.name.clone();
+    let key = key.to_owned();
+    let created_at = draft.moment.now_ms;
     let successor =
         Network { name: name.clone(), stack, key, definition, lan, pool4, pool6, created_at, ..Network::default() };
     draft.network_mut(name).phase = NetworkPhase::Replacing(Box::new(successor));
@@ -211,7 +227,7 @@ fn add_network(
 
 /// The LAN to which a new network connects its containers.
 fn lan_of(state: &State, name: &NetworkName, definition: &NetworkDefinition) -> Result<Option<Lan>, Refusal> {
-    if !state.follows(rules::LANS) {
+    if former::makes_only_bridges(state) {
         return Ok(None);
     }
     lan::lan(&definition.driver, &definition.driver_opts).map_err(|bad| {
@@ -286,12 +302,15 @@ pub(crate) fn ensure_volumes(
         match draft.volume(name) {
             // Docker's API creates volumes on the node alone, and a restored state may be older than the volume.
             None if spec.external && draft.state.stamps(name).next().is_some() => {
-                let (driver, created_at) = ("local".to_owned(), draft.moment.now_ms);
+                let driver = "local".to_owned();
+                let created_at = draft.moment.now_ms;
                 let volume = Volume { name: name.clone(), key: name.clone(), driver, created_at, ..Volume::default() };
                 draft.records.volumes.insert(name.clone(), volume);
             }
             None if spec.external => {
-                let (name, key, stack) = (name.clone(), key.clone(), stack.name.clone());
+                let name = name.clone();
+                let key = key.clone();
+                let stack = stack.name.clone();
                 return Err(Missing::External { kind: "volume", name, key, stack }.into());
             }
             None => {
@@ -303,7 +322,7 @@ pub(crate) fn ensure_volumes(
             Some(present) => {
                 check_volume(present, draft, spec)?;
                 if present.labels != spec.labels || present.removing {
-                    // Its node may have removed the files already.
+                    // The volume's node may have removed the files already.
                     let data = orch_stamp::Expected::new(new_id(draft.moment.nonce), orch_stamp::Claim::First);
                     let volume = draft.volume_mut(name);
                     if volume.removing && volume.data.is_some() {
@@ -323,7 +342,7 @@ fn warn_of_unknown_copies(draft: &mut Draft<'_>, name: &str) {
     let state = draft.state;
     let silent = state.nodes.values().filter(|node| node.volumes.is_none() && node.state != NodeState::Ready);
     let silent: Vec<&str> = silent.map(|node| node.facts.hostname.as_str()).collect();
-    if state.follows_stamps() && !silent.is_empty() {
+    if !silent.is_empty() && !former::knows_no_copies(state) {
         let nodes = silent.join(", ");
         draft.warn(format!("volume {name} is new and empty; it is not known whether {nodes} has one of this name"));
     }
@@ -331,13 +350,7 @@ fn warn_of_unknown_copies(draft: &mut Draft<'_>, name: &str) {
 
 fn check_volume(present: &Volume, draft: &Draft<'_>, spec: &VolumeSpec) -> Result<(), Refusal> {
     if present.stack != draft.stack.name {
-        let owner = if present.stack.is_empty() {
-            "no stack (it was created manually)".to_owned()
-        } else {
-            format!("stack {}", present.stack)
-        };
-        let (name, stack) = (present.name.clone(), draft.stack.name.clone());
-        return Err(Clash::Owner { kind: "volume", name, owner, stack }.into());
+        return Err(other_owner(draft, "volume", &present.name, &present.stack));
     }
     let driver = crate::state::volume_driver(spec);
     let mut changes = Vec::new();
@@ -367,7 +380,7 @@ fn check_supported(state: &State, name: &str, spec: &VolumeSpec) -> Result<(), R
     let option = |key: &str| spec.driver_opts.get(key).map_or("", String::as_str);
     let bind = option("o").split(',').any(|word| matches!(word, "bind" | "rbind")) && option("device").starts_with('/');
     let names_file_system = !matches!(option("type"), "" | "none") && !option("device").is_empty();
-    let is_mounted = names_file_system && state.follows(rules::MORE_MOUNTS);
+    let is_mounted = names_file_system && !former::mounts_no_file_systems(state);
     if !spec.driver_opts.is_empty() && !bind && !is_mounted {
         let kind = if option("type").is_empty() {
             "this combination".to_owned()
@@ -381,7 +394,7 @@ fn check_supported(state: &State, name: &str, spec: &VolumeSpec) -> Result<(), R
 }
 
 pub(super) fn add_volume(draft: &mut Draft<'_>, key: &str, name: &str, spec: &VolumeSpec) {
-    if spec.is_excluded() && draft.state.keeps_stack_data() {
+    if spec.is_excluded() && !former::records_no_exclusions(draft.state) {
         draft.stack.data.excluded.insert(name.to_owned());
     }
     let volume = Volume {
@@ -409,12 +422,12 @@ pub(crate) fn plan_network(state: &State, request: &NewNetwork, moment: Moment) 
     }
     let NetworkDefinition { driver, .. } = &request.definition;
     if lan::is_lan_driver(driver) && lan_of(state, &request.name, &request.definition)?.is_none() {
-        let problem = if state.follows(rules::LANS) {
+        let problem = if former::makes_only_bridges(state) {
+            format!("a manager of an older version does not support the driver `{driver}`; upgrade all managers first")
+        } else {
             format!(
                 "the driver `{driver}` needs the option `parent`, the host's interface on the LAN (`-o parent=eth0`)"
             )
-        } else {
-            format!("a manager of an older version does not support the driver `{driver}`; upgrade all managers first")
         };
         return Err(SpecFault::Network { network: request.name.clone(), problem }.into());
     }
@@ -435,7 +448,8 @@ pub(crate) fn plan_volume(state: &State, request: &NewVolume, moment: Moment) ->
     }
     let mut draft = Draft::new(state, "", moment);
     let driver = if request.driver.is_empty() { "local".to_owned() } else { request.driver.clone() };
-    let (driver_opts, labels) = (request.driver_opts.clone(), request.labels.clone());
+    let driver_opts = request.driver_opts.clone();
+    let labels = request.labels.clone();
     let spec = VolumeSpec { driver: Some(driver), driver_opts, labels, ..VolumeSpec::default() };
     add_volume(&mut draft, &request.name, &request.name, &spec);
     draft.volume_mut(&request.name).nodes = state.nodes.keys().cloned().collect();

@@ -16,7 +16,8 @@ pub(crate) fn order_task(draft: &mut Draft<'_>, id: &TaskId, operation: Operatio
     let networks = revision.networks.values().map(|name| (ResourceKind::Network, name.0.clone()));
     let volumes = revision.volumes.values().map(|name| (ResourceKind::Volume, name.clone()));
     let objects = networks.chain(volumes).filter_map(|key| draft.object_operations.get(&key).copied());
-    let gates = revision.spec.depends_on.keys().map(String::as_str).filter(|_| !task.ungated);
+    let depends_on = if task.ungated { None } else { Some(&revision.spec.depends_on) };
+    let gates = depends_on.into_iter().flat_map(|all| all.keys().map(String::as_str));
     let services = gates.chain(namespace_services(&revision.spec));
     let services = services.filter_map(|service| draft.service_operations.get(service)).flatten().copied();
     let former = task.after.iter().filter_map(|former| draft.task_operations.get(former).copied());
@@ -44,7 +45,11 @@ pub(crate) fn order_stops(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]
                 continue;
             }
             match by_service.get(&service) {
-                Some(laters) => laters.iter().for_each(|later| draft.plan.order(*operation, *later)),
+                Some(laters) => {
+                    for later in laters {
+                        draft.plan.order(*operation, *later);
+                    }
+                }
                 // The order passes through exited containers, as in the gate.
                 None => {
                     let tasks = draft.tasks_of(&service);

@@ -1,7 +1,8 @@
 //! The virtual addresses of a service, and the ports that every node of a cluster publishes for it.
 
+mod former;
+
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use orch_spec::id::NetworkName;
 use orch_spec::model::{EndpointMode, PublishMode, ServiceSpec};
@@ -21,9 +22,8 @@ pub(crate) fn ensure(draft: &mut Draft<'_>, service: &str, revision: &Revision) 
     if !draft.state.has_overlay() {
         return Ok(());
     }
-    let wanted = revision.spec.deploy.endpoint_mode != Some(EndpointMode::Dnsrr);
-    for network in revision.networks.values() {
-        if wanted {
+    if revision.spec.deploy.endpoint_mode != Some(EndpointMode::Dnsrr) {
+        for network in revision.networks.values() {
             ensure_vip(draft, service, network)?;
         }
     }
@@ -40,9 +40,10 @@ pub(crate) fn ensure(draft: &mut Draft<'_>, service: &str, revision: &Revision) 
 
 /// Frees the ports that a service no longer asks for, before any service of the plan gets its own.
 pub(crate) fn release(draft: &mut Draft<'_>, service: &str, spec: &ServiceSpec) {
-    if let Some(record) =
-        draft.stack.services.get_mut(service).filter(|_| draft.state.follows(crate::rules::MOVED_PORTS))
-    {
+    if former::keeps_ports_until_its_turn(draft.state) {
+        return;
+    }
+    if let Some(record) = draft.stack.services.get_mut(service) {
         record.mesh_ports.retain(|had| spec.ports.iter().any(|port| had.fits(port)));
     }
 }
@@ -54,8 +55,8 @@ fn ensure_vip(draft: &mut Draft<'_>, service: &str, name: &NetworkName) -> Resul
     if present.is_none_or(|network| !network.spans_nodes() || network.vips.contains_key(&key)) {
         return Ok(());
     }
-    let person = format!("the virtual address of service {service}");
-    let claim = Claim { holder: vip_holder(&key), name: &person, fixed: [None, None], former: None };
+    let label = format!("the virtual address of service {service}");
+    let claim = Claim { holder: vip_holder(&key), name: &label, fixed: [None, None], former: None };
     let grant = allocate::addresses(draft, name, &claim)?;
     let vip = Vip { ipv4: grant.ipv4, ipv6: grant.ipv6 };
     draft.network_mut(name).planned_mut().vips.insert(key, vip);
@@ -72,16 +73,19 @@ fn ports(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<Vec<Mes
     let own = draft.stack.services.get(service).map(|record| record.mesh_ports.clone()).unwrap_or_default();
     let others = others(draft, service);
     for port in wanted {
-        let (protocol, host_ip) = (port.protocol.to_string(), port.host_ip.filter(|address| !address.is_unspecified()));
+        let protocol = port.protocol.to_string();
+        let host_ip = port.host_ip.filter(|address| !address.is_unspecified());
         let holder = |number: u16, given: &[MeshPort]| -> Option<String> {
             let clashes = |other: &MeshPort| {
                 other.published == number && other.protocol == protocol && overlaps(host_ip, other.host_ip)
             };
-            let found = others.iter().find(|(_, other)| clashes(other)).map(|(name, _)| name.clone());
-            found.or_else(|| given.iter().any(clashes).then(|| format!("service {service} itself")))
+            if let Some((name, _)) = others.iter().find(|(_, other)| clashes(other)) {
+                return Some(name.clone());
+            }
+            if given.iter().any(clashes) { Some(format!("service {service} itself")) } else { None }
         };
         let (first, last) = port.published.map_or(FREE_PORT_RANGE, |range| (range.start, range.end));
-        let former = own.iter().find(|had| {
+        let kept = own.iter().find(|had| {
             had.target == port.target
                 && had.protocol == protocol
                 && had.host_ip == host_ip
@@ -89,7 +93,7 @@ fn ports(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<Vec<Mes
                 && holder(had.published, &given).is_none()
         });
         let free =
-            former.map(|had| had.published).or_else(|| (first..=last).find(|number| holder(*number, &given).is_none()));
+            kept.map(|had| had.published).or_else(|| (first..=last).find(|number| holder(*number, &given).is_none()));
         let Some(published) = free else {
             let wants = format!("service {service}");
             return Err(match holder(first, &given) {
@@ -108,13 +112,15 @@ fn check_own(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<(),
     for port in spec.ports.iter().filter(|port| port.mode == PublishMode::Host) {
         // From a range, each node uses a free port.
         let Some(range) = port.published.filter(|range| range.start == range.end) else { continue };
-        let (protocol, host_ip) = (port.protocol.to_string(), port.host_ip.filter(|address| !address.is_unspecified()));
+        let protocol = port.protocol.to_string();
+        let host_ip = port.host_ip.filter(|address| !address.is_unspecified());
         for (name, stack, record) in other_services(draft, service) {
             let clashes = |other: &MeshPort| {
                 other.published == range.start && other.protocol == protocol && overlaps(host_ip, other.host_ip)
             };
             if record.mesh_ports.iter().any(clashes) {
-                let (wants, has) = (format!("service {service}"), format!("service {name} of stack {stack}"));
+                let wants = format!("service {service}");
+                let has = format!("service {name} of stack {stack}");
                 return Err(Clash::Port { port: range.start, protocol, wants, has }.into());
             }
         }
@@ -136,17 +142,18 @@ fn other_services<'d>(draft: &'d Draft<'_>, service: &'d str) -> impl Iterator<I
 fn others(draft: &Draft<'_>, service: &str) -> Vec<(String, MeshPort)> {
     let mut found = Vec::new();
     for (name, stack, record) in other_services(draft, service) {
-        let person = format!("service {name} of stack {stack}");
-        found.extend(record.mesh_ports.iter().map(|port| (person.clone(), port.clone())));
+        let label = format!("service {name} of stack {stack}");
+        found.extend(record.mesh_ports.iter().map(|port| (label.clone(), port.clone())));
         let revision = draft.revision(record.revision);
-        let own = revision.spec.ports.iter().filter(|port| port.mode == PublishMode::Host);
-        for port in own.filter(|_| publishes(draft, revision)) {
-            let range = port.published.filter(|range| range.start == range.end);
-            found.extend(range.map(|range| {
-                let host_ip: Option<IpAddr> = port.host_ip;
-                let (published, protocol) = (range.start, port.protocol.to_string());
-                (person.clone(), MeshPort { host_ip, published, target: port.target, protocol })
-            }));
+        for port in revision.spec.ports.iter().filter(|port| port.mode == PublishMode::Host) {
+            if let Some(range) = port.published
+                && range.start == range.end
+                && publishes(draft, revision)
+            {
+                let protocol = port.protocol.to_string();
+                let fixed = MeshPort { host_ip: port.host_ip, published: range.start, target: port.target, protocol };
+                found.push((label.clone(), fixed));
+            }
         }
     }
     found

@@ -1,5 +1,7 @@
 //! The part of an `up` that concerns a stack's data: its copy, time to live, snapshots and volume replicas.
 
+mod former;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::StackSpec;
@@ -22,14 +24,15 @@ pub(crate) struct Restored<'r> {
     pub(crate) completed: BTreeSet<String>,
     /// The keys of the volumes that get data.
     pub(crate) keys: BTreeSet<&'r str>,
-    /// It is a restore, and so replaces all containers at once.
+    /// The plan is a restore, and so replaces all containers at once.
     pub(crate) replaces_data: bool,
 }
 
 /// Refuses to take a copy for an original, or the reverse.
 pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(), Refusal> {
-    let (state, stack) = (draft.state, spec.name.clone());
-    if !state.keeps_stack_data() {
+    let state = draft.state;
+    let stack = spec.name.clone();
+    if former::records_nothing(state) {
         return Ok(());
     }
     let kept = || state.volumes.values().find(|it| it.stack == stack && it.copy != spec.copy).map(|it| &it.copy);
@@ -61,8 +64,10 @@ pub(super) fn complete_jobs(draft: &mut Draft<'_>) {
     let replicas = draft.completed.iter().flat_map(|name| draft.tasks_of(name)).filter(|task| task.is_replica());
     let replicas = replicas.filter(|task| !draft.state.tasks.contains_key(&task.id));
     for id in replicas.map(|task| task.id.clone()).collect::<Vec<_>>() {
-        let (now, task) = (draft.moment.now_ms, draft.task_mut(&id));
-        (task.cleared, task.assigned_generation) = (true, task.desired_generation);
+        let now = draft.moment.now_ms;
+        let task = draft.task_mut(&id);
+        task.cleared = true;
+        task.assigned_generation = task.desired_generation;
         task.status = TaskStatus {
             task: id,
             state: TaskState::Exited,
@@ -77,20 +82,27 @@ pub(super) fn complete_jobs(draft: &mut Draft<'_>) {
 /// Removes what a restore does not recreate, and records the volumes that it brings back, also external ones and those that no service mounts.
 pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &Restored<'_>) {
     let state = draft.state;
-    (draft.restored_images, draft.unstarted) = (Some(restored.images.clone()), restored.unstarted.clone());
+    draft.restored_images = Some(restored.images.clone());
+    draft.unstarted = restored.unstarted.clone();
     let has_failed = |name: &&String| !state.service_tasks(&spec.name, name).any(Task::is_kept_stopped);
     for name in restored.unstarted.iter().filter(has_failed) {
         draft.warn(format!(
             "service {name} had failed or was interrupted, and is not started; `orch start {name}` runs it"
         ));
     }
-    // Others need a container of it for their mounts. It runs again, as with each `up`.
+    // A job whose mounts others inherit needs a container. That job runs again, as with each `up`.
     let sources = BTreeSet::from_iter(spec.services.values().flat_map(|it| &it.volumes_from).map(|from| &from.source));
     draft.completed = restored.completed.iter().filter(|name| !sources.contains(name)).cloned().collect();
     draft.replaces_data = restored.replaces_data;
-    if !restored.replaces_data {
-        return;
+    if restored.replaces_data {
+        remove_unrestored_tasks(draft, spec);
+        record_restored_volumes(draft, spec, restored);
     }
+}
+
+/// Removes one-offs, the runs of jobs and the services of inactive profiles, and ends all updates.
+fn remove_unrestored_tasks(draft: &mut Draft<'_>, spec: &StackSpec) {
+    let state = draft.state;
     let runs: Vec<String> =
         draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();
     for task in state.stack_tasks(&spec.name).filter(|task| {
@@ -101,7 +113,13 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
         draft.task_operation(Verb::Remove, &task.id, "the data of its stack is replaced");
     }
     draft.stack.services.retain(|name, _| !runs.contains(name));
-    draft.stack.services.values_mut().for_each(|service| service.rollout = None);
+    for service in draft.stack.services.values_mut() {
+        service.rollout = None;
+    }
+}
+
+/// Gives a record to each volume that gets data and has none.
+fn record_restored_volumes(draft: &mut Draft<'_>, spec: &StackSpec, restored: &Restored<'_>) {
     for (key, volume) in spec.volumes.iter().filter(|(key, _)| restored.keys.contains(key.as_str())) {
         if draft.volume(&volume.name).is_some() {
             continue;
@@ -109,7 +127,9 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
         if !volume.external && volume.driver_opts.is_empty() && super::objects::is_name(&volume.name) {
             super::objects::add_volume(draft, key, &volume.name, volume);
         } else if volume.external {
-            let (name, driver, created_at) = (volume.name.clone(), "local".to_owned(), draft.moment.now_ms);
+            let name = volume.name.clone();
+            let driver = "local".to_owned();
+            let created_at = draft.moment.now_ms;
             let record = Volume { name: name.clone(), key: name.clone(), driver, created_at, ..Volume::default() };
             draft.records.volumes.insert(name, record);
         }
@@ -119,15 +139,20 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
 /// Records the `x-replicate` of the stack's volumes. That is policy, so a restore leaves it as it is.
 pub(super) fn record_replication(draft: &mut Draft<'_>, spec: &StackSpec) {
     let state = draft.state;
-    for volume in spec.volumes.values().filter(|volume| !volume.external && state.keeps_stack_data()) {
+    if former::records_nothing(state) {
+        return;
+    }
+    for volume in spec.volumes.values().filter(|volume| !volume.external) {
         let replication = volume.replication();
         let is_kept = draft.restored_images.is_some() && draft.state.volumes.contains_key(&volume.name);
         if !is_kept
             && draft.volume(&volume.name).is_some_and(|it| it.stack == spec.name && it.replication != replication)
         {
             let record = draft.volume_mut(&volume.name);
-            (record.replication, record.replica) =
-                (replication, record.replica.take().filter(|_| replication.is_some()));
+            record.replication = replication;
+            if replication.is_none() {
+                record.replica = None;
+            }
         }
     }
 }
@@ -139,42 +164,13 @@ pub(super) fn record_settings(
     options: &UpOptions,
     restored: Option<&Restored<'_>>,
 ) -> Result<(), Refusal> {
-    if !draft.state.keeps_stack_data() {
+    if former::records_nothing(draft.state) {
         return Ok(());
     }
-    if let Some(ttl_ms) = options.ttl_ms {
-        if draft.stack.data.expires_at.is_none() {
-            draft.stack.data.expiring_since = draft.state.index;
-        }
-        draft.stack.data.expires_at = Some(draft.moment.now_ms.saturating_add(ttl_ms));
-    }
-    if draft.stack.data.expires_at.is_some() {
-        if options.ttl_ms.is_none() {
-            draft.warn(format!("stack {} keeps its time to live, and is then removed with its volumes", spec.name));
-        }
-        // As by `down -v`, a volume stays that the file has since marked as external.
-        for name in spec.volumes.values().filter(|volume| volume.external).map(|volume| &volume.name) {
-            if draft.volume(name).is_some_and(|volume| volume.stack == spec.name) {
-                draft.volume_mut(name).stack.clear();
-            }
-        }
-    }
+    record_time_to_live(draft, spec, options.ttl_ms);
     draft.stack.data.shares_binds |= options.share_binds;
+    record_exclusions(draft, spec, restored.is_some());
     let exists = draft.state.stacks.contains_key(&spec.name);
-    let released = restored.and_then(|_| draft.state.released_stack(&spec.name));
-    let keeps_exclusions = restored.is_some() && draft.state.has_releases() && (exists || released.is_some());
-    draft.stack.data.excluded.extend(released.into_iter().flat_map(|it| it.data.excluded));
-    for volume in spec.volumes.values().filter(|it| !(keeps_exclusions && draft.state.volumes.contains_key(&it.name))) {
-        let excluded = &mut draft.stack.data.excluded;
-        let is_changed =
-            if volume.is_excluded() { excluded.insert(volume.name.clone()) } else { excluded.remove(&volume.name) };
-        let replication = |it: &Volume| it.replication;
-        let is_changed = is_changed
-            || draft.volume(&volume.name).map(replication) != draft.state.volumes.get(&volume.name).map(replication);
-        if is_changed && exists && draft.state.volumes.contains_key(&volume.name) {
-            draft.plan.settings.push(format!("change snapshots or replication of volume {}", volume.name));
-        }
-    }
     let managers = draft.state.members.managers.len();
     if draft.state.is_cluster() && managers < 3 && spec.volumes.values().any(|volume| volume.replication().is_some()) {
         draft.warn(format!("services with replicated volumes stop when the cluster has no leader; it has {managers} of the 3 managers that survive the loss of one"));
@@ -184,7 +180,7 @@ pub(super) fn record_settings(
         return Ok(());
     }
     // An older `keep` would remove newer backups, and an older passphrase would fail.
-    let last = restored.and_then(|_| draft.state.last_of_stack(&spec.name));
+    let last = if restored.is_some() { draft.state.last_of_stack(&spec.name) } else { None };
     record_policy(draft, last.as_ref().map_or(spec, |it| &it.content.spec), exists)?;
     draft.stack.data.has_bound_repo |= last.is_some_and(|it| it.has_bound_repo);
     if restored.is_some() {
@@ -193,24 +189,74 @@ pub(super) fn record_settings(
     Ok(())
 }
 
+fn record_time_to_live(draft: &mut Draft<'_>, spec: &StackSpec, ttl_ms: Option<u64>) {
+    let has_one = draft.stack.data.expires_at.is_some();
+    match ttl_ms {
+        Some(ttl_ms) => {
+            if !has_one {
+                draft.stack.data.expiring_since = draft.state.index;
+            }
+            draft.stack.data.expires_at = Some(draft.moment.now_ms.saturating_add(ttl_ms));
+        }
+        None if has_one => {
+            draft.warn(format!("stack {} keeps its time to live, and is then removed with its volumes", spec.name));
+        }
+        None => return,
+    }
+    // As by `down -v`, a volume stays that the file has since marked as external.
+    for name in spec.volumes.values().filter(|volume| volume.external).map(|volume| &volume.name) {
+        if draft.volume(name).is_some_and(|volume| volume.stack == spec.name) {
+            draft.volume_mut(name).stack.clear();
+        }
+    }
+}
+
+/// Records which volumes the snapshots leave out. That is policy, so a way back leaves it as it is for the volumes that exist.
+fn record_exclusions(draft: &mut Draft<'_>, spec: &StackSpec, is_way_back: bool) {
+    let state = draft.state;
+    let exists = state.stacks.contains_key(&spec.name);
+    let released = if is_way_back { state.released_stack(&spec.name) } else { None };
+    let keeps_exclusions = is_way_back && (exists || released.is_some()) && !former::restores_exclusions(state);
+    if let Some(released) = released {
+        draft.stack.data.excluded.extend(released.data.excluded);
+    }
+    for volume in spec.volumes.values() {
+        let name = &volume.name;
+        let present = state.volumes.get(name);
+        if keeps_exclusions && present.is_some() {
+            continue;
+        }
+        let excluded = &mut draft.stack.data.excluded;
+        let is_changed = if volume.is_excluded() { excluded.insert(name.clone()) } else { excluded.remove(name) };
+        if exists
+            && let Some(present) = present
+            && (is_changed || draft.volume(name).map(|planned| planned.replication) != Some(present.replication))
+        {
+            draft.plan.settings.push(format!("change snapshots or replication of volume {name}"));
+        }
+    }
+}
+
 fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Result<(), Refusal> {
-    let (value, policy) = (spec.stored_policy().cloned(), spec.snapshot_policy());
+    let value = spec.stored_policy().cloned();
+    let policy = spec.snapshot_policy();
     let data = &mut draft.stack.data;
-    let former = data.policy.as_deref().cloned().unwrap_or_default();
+    let old = data.policy.as_deref().cloned().unwrap_or_default();
     let paused = draft.state.paused_schedules.get(&spec.name);
     let paused = paused.filter(|it| it.policy.schedule == policy.schedule);
-    if former.schedule != policy.schedule {
+    if old.schedule != policy.schedule {
         // An interval begins with a snapshot. Times of a cron expression before the change are not made up for.
         let start = if matches!(policy.schedule, Some(When::At(_))) { draft.moment.now_ms } else { 0 };
         data.scheduled_until = paused.map_or(start, |it| it.until);
     }
-    let is_changed = former.schedule != policy.schedule || former.repo != policy.repo;
-    if is_changed && draft.state.records_backups() {
+    let is_changed = old.schedule != policy.schedule || old.repo != policy.repo;
+    if is_changed && !former::forgets_schedule_changes(draft.state) {
         data.scheduled_since = if policy.schedule.is_some() { draft.moment.now_ms } else { 0 };
     }
     let is_confirmed = data.hold.take().is_some();
-    if former.repo != policy.repo || policy.schedule.is_none() {
-        (data.repository, data.snapshot_error) = (None, None);
+    if old.repo != policy.repo || policy.schedule.is_none() {
+        data.repository = None;
+        data.snapshot_error = None;
     }
     if !exists && policy.schedule.is_some() {
         let newest =
@@ -223,7 +269,9 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     data.secrets.clear();
     for (key, secret) in policy.secrets().filter_map(|key| spec.secrets.get_key_value(key)) {
         if secret.content.is_none() && policy.schedule.is_some() {
-            let (name, key, stack) = (secret.name.clone(), key.clone(), spec.name.clone());
+            let name = secret.name.clone();
+            let key = key.clone();
+            let stack = spec.name.clone();
             return Err(Missing::External { kind: "secret", name, key, stack }.into());
         }
         data.secrets.insert(key.clone(), secret.clone());
@@ -231,14 +279,14 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     if policy.schedule.is_some() && data.expires_at.is_some() {
         draft.warn(format!("`{}.schedule` has no effect in a stack with a time to live", snapshot::KEY));
     }
-    if former.schedule.is_some() && policy.schedule.is_none() {
+    if old.schedule.is_some() && policy.schedule.is_none() {
         draft.warn(format!(
             "the scheduled snapshots of stack {} end: its file has no `{}.schedule`",
             spec.name,
             snapshot::KEY
         ));
     }
-    if exists && former != policy {
+    if exists && old != policy {
         draft.plan.settings.push(format!("change {}", snapshot::KEY));
     } else if is_confirmed {
         draft.plan.settings.push(format!("confirm the schedule of {}", snapshot::KEY));

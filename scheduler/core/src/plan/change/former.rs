@@ -12,3 +12,8 @@ pub(super) fn warning_of_other_project(state: &State, fault: &SelectionFault) ->
     }
     Some(Selected { warnings: vec![format!("{fault}; {}", fault.hint())], ..Selected::default() })
 }
+
+/// Before [`rules::REQUEST_RESULTS`], the client resolved a selection, and sent `down` or an action.
+pub(super) fn knows_no_selections(state: &State) -> bool {
+    !state.follows(rules::REQUEST_RESULTS)
+}

@@ -1,0 +1,44 @@
+//! Networks and volumes under former rules.
+
+use crate::rules;
+use crate::state::State;
+
+/// Before [`rules::MORE_MOUNTS`], the `driver_opts` of a volume could name only a path of the host.
+pub(super) fn mounts_no_file_systems(state: &State) -> bool {
+    !state.follows(rules::MORE_MOUNTS)
+}
+
+/// Before [`rules::LANS`], a network with the driver `macvlan` or `ipvlan` was a bridge.
+pub(super) fn makes_only_bridges(state: &State) -> bool {
+    !state.follows(rules::LANS)
+}
+
+/// Before [`rules::AS_COMPOSE`], a changed network was replaced also by a request that recreated none of its containers.
+pub(super) fn replaces_networks_in_use(state: &State) -> bool {
+    !state.follows(rules::AS_COMPOSE)
+}
+
+/// Before [`rules::AS_COMPOSE`], the replacement of a network waited for the containers of `run`.
+pub(super) fn waits_for_one_offs(state: &State) -> bool {
+    !state.follows(rules::AS_COMPOSE)
+}
+
+/// Before [`rules::VOLUME_STAMPS`], no node reported its volumes, so a plan did not warn of a silent one.
+pub(super) fn knows_no_copies(state: &State) -> bool {
+    !state.follows(rules::VOLUME_STAMPS)
+}
+
+/// Before [`rules::STACK_DATA`], `x-snapshot: false` had no effect.
+pub(super) fn records_no_exclusions(state: &State) -> bool {
+    !state.follows(rules::STACK_DATA)
+}
+
+/// Before [`rules::LOCAL_NETWORKS`], a plan did not warn of an external network that does not connect the nodes.
+pub(super) fn overlooks_local_networks(state: &State) -> bool {
+    !state.follows(rules::LOCAL_NETWORKS)
+}
+
+/// Before [`rules::SWARM_WRITES`], a change between the drivers `overlay` and `bridge` recreated a network of a stack.
+pub(super) fn tells_overlay_from_bridge(state: &State) -> bool {
+    !state.follows(rules::SWARM_WRITES)
+}

@@ -1,0 +1,19 @@
+//! What an `up` recorded of a stack's data under former rules.
+
+use crate::rules;
+use crate::state::State;
+
+/// Before [`rules::STACK_DATA`], stacks had no copies, times to live, snapshots or replicated volumes.
+pub(super) fn records_nothing(state: &State) -> bool {
+    !state.follows(rules::STACK_DATA)
+}
+
+/// Before [`rules::RELEASES`], a restore also brought back which volumes the snapshots leave out.
+pub(super) fn restores_exclusions(state: &State) -> bool {
+    !state.follows(rules::RELEASES)
+}
+
+/// Before [`rules::BACKUP_RECORDS`], a stack did not record when its schedule or repository had changed.
+pub(super) fn forgets_schedule_changes(state: &State) -> bool {
+    !state.follows(rules::BACKUP_RECORDS)
+}
