@@ -1,6 +1,6 @@
 //! The problems of a host or cluster: what needs a person now.
 //!
-//! This is the only judge of health. `status`, `why`, the listings, the web UI, the metrics and the notifications show its result. It reads
+//! This is the only judge of health. `status`, `why`, the listings, the web UI, the metrics and the notifications show its result. The judge reads
 //! the state and two clocks, and changes nothing.
 
 mod node;
@@ -8,7 +8,7 @@ pub(crate) mod notification;
 mod release;
 mod service;
 
-use crate::state::{Problem, ProblemKind, State, why};
+use crate::state::{Problem, ProblemKind, Stack, State, why};
 
 /// The present time by both clocks, in milliseconds.
 #[derive(Debug, Clone, Copy)]
@@ -33,24 +33,14 @@ impl State {
         for stack in self.stacks.values().filter(|stack| stack.removing.is_none()) {
             problems.extend(service::problems(self, stack, now));
             problems.extend(release::problems(self, stack, now));
-            if let Some(status) = self.backup_status(stack, now.wall).filter(|it| !it.problems.is_empty()) {
-                let (name, message) = (&stack.name, status.problems.join("; "));
-                let hint = match (&status.repo, &status.newest) {
-                    (Some(_), None) => format!("orch -p {name} snapshot push $(orch -p {name} snapshot create)"),
-                    _ => format!("orch -p {name} snapshot ls"),
-                };
-                problems.push(Problem::new(ProblemKind::Backup, (name, name), message, hint));
-            }
+            problems.extend(self.backup_problem(stack, now));
         }
         for volume in self.volumes.values().filter(|volume| !volume.users.is_empty()) {
-            problems.extend(self.replica_problem(volume, now.wall).map(|message| {
-                let hint = format!("orch volume inspect {}", volume.name);
-                let lost_node = volume.replica.as_ref().and_then(|replica| node::lost(self, &replica.node));
-                Problem {
-                    lost_node,
-                    ..Problem::new(ProblemKind::Replica, (&volume.stack, &volume.name), message, hint)
-                }
-            }));
+            let Some(message) = self.replica_problem(volume, now.wall) else { continue };
+            let hint = format!("orch volume inspect {}", volume.name);
+            let problem = Problem::new(ProblemKind::Replica, (&volume.stack, &volume.name), message, hint);
+            let lost_node = volume.replica.as_ref().and_then(|replica| node::lost(self, &replica.node));
+            problems.push(Problem { lost_node, ..problem });
         }
         if let Some((node, why)) = self.backups.as_ref().and_then(|backups| backups.unresolved().pop()) {
             let message = format!("{} cannot write the backup of the cluster's state: {why}", self.hostname(node));
@@ -62,6 +52,16 @@ impl State {
             ));
         }
         problems
+    }
+
+    fn backup_problem(&self, stack: &Stack, now: Now) -> Option<Problem> {
+        let status = self.backup_status(stack, now.wall).filter(|status| !status.problems.is_empty())?;
+        let name = &stack.name;
+        let hint = match (&status.repo, &status.newest) {
+            (Some(_), None) => format!("orch -p {name} snapshot push $(orch -p {name} snapshot create)"),
+            _ => format!("orch -p {name} snapshot ls"),
+        };
+        Some(Problem::new(ProblemKind::Backup, (name, name), status.problems.join("; "), hint))
     }
 
     /// The releases that have failed a moment ago and were rolled back at once. They are no problem now, but deserve a message.

@@ -48,7 +48,7 @@ fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
             && cause(state, task).as_ref() == Some(name)
     };
     let waiting: BTreeSet<String> = tasks.filter(is_waiting).map(|it| format!("{}/{}", it.stack, it.service)).collect();
-    // Its operator has emptied it, and may switch it off.
+    // The operator has drained the node, and may switch it off.
     if waiting.is_empty() && node.availability == Availability::Drain {
         return None;
     }
@@ -63,7 +63,8 @@ fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
     let hint = waiting.first().map_or("orch node ls".to_owned(), |service| format!("orch why {service}"));
     let problem = Problem::new(ProblemKind::NodeDown, ("", name), message, hint);
     // A restored state has times of another log.
-    Some(Problem { since: (node.since <= now.log).then(|| now.wall_of(node.since)), ..problem })
+    let since = if node.since <= now.log { Some(now.wall_of(node.since)) } else { None };
+    Some(Problem { since, ..problem })
 }
 
 /// Only a planned restart of its agent keeps a silent node from counting as down for this long.
@@ -107,7 +108,8 @@ fn quorum(state: &State, now: Now) -> Option<Problem> {
     let voters = state.members.managers.values().filter(|member| member.role == MemberRole::Voter);
     let voters: Vec<&Node> = voters.filter_map(|member| state.nodes.get(&member.node)).collect();
     let down: Vec<&&Node> = voters.iter().filter(|node| node.state == NodeState::Down).collect();
-    let (all, up) = (voters.len(), voters.len() - down.len());
+    let all = voters.len();
+    let up = voters.len() - down.len();
     let since = down.iter().map(|node| now.wall_of(node.since)).max();
     let (message, hint) = match since {
         Some(_) if up <= all / 2 + 1 => {

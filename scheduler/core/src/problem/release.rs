@@ -16,8 +16,10 @@ const RELEASE_SPAN_MS: u64 = 600_000;
 pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
     let mut problems = Vec::from_iter(failed(state, stack, now));
     for (name, record) in stack.services.iter().filter(|(_, it)| state.revision(it.revision).updates_itself) {
-        let what = record.auto_update_failure().map(|why| format!("could not be updated automatically: {why}"));
-        problems.extend(what.map(|what| Problem::of_service(ProblemKind::ReleaseFailed, &stack.name, name, &what)));
+        if let Some(why) = record.auto_update_failure() {
+            let what = format!("could not be updated automatically: {why}");
+            problems.push(Problem::of_service(ProblemKind::ReleaseFailed, &stack.name, name, &what));
+        }
     }
     problems
 }
@@ -32,13 +34,16 @@ fn failed(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
     let release = releases.kept.iter().rev().take_while(is_of_stack).find(has_result).filter(|it| !it.is_ready())?;
     let services: Vec<String> =
         release.unproved.iter().filter(|it| is_behind(state, (stack, release), it, now)).cloned().collect();
+    if services.is_empty() {
+        return None;
+    }
     let can_go_back = releases.last_ready().is_some() && !present.is_deploying();
     let hint = match &services[..] {
         _ if can_go_back => format!("orch -p {} rollback", stack.name),
         [only] => why(&stack.name, only),
         _ => format!("orch -p {} ps -a", stack.name),
     };
-    problem(stack, release, hint).filter(|_| !services.is_empty()).map(|it| Problem { services, ..it })
+    Some(Problem { services, ..problem(stack, release, hint)? })
 }
 
 /// Whether a service lacks what a release wanted: its update has stopped, or a replica that is to run does not run steadily.
@@ -61,7 +66,10 @@ fn is_behind(state: &State, (stack, release): (&Stack, &Release), name: &str, no
 pub(super) fn just_rolled_back(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
     let [.., failed, back] = &state.releases.get(&stack.name)?.kept[..] else { return None };
     let is_fresh = failed.is_taken_back && back.created_at.saturating_add(ROLLBACK_SPAN_MS) > now.wall;
-    let problem = problem(stack, failed, format!("orch -p {} release ls", stack.name)).filter(|_| is_fresh)?;
+    if !is_fresh {
+        return None;
+    }
+    let problem = problem(stack, failed, format!("orch -p {} release ls", stack.name))?;
     Some(Problem { message: format!("{}; it is rolled back", problem.message), ..problem })
 }
 

@@ -6,27 +6,29 @@ use orch_spec::schedule::Overlap;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::{Now, Problem, ProblemKind, node};
-use crate::state::{Crash, Stack, State, Task};
+use crate::state::{Crash, JobRun, Service, Stack, State, Task};
 use crate::task::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP};
 use crate::task::prospect::{Awaited, Cause, Prospect};
 
 /// How long a replica may be missing, milliseconds: restarts and moves to another node take less.
 const GRACE_MS: u64 = 60_000;
-/// The same in a release, and while it waits for other containers: as long as an update gives a replica.
+/// How long a replica may be missing in a release, or while it waits for other containers: as long as an update gives it.
 const LONG_GRACE_MS: u64 = 600_000;
 /// How long a run may keep its job's schedule from starting others, milliseconds. Frequent jobs often take longer than their interval.
 const SKIPPING_GRACE_MS: u64 = 3_600_000;
 
 pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
     let of_file = stack.services.iter().filter(|(name, service)| service.job(name).is_none());
-    let problem = |(name, service): (&String, &crate::Service)| {
-        if state.revision(service.revision).spec.deploy.mode.is_job() {
-            return stuck_run(state, stack, name, now).or_else(|| failed_run(stack, name));
-        }
-        let tasks: Vec<&Task> = state.service_tasks(&stack.name, name).filter(|task| !task.one_off).collect();
-        failed_one_shot(state, &tasks).or_else(|| crashes(&tasks, now)).or_else(|| missing(state, stack, &tasks, now))
-    };
-    of_file.filter_map(problem).collect()
+    of_file.filter_map(|(name, service)| service_problem(state, stack, name, service, now)).collect()
+}
+
+/// The most urgent problem of a service or job.
+fn service_problem(state: &State, stack: &Stack, name: &str, service: &Service, now: Now) -> Option<Problem> {
+    if state.revision(service.revision).spec.deploy.mode.is_job() {
+        return stuck_run(state, stack, name, now).or_else(|| failed_run(stack, name));
+    }
+    let tasks: Vec<&Task> = state.service_tasks(&stack.name, name).filter(|task| !task.one_off).collect();
+    failed_one_shot(state, &tasks).or_else(|| crashes(&tasks, now)).or_else(|| missing(state, stack, &tasks, now))
 }
 
 fn problem(kind: ProblemKind, task: &Task, what: &str, since: u64) -> Problem {
@@ -40,27 +42,32 @@ fn is_wanted(task: &Task) -> bool {
 /// A run of a job that will not end by itself: it gets no node, its container fails again and again, or it hangs.
 fn stuck_run(state: &State, stack: &Stack, job: &str, now: Now) -> Option<Problem> {
     let record = stack.services.get(job)?;
-    let skips = state.revision(record.revision).spec.overlap() == Overlap::Skip;
-    stack.runs(job).filter(|(_, run)| run.is_active()).find_map(|(service, run)| {
+    for (service, run) in stack.runs(job).filter(|(_, run)| run.is_active()) {
         let tasks: Vec<&Task> = state.service_tasks(&stack.name, service).filter(|task| is_wanted(task)).collect();
-        let is_homeless = |task: &&&Task| task.node.is_none() && !task.unplaced.is_empty();
-        let homeless =
-            tasks.iter().find(is_homeless).filter(|_| run.started_at.saturating_add(LONG_GRACE_MS) <= now.wall);
-        let why = match (homeless, crashes(&tasks, now)) {
-            (Some(task), _) if tasks.iter().all(|it| !it.has_process()) => reason(state, task),
-            (_, Some(_)) => "its container fails again and again".to_owned(),
-            _ if skips && record.scheduled_until >= run.started_at.saturating_add(SKIPPING_GRACE_MS) => {
-                "the later runs of its schedule are skipped".to_owned()
-            }
-            _ => return None,
-        };
-        let message = format!("run {} of job {job} of stack {} does not end: {why}", run.number, stack.name);
-        Some(Problem {
-            message,
-            since: Some(run.started_at),
-            ..Problem::of_service(ProblemKind::JobFailed, &stack.name, job, "")
-        })
-    })
+        if let Some(why) = why_stuck(state, record, run, &tasks, now) {
+            let message = format!("run {} of job {job} of stack {} does not end: {why}", run.number, stack.name);
+            let problem = Problem::of_service(ProblemKind::JobFailed, &stack.name, job, "");
+            return Some(Problem { message, since: Some(run.started_at), ..problem });
+        }
+    }
+    None
+}
+
+fn why_stuck(state: &State, job: &Service, run: &JobRun, tasks: &[&Task], now: Now) -> Option<String> {
+    if run.started_at.saturating_add(LONG_GRACE_MS) <= now.wall
+        && let Some(task) = tasks.iter().find(|task| task.node.is_none() && !task.unplaced.is_empty())
+        && tasks.iter().all(|it| !it.has_process())
+    {
+        return Some(reason(state, task));
+    }
+    if crashes(tasks, now).is_some() {
+        return Some("its container fails again and again".to_owned());
+    }
+    let skips = state.revision(job.revision).spec.overlap() == Overlap::Skip;
+    if skips && job.scheduled_until >= run.started_at.saturating_add(SKIPPING_GRACE_MS) {
+        return Some("the later runs of its schedule are skipped".to_owned());
+    }
+    None
 }
 
 /// The last run of a job that has ended, if it has failed.
@@ -130,7 +137,8 @@ fn missing(state: &State, stack: &Stack, tasks: &[&Task], now: Now) -> Option<Pr
     let is_overdue = |task: &&&Task| since(task).saturating_add(grace(state, stack, task)) <= now.log;
     let lacking = tasks.iter().filter(is_counted).filter(|task| !served.contains(&task.slot));
     let task = lacking.filter(is_overdue).min_by_key(|task| since(task))?;
-    let (ready, all) = (wanted.intersection(&served).count(), wanted.len());
+    let ready = wanted.intersection(&served).count();
+    let all = wanted.len();
     let what = format!("has {ready} of {all} replicas ready: {}", reason(state, task));
     let problem = problem(ProblemKind::ServiceUnavailable, task, &what, now.wall_of(since(task)));
     Some(Problem { lost_node: node::cause(state, task), ..problem })
