@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod auto_update;
 pub(crate) mod file_object;
+mod former;
 pub(crate) mod initiator;
 pub(crate) mod place_volume;
 pub(crate) mod start_job;

@@ -5,16 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::request::Effect;
 
+use super::former;
 use crate::error::{Missing, Refusal};
 use crate::guards::admit::{Admitted, Origin, admit};
 use crate::log::command::{Command, Entry, Outcome};
 use crate::network::endpoint;
 use crate::operation::{Answer, Changes, Moment, Targets};
 use crate::plan;
-use crate::rules;
 use crate::settle::Settling;
 use crate::settle::rollout;
-use crate::state::{Event, MeshPort, NetworkPhase, RevisionId, ServiceVersion, Stack, State, Task, Timer, vip_holder};
+use crate::state::{
+    Event, MemberChange, MeshPort, Network, NetworkPhase, RevisionId, SecurityCommand, ServiceVersion, Stack, State,
+    Task, Tasks, Timer, Volume, vip_holder,
+};
 use crate::task::dependency;
 
 impl State {
@@ -31,8 +34,12 @@ impl State {
         if let Ok(answer) = &mut result {
             self.advance_encryption(moment, &mut changes);
             self.record_releases(entry, answer, &changes);
-            let tracked = entry.goal.as_ref().zip(answer.targets.as_ref()).filter(|_| self.tracks_requests());
-            answer.tracked = tracked.map(|(goal, targets)| self.track(goal, targets));
+            if let Some(goal) = &entry.goal
+                && let Some(targets) = &answer.targets
+                && !former::tracks_no_requests(self)
+            {
+                answer.tracked = Some(self.track(goal, targets));
+            }
             loop {
                 let refused = self.judge_requests(entry, &mut changes);
                 // Releases first: they would take a cancelled start for the stop of another command.
@@ -45,7 +52,8 @@ impl State {
         }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
-            self.requests.note(request, self.time, answer, self.warnings_to_keep(answer));
+            let warnings = if former::repeats_no_warnings(self) { Vec::new() } else { answer.warnings.clone() };
+            self.requests.note(request, self.time, answer, warnings);
         }
         Outcome { result, changes }
     }
@@ -55,6 +63,7 @@ impl State {
         self.index = index;
     }
 
+    /// Plans a command, admits its plan and executes it. A command that does not take these steps goes to [`Self::change_directly`].
     fn dispatch(&mut self, moment: Moment, entry: &Entry, changes: &mut Changes) -> Result<Answer, Refusal> {
         let bound = self.check_rights(entry)?;
         let command = &entry.command;
@@ -84,146 +93,16 @@ impl State {
                 self.execute(moment, command, records, changes);
                 return Ok(answer);
             }
-            Command::ReleaseAddress { network, holder } => {
-                self.release_address(network, holder, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::RemoveNetwork { name } => {
-                self.remove_network(moment, name, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::RemoveVolume { name } => {
-                self.remove_volume(moment, name, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::PlaceVolume(request) => {
-                self.place_volume(moment, request, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::Report { node, turn, report } => {
-                self.report(moment, &[(node, *turn, report)], changes)?;
-                return Ok(Answer::default());
-            }
-            Command::Reports(reports) => {
-                self.report(
-                    moment,
-                    &Vec::from_iter(reports.iter().map(|it| (&it.node, it.turn, &it.report))),
-                    changes,
-                )?;
-                return Ok(Answer::default());
-            }
-            Command::Member(change) => {
-                let (knew, had_releases) = (self.follows(rules::RESTART_FAILED), self.has_releases());
-                let (former_rules, had_service_labels) = (self.members.rules, self.follows(rules::SERVICE_LABELS));
-                self.members.change(change)?;
-                if !had_service_labels && self.follows(rules::SERVICE_LABELS) {
-                    plan::drop_labels_from_digests(self);
-                }
-                if !had_releases && self.has_releases() {
-                    self.begin_releases(moment);
-                }
-                changes.objects = true;
-                if !knew && self.follows(rules::RESTART_FAILED) && self.has_swarm_defaults() {
-                    self.keep_ended_tasks();
-                    changes.stacks.extend(self.stacks.keys().cloned());
-                }
-                // New rules change what tasks wait for. The logs of versions without releases must replay without this step.
-                if self.members.rules != former_rules && self.has_releases() {
-                    let stacks: Vec<String> = self.stacks.keys().cloned().collect();
-                    let mut settling = Settling::new(self, moment, changes);
-                    stacks.iter().for_each(|stack| settling.mark_stack(stack));
-                    settling.mark_placement();
-                    settling.run();
-                }
-                return Ok(Answer::default());
-            }
-            Command::Security(request) => {
-                if self.follows(rules::NODE_LIMIT) {
-                    self.security.check_room(request)?;
-                }
-                self.change_security(moment, request, changes)?;
-                self.apply_membership(moment, request, changes);
-                return Ok(Answer::default());
-            }
-            Command::Encryption(command) => {
-                self.change_encryption(*command, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::FormCluster(settings) => {
-                self.form_cluster(moment, settings, changes);
-                return Ok(Answer::default());
-            }
-            Command::Ingress(command) => {
-                self.change_ingress(moment, command)?;
-                changes.objects = true;
-                return Ok(Answer::default());
-            }
-            Command::AutoUpdate(request) => {
-                return self.auto_update(moment, request, changes).map(|()| Answer::default());
-            }
-            Command::Trust(command) => {
-                self.change_trust(moment, command);
-                changes.objects = true;
-                return Ok(Answer::default());
-            }
-            Command::Notification { name, command } => {
-                self.change_notification(moment, name, command);
-                return Ok(Answer::default());
-            }
-            Command::Backups(command) => {
-                self.change_backups(moment, command);
-                return Ok(Answer::default());
-            }
             Command::Data(command) => return self.change_data(moment, command, bound.as_ref(), changes),
-            Command::ObserveNode { node, state } => {
-                self.observe_node(moment, node, *state, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::ObserveNodes(observed) => {
-                self.observe_nodes(moment, observed, changes);
-                return Ok(Answer::default());
-            }
-            Command::ObserveSilence { node, down_since, silent_ms } => {
-                self.observe_silence(moment, node, *down_since, *silent_ms, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::RecordPlatforms(platforms) => {
-                self.record_platforms(platforms);
-                return Ok(Answer::default());
-            }
-            Command::UpdateNode(request) => {
-                self.update_node(moment, request, changes)?;
-                return Ok(Answer::default());
-            }
-            Command::RemoveNode { node, force } => {
-                self.remove_node(moment, node, *force, changes)?;
-                return Ok(Answer::default());
-            }
             Command::StartRun(request) => return self.start_run(moment, command, request, bound.as_ref(), changes),
-            Command::MoveTask(request) => {
-                self.move_task(moment, request, changes)?;
-                return Ok(Answer::default());
-            }
             Command::UpdateService(request) => (Origin::Specification, plan::plan_service(self, request, moment)?),
             Command::PutService(request) => {
                 let origin = if request.is_rollback { Origin::Rollback } else { Origin::Specification };
                 (origin, plan::plan_put(self, request, moment)?)
             }
-            Command::LabelObject(request) => {
-                self.label_object(moment, request)?;
-                return Ok(Answer::default());
-            }
-            Command::CreateObject(request) => {
-                self.create_object(moment, request)?;
-                return Ok(Answer::default());
-            }
             Command::ChangeObject(request) => {
                 let warnings = self.change_object(moment, command, request, changes)?;
                 return Ok(Answer { warnings, ..Answer::default() });
-            }
-            Command::RemoveObject { kind, name } => {
-                self.remove_object(moment, *kind, name)?;
-                return Ok(Answer::default());
             }
             Command::RollbackService { stack, service } => {
                 let warnings = rollout::request_rollback(self, moment, (stack, service), bound.as_ref(), changes)?;
@@ -239,8 +118,8 @@ impl State {
                 self.execute(moment, command, admitted, changes);
                 return Ok(answer);
             }
-            Command::Tick => {
-                self.tick(moment, changes);
+            _ => {
+                self.change_directly(moment, command, changes)?;
                 return Ok(Answer::default());
             }
         };
@@ -248,6 +127,91 @@ impl State {
         let (records, answer) = admit(self, origin, bound.as_ref(), planned)?;
         self.execute(moment, command, records, changes);
         Ok(answer)
+    }
+
+    /// Carries out a command that has no plan and no answer.
+    fn change_directly(&mut self, moment: Moment, command: &Command, changes: &mut Changes) -> Result<(), Refusal> {
+        match command {
+            Command::Tick => self.tick(moment, changes),
+            Command::Report { node, turn, report } => self.report(moment, &[(node, *turn, report)], changes)?,
+            Command::Reports(reports) => {
+                let reports = Vec::from_iter(reports.iter().map(|it| (&it.node, it.turn, &it.report)));
+                self.report(moment, &reports, changes)?;
+            }
+            Command::ObserveNode { node, state } => self.observe_node(moment, node, *state, changes)?,
+            Command::ObserveNodes(observed) => self.observe_nodes(moment, observed, changes),
+            Command::ObserveSilence { node, down_since, silent_ms } => {
+                self.observe_silence(moment, node, *down_since, *silent_ms, changes)?;
+            }
+            Command::UpdateNode(request) => self.update_node(moment, request, changes)?,
+            Command::RemoveNode { node, force } => self.remove_node(moment, node, *force, changes)?,
+            Command::Member(change) => self.change_managers(moment, change, changes)?,
+            Command::Security(request) => self.change_membership(moment, request, changes)?,
+            Command::FormCluster(settings) => self.form_cluster(moment, settings, changes),
+            Command::Encryption(command) => self.change_encryption(*command, changes)?,
+            Command::Backups(command) => self.change_backups(moment, command),
+            Command::Notification { name, command } => self.change_notification(moment, name, command),
+            Command::Ingress(command) => {
+                self.change_ingress(moment, command)?;
+                changes.objects = true;
+            }
+            Command::Trust(command) => {
+                self.change_trust(moment, command);
+                changes.objects = true;
+            }
+            Command::AutoUpdate(request) => self.auto_update(moment, request, changes)?,
+            Command::RecordPlatforms(platforms) => self.record_platforms(platforms),
+            Command::MoveTask(request) => self.move_task(moment, request, changes)?,
+            Command::ReleaseAddress { network, holder } => self.release_address(network, holder, changes)?,
+            Command::RemoveNetwork { name } => self.remove_network(moment, name, changes)?,
+            Command::RemoveVolume { name } => self.remove_volume(moment, name, changes)?,
+            Command::PlaceVolume(request) => self.place_volume(moment, request, changes)?,
+            Command::CreateObject(request) => self.create_object(moment, request)?,
+            Command::LabelObject(request) => self.label_object(moment, request)?,
+            Command::RemoveObject { kind, name } => self.remove_object(moment, *kind, name)?,
+            Command::ApplyStack(_)
+            | Command::RemoveStack(_)
+            | Command::Change { .. }
+            | Command::Act(_)
+            | Command::Scale(_)
+            | Command::RunOneOff(_)
+            | Command::SetTaskDesired(_)
+            | Command::CreateNetwork(_)
+            | Command::CreateVolume(_)
+            | Command::ReserveAddress(_)
+            | Command::AttachTask(_)
+            | Command::DetachTask(_)
+            | Command::Data(_)
+            | Command::StartRun(_)
+            | Command::UpdateService(_)
+            | Command::PutService(_)
+            | Command::ChangeObject(_)
+            | Command::RollbackService { .. }
+            | Command::RollbackStack { .. } => unreachable!("`dispatch` plans these commands"),
+        }
+        Ok(())
+    }
+
+    fn change_managers(&mut self, moment: Moment, change: &MemberChange, changes: &mut Changes) -> Result<(), Refusal> {
+        let rules_before = self.members.rules;
+        self.members.change(change)?;
+        changes.objects = true;
+        former::adopt_new_rules(self, rules_before, moment, changes);
+        Ok(())
+    }
+
+    fn change_membership(
+        &mut self,
+        moment: Moment,
+        request: &SecurityCommand,
+        changes: &mut Changes,
+    ) -> Result<(), Refusal> {
+        if !former::admits_any_number_of_nodes(self) {
+            self.security.check_room(request)?;
+        }
+        self.change_security(moment, request, changes)?;
+        self.apply_membership(moment, request, changes);
+        Ok(())
     }
 
     /// Copies a plan's records into the state and settles whatever is affected.
@@ -267,10 +231,14 @@ impl State {
         let Some(name) = self.copy_records(moment, admitted, action, changes) else { return };
         changes.objects |= self.mark_anonymous_volumes(&name, &left);
         self.drop_revisions();
-        removed.iter().for_each(|volume| self.begin_volume_removal(volume));
+        for volume in &removed {
+            self.begin_volume_removal(volume);
+        }
         changes.objects |= !removed.is_empty();
         let mut settling = Settling::new(self, moment, changes);
-        removed.iter().for_each(|volume| settling.mark_volume(volume));
+        for volume in &removed {
+            settling.mark_volume(volume);
+        }
         settling.mark_stack(&name);
         if !is_new {
             // New tasks are already on a suitable node.
@@ -283,7 +251,8 @@ impl State {
 
     /// Handles the timers that are due.
     fn tick(&mut self, moment: Moment, changes: &mut Changes) {
-        let (due, has_batches) = (self.due_timers(), self.has_batches());
+        let due = self.due_timers();
+        let has_batches = !former::settles_each_timer(self);
         // An update has a timer for each task that it drains, and each pass looks at all of them.
         let is_joint =
             |one: &Timer, next: &Timer| has_batches && ![one, next].iter().any(|it| matches!(it, Timer::Node(_)));
@@ -292,7 +261,9 @@ impl State {
                 self.recheck_node(moment, node, changes);
             }
             let mut settling = Settling::new(self, moment, changes);
-            timers.iter().for_each(|timer| settling.mark_timer(timer));
+            for timer in timers {
+                settling.mark_timer(timer);
+            }
             settling.run();
         }
     }
@@ -310,7 +281,7 @@ impl State {
             self.note_completed(&stack.name);
             self.note_running_profiles(&stack.name, moment.now_ms);
         }
-        let (index, known) = (self.index, self.task_sequence);
+        let last_known = self.task_sequence;
         // Only new specifications can change dependencies; records of existing tasks cannot.
         let may_change_needs = action.is_some() || !records.revisions.is_empty();
         self.task_sequence = records.task_sequence;
@@ -318,37 +289,67 @@ impl State {
         self.revisions.extend(records.revisions);
         changes.objects |= !records.networks.is_empty() || !records.volumes.is_empty();
         let networks: Vec<NetworkName> = records.networks.keys().cloned().collect();
-        for (name, mut network) in records.networks {
-            let former = self.networks.get(&name);
-            let new = former.is_none();
-            if former != Some(&network) {
-                network.changed = index;
-            }
-            if former.is_some_and(|former| former.reservations != network.reservations || former.nodes != network.nodes)
-            {
-                network.endpoints_changed = index;
-            }
-            if new {
-                self.event(moment, "network", "create", &name.0, &name.0, &network.stack, &[]);
-            }
-            self.networks.insert(name, network);
+        for (name, network) in records.networks {
+            self.store_network(moment, name, network);
         }
-        for (name, mut volume) in records.volumes {
-            let former = self.volumes.get(&name);
-            let new = former.is_none();
-            if self.volumes.get(&name) != Some(&volume) {
-                volume.changed = index;
-            }
-            if new {
-                self.event(moment, "volume", "create", &name, &name, &volume.stack, &[]);
-            }
-            self.volumes.insert(name, volume);
+        for (name, volume) in records.volumes {
+            self.store_volume(moment, name, volume);
         }
-        let mut unsettled_tasks: Vec<TaskId> = Vec::new();
-        let mut of_tasks = Revisions::new();
         // The index of a new stack can be updated here. That of an existing one is shared with the state, and a change would copy it.
-        let mut new_stack = records.stack.as_mut().filter(|stack| !self.stacks.contains_key(&stack.name));
-        for (id, mut task) in records.tasks.into_entries() {
+        let new_stack = records.stack.as_mut().filter(|stack| !self.stacks.contains_key(&stack.name));
+        let (unsettled_tasks, of_tasks) = self.store_tasks(records.tasks, last_known, new_stack);
+        self.assign_vnis(&networks);
+        let stack = records.stack?;
+        let name = stack.name.clone();
+        self.store_stack(moment, action, stack, if may_change_needs { Some(of_tasks) } else { None });
+        if may_change_needs {
+            self.note_login_services(&name, changes);
+        }
+        for id in &unsettled_tasks {
+            self.mark_unsettled(id);
+        }
+        Some(name)
+    }
+
+    fn store_network(&mut self, moment: Moment, name: NetworkName, mut network: Network) {
+        let present = self.networks.get(&name);
+        if present != Some(&network) {
+            network.changed = self.index;
+        }
+        if present.is_some_and(|present| present.reservations != network.reservations || present.nodes != network.nodes)
+        {
+            network.endpoints_changed = self.index;
+        }
+        if present.is_none() {
+            self.event(moment, "network", "create", &name.0, &name.0, &network.stack, &[]);
+        }
+        self.networks.insert(name, network);
+    }
+
+    fn store_volume(&mut self, moment: Moment, name: String, mut volume: Volume) {
+        let present = self.volumes.get(&name);
+        if present != Some(&volume) {
+            volume.changed = self.index;
+        }
+        if present.is_none() {
+            self.event(moment, "volume", "create", &name, &name, &volume.stack, &[]);
+        }
+        self.volumes.insert(name, volume);
+    }
+
+    /// Stores the tasks of a plan. Those with a creation number above `last_known` are new.
+    ///
+    /// Returns the tasks that have yet to be marked as unsettled, and the specifications of all.
+    fn store_tasks(
+        &mut self,
+        tasks: Tasks,
+        last_known: u64,
+        mut new_stack: Option<&mut Stack>,
+    ) -> (Vec<TaskId>, Revisions) {
+        let index = self.index;
+        let mut unsettled_tasks = Vec::new();
+        let mut of_tasks = Revisions::new();
+        for (id, mut task) in tasks.into_entries() {
             for former in &task.after {
                 self.successors.entry(former.clone()).or_default().insert(id.clone());
             }
@@ -357,7 +358,7 @@ impl State {
                 None => unsettled_tasks.push(id.clone()),
             }
             note_revision(&mut of_tasks, &task);
-            if task.sequence <= known {
+            if task.sequence <= last_known {
                 if self.tasks.get(&id) != Some(&task) {
                     task.changed = index;
                 }
@@ -375,15 +376,7 @@ impl State {
                 self.unplaced.insert(id);
             }
         }
-        self.assign_vnis(&networks);
-        let stack = records.stack?;
-        let name = stack.name.clone();
-        self.store_stack(moment, action, stack, may_change_needs.then_some(of_tasks));
-        if may_change_needs {
-            self.note_login_services(&name, changes);
-        }
-        unsettled_tasks.iter().for_each(|id| self.mark_unsettled(id));
-        Some(name)
+        (unsettled_tasks, of_tasks)
     }
 
     /// Stores a stack's record. `of_tasks`: the specifications of the new tasks, if dependencies may have changed.
@@ -399,24 +392,24 @@ impl State {
         let same = former.is_some_and(|former| {
             former.services == stack.services && former.files == stack.files && former.removing == stack.removing
         });
-        let fewer = former.is_some_and(|former| former.services.keys().any(|name| !stack.services.contains_key(name)));
+        let has_fewer_services =
+            former.is_some_and(|former| former.services.keys().any(|name| !stack.services.contains_key(name)));
         let other_ports = !published(&stack).eq(former.into_iter().flat_map(published));
-        if let Some(action) = action.filter(|_| !same) {
-            let name = stack.name.clone();
-            self.event(moment, "stack", action, &name, &name, &name, &[]);
-        }
+        let name = stack.name.clone();
         if !same {
             stack.changed = self.index;
+            if let Some(action) = action {
+                self.event(moment, "stack", action, &name, &name, &name, &[]);
+            }
         }
         stack.tasks.retain(|_, ids| !ids.is_empty());
-        let name = stack.name.clone();
         let service_keys = plan::service_keys(&stack);
         let had_routes = !same && self.stack_routes(&name).next().is_some();
         self.stacks.insert(name.clone(), stack);
         if other_ports || !same && (had_routes || self.stack_routes(&name).next().is_some()) {
             self.mesh_changed = self.index;
         }
-        if fewer {
+        if has_fewer_services {
             self.release_vips(&name, &service_keys);
         }
         match of_tasks {
@@ -452,7 +445,9 @@ impl State {
     /// Rebuilds the dependencies from the current specifications of services and those of all existing tasks.
     pub(crate) fn rebuild_needs(&mut self, stack: &str) {
         let mut of_tasks = Revisions::new();
-        self.stack_tasks(stack).for_each(|task| note_revision(&mut of_tasks, task));
+        for task in self.stack_tasks(stack) {
+            note_revision(&mut of_tasks, task);
+        }
         self.note_needs(stack, of_tasks);
     }
 
@@ -470,7 +465,8 @@ impl State {
             }
         }
         if let Some(record) = self.stacks.get_mut(stack) {
-            (record.needs, record.dependents) = (needs, dependents);
+            record.needs = needs;
+            record.dependents = dependents;
         }
     }
 
@@ -498,7 +494,8 @@ impl State {
         let index = self.index;
         let Some(network) = self.networks.get_mut(name) else { return Err(Missing::Network(name.0.clone()).into()) };
         if network.release(holder) {
-            (network.changed, network.endpoints_changed) = (index, index);
+            network.changed = index;
+            network.endpoints_changed = index;
             changes.objects = true;
         }
         Ok(())
@@ -578,7 +575,8 @@ impl State {
         attributes: &[(&'static str, String)],
     ) {
         let Some(task) = self.tasks.get(id) else { return };
-        let (name, stack) = (task.container_name.clone(), task.stack.clone());
+        let name = task.container_name.clone();
+        let stack = task.stack.clone();
         let mut all = vec![("service", task.service.clone()), ("slot", task.slot.to_string())];
         all.extend(task.node.iter().map(|node| ("node", node.0.clone())));
         all.extend(attributes.iter().cloned());
@@ -590,9 +588,11 @@ impl State {
 type Revisions = BTreeMap<String, BTreeSet<RevisionId>>;
 
 fn note_revision(revisions: &mut Revisions, task: &Task) {
-    match revisions.get_mut(&task.service) {
-        Some(known) => drop(known.insert(task.revision)),
-        None => drop(revisions.insert(task.service.clone(), [task.revision].into())),
+    // The name is copied only for the first task of a service.
+    if let Some(known) = revisions.get_mut(&task.service) {
+        known.insert(task.revision);
+    } else {
+        revisions.insert(task.service.clone(), [task.revision].into());
     }
 }
 

@@ -10,7 +10,7 @@ use crate::state::{
 };
 use orch_spec::task::DesiredTask;
 
-/// The initiator of its events.
+/// The initiator in the events of an automatic update.
 pub(crate) const INITIATOR: &str = "auto-update";
 /// Rolled back images that a service remembers. A tag seldom returns to an older one.
 const MAX_REJECTED: usize = 16;
@@ -32,7 +32,7 @@ impl AutoUpdates {
 }
 
 impl Service {
-    /// Its specification and image.
+    /// The service's specification and image.
     pub fn version(&self) -> Former {
         Former { revision: self.revision, image_id: self.image_id.clone() }
     }
@@ -50,7 +50,7 @@ impl Service {
         updates.latest.as_ref().filter(|it| it.id == self.image_id)
     }
 
-    /// Why it does not run what its tag means.
+    /// Why the service does not run what its tag means.
     pub fn auto_update_failure(&self) -> Option<String> {
         let updates = self.auto_updates.as_ref()?;
         let rejected = updates.latest.as_ref().filter(|it| updates.is_rejected(&it.id) && it.id != self.image_id);
@@ -100,20 +100,14 @@ impl State {
             _ if !self.takes_auto_updates(record, name, service) => return Ok(()),
             AutoUpdateStep::Failed(why) => {
                 updates.error = Some(why.clone());
-                self.event(
-                    moment,
-                    "service",
-                    "auto-update-fail",
-                    &format!("{stack}_{name}"),
-                    name,
-                    stack,
-                    &[("error", why.clone())],
-                );
+                let id = format!("{stack}_{name}");
+                self.event(moment, "service", "auto-update-fail", &id, name, stack, &[("error", why.clone())]);
             }
             AutoUpdateStep::Found(found) => {
                 if service.takes(found) {
                     updates.replaced.get_or_insert_with(|| service.image_id.clone());
-                    let (spec, image_id) = (self.revision(service.revision).spec.clone(), found.id.clone());
+                    let spec = self.revision(service.revision).spec.clone();
+                    let image_id = found.id.clone();
                     let request = UpdateService {
                         stack: stack.clone(),
                         service: name.clone(),
@@ -125,11 +119,15 @@ impl State {
                     update = Some((plan::plan_auto_update(self, &request, moment)?, Command::UpdateService(request)));
                 }
                 updates.former = updates.image(&service.image_id).cloned();
-                (updates.latest, updates.error) = (Some(found.clone()), None);
+                updates.latest = Some(found.clone());
+                updates.error = None;
             }
         }
-        let record =
-            update.as_mut().map_or_else(|| self.stacks.get_mut(stack), |(planned, _)| planned.records.stack.as_mut());
+        // A plan has its own record of the stack, which replaces that of the state.
+        let record = match &mut update {
+            Some((planned, _)) => planned.records.stack.as_mut(),
+            None => self.stacks.get_mut(stack),
+        };
         if let Some(service) = record.and_then(|it| it.services.get_mut(name)) {
             service.auto_updates = Some(updates);
         }

@@ -20,7 +20,8 @@ fn check(kind: ObjectKind, name: &str, content: &ContentBytes) -> Result<(), Ref
     if !is_name(name) {
         return Err(SpecFault::Name { kind: word, name: name.to_owned() }.into());
     }
-    let (size, limit) = (content.0.len(), kind.limit());
+    let size = content.0.len();
+    let limit = kind.limit();
     if size == 0 {
         return Err(SpecFault::Options(format!("{word} {name} is empty")).into());
     }
@@ -62,15 +63,18 @@ impl State {
     ) -> Result<Vec<String>, Refusal> {
         let ChangeObject { kind, name, content } = request;
         check(*kind, name, content)?;
-        let (word, digest) = (kind.as_str(), sha256_hex(&content.0));
+        let word = kind.as_str();
+        let digest = sha256_hex(&content.0);
         let Some(object) = self.objects_mut(*kind).get_mut(name) else {
             return Err(Missing::Object { kind: word, name: name.clone() }.into());
         };
         if object.digest == digest {
             return Ok(Vec::new());
         }
-        (object.content, object.digest) = (Arc::clone(content), digest);
-        (object.version, object.updated_at) = (object.version + 1, moment.now_ms);
+        object.content = Arc::clone(content);
+        object.digest = digest;
+        object.version += 1;
+        object.updated_at = moment.now_ms;
         let version = object.version.to_string();
         self.event(moment, word, "update", name, name, "", &[("version", version)]);
         let mut warnings = Vec::new();
@@ -105,7 +109,8 @@ impl State {
         }
         if object.labels != *labels {
             object.labels.clone_from(labels);
-            (object.version, object.updated_at) = (version + 1, moment.now_ms);
+            object.version = version + 1;
+            object.updated_at = moment.now_ms;
             self.event(moment, word, "update", name, name, "", &[("version", (version + 1).to_string())]);
         }
         Ok(())

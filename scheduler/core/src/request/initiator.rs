@@ -2,8 +2,8 @@
 
 use orch_spec::id::NodeId;
 
+use super::former;
 use crate::log::command::{Command, Entry};
-use crate::rules;
 use crate::state::State;
 
 /// Who has asked for an entry; `None` = no user.
@@ -19,7 +19,7 @@ impl State {
     /// Names the initiator in the events of the last entry, and in the updates that it began. What a container does is reported by its
     /// node. The control plane itself has no name.
     pub(crate) fn name_initiator(&mut self, entry: &Entry) {
-        if !self.follows(rules::RIGHTS) {
+        if former::names_no_initiators(self) {
             return;
         }
         let asked = requester(entry);
@@ -36,9 +36,11 @@ impl State {
         let index = self.index;
         if let Some(asked) = &asked {
             let services = self.stacks.values_mut().flat_map(|stack| stack.services.values_mut());
-            let begun =
-                services.filter_map(|service| service.rollout.as_mut()).filter(|rollout| rollout.begun == index);
-            begun.for_each(|rollout| rollout.initiator.clone_from(asked));
+            for rollout in services.filter_map(|service| service.rollout.as_mut()) {
+                if rollout.begun == index {
+                    rollout.initiator.clone_from(asked);
+                }
+            }
         }
         for event in self.events.of_entry_mut(index) {
             let rollout = || self.stacks.get(&event.stack)?.services.get(&event.name)?.rollout.as_ref();
@@ -52,7 +54,7 @@ impl State {
 
     /// Names a node in the events of the last entry that are about its containers and volumes, or itself, and have no name yet.
     pub(crate) fn name_reporter(&mut self, node: &NodeId) {
-        if !self.follows(rules::RIGHTS) {
+        if former::names_no_initiators(self) {
             return;
         }
         let name = self.nodes.get(node).map_or(node.as_str(), |known| known.facts.hostname.as_str());
@@ -88,7 +90,7 @@ mod tests {
         let alice = || Some(Initiator::Client("alice.1".to_owned()));
         let volume = |name: &str| Command::CreateVolume(NewVolume { name: name.to_owned(), ..NewVolume::default() });
         assert_eq!(send(volume("a"), alice()), [""], "managers of an older version record no names");
-        send(Command::Member(MemberChange::Rules { newest: rules::NEWEST }), None);
+        send(Command::Member(MemberChange::Rules { newest: crate::rules::NEWEST }), None);
         assert_eq!(send(volume("b"), alice()), ["client:alice.1"]);
         assert_eq!(send(volume("c"), None), [""]);
         let facts = NodeFacts { id: "n".into(), hostname: "host1".to_owned(), ..NodeFacts::default() };

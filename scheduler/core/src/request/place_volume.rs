@@ -9,24 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::id::NodeId;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase};
 
+use super::former;
 use crate::error::{Missing, Refusal, VolumeFault};
 use crate::log::command::{PlaceVolume, VolumeStep};
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::settle::Settling;
 use crate::state::{NodeState, Revision, RevisionId, State, Task, Volume, VolumeMove};
 use crate::task::place::{NodeCheck, Obstacle, local_volumes};
 
 impl Volume {
-    /// Its data is on this node now. `was_moved` = the files have been copied there, so the former copy is to be removed.
+    /// Records that the data is on this node now. `was_moved` = the files have been copied there, so the former copy is to be removed.
     pub(crate) fn pin(&mut self, node: &NodeId, was_moved: bool) {
         let former = self.pinned.replace(node.clone()).filter(|former| former != node);
         if let Some(former) = &former {
             self.nodes.remove(former);
         }
         self.nodes.insert(node.clone());
-        self.moved_from = former.filter(|_| was_moved);
-        (self.moving, self.awaits_service) = (None, false);
+        self.moved_from = if was_moved { former } else { None };
+        self.moving = None;
+        self.awaits_service = false;
     }
 }
 
@@ -73,8 +74,11 @@ impl State {
 
     /// A volume of a task that the managers copy as soon as no container has it. No replacement of the task gets a node before that.
     pub(crate) fn volume_to_copy(&self, task: &Task) -> Option<&Volume> {
+        if former::ignores_pending_copies(self) {
+            return None;
+        }
         let mut volumes = local_volumes(self, self.revision(task.revision)).filter_map(|name| self.volumes.get(name));
-        volumes.find(|volume| volume.moving.as_ref().is_some_and(|it| it.managed) && self.tracks_requests())
+        volumes.find(|volume| volume.moving.as_ref().is_some_and(|it| it.managed))
     }
 
     /// Carries out a step of a move.
@@ -98,87 +102,122 @@ impl State {
         };
         let mut joined = self.joined_volumes(&request.volume);
         // A move has one source. The volumes of a service that has not started may be on several nodes, or on none yet.
-        if matches!(request.step, VolumeStep::Move { .. }) && self.tracks_requests() {
+        if matches!(request.step, VolumeStep::Move { .. }) && !former::moves_volumes_from_all_nodes(self) {
             let is_apart = |other: &Volume| other.pinned != volume.pinned;
             joined.retain(|name| !self.volumes.get(name).is_some_and(is_apart));
         }
-        // A client of an older version ends its own move with a pin. Any other pin is a person's choice.
-        let has_arrived = |node: &NodeId| {
-            let is_own = |moving: &VolumeMove| !moving.managed && moving.to == *node;
-            volume.moving.as_ref().is_some_and(|moving| !self.follows(rules::VOLUME_STAMPS) || is_own(moving))
-        };
-        let was_moved = matches!(&request.step, VolumeStep::Pin { node } if has_arrived(node));
         match &request.step {
-            VolumeStep::Arrive { since, .. } | VolumeStep::GiveUp { since, .. }
-                if volume.moving.as_ref().is_none_or(|moving| moving.since != *since) =>
-            {
-                // It was given up, or repeated with another node.
-                return Ok(());
+            VolumeStep::Arrive { since, .. } | VolumeStep::GiveUp { since, .. } => {
+                // Otherwise the move was given up, or repeated with another node.
+                if volume.moving.as_ref().is_some_and(|moving| moving.since == *since) {
+                    self.continue_move(moment, request, &joined, changes);
+                }
             }
-            VolumeStep::Arrive { .. } | VolumeStep::GiveUp { .. } | VolumeStep::Forget { .. } => {
-                self.continue_move(moment, request, &joined, changes);
-                return Ok(());
-            }
+            VolumeStep::Forget { .. } => self.continue_move(moment, request, &joined, changes),
             VolumeStep::Hold { to } | VolumeStep::Move { to } => {
-                let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
-                if volume.pinned.is_none() {
-                    return Err(VolumeFault::Unpinned(volume.name.clone()).into());
-                }
-                if volume.pinned.as_ref() == Some(to) {
-                    let (name, node) = (volume.name.clone(), node.facts.hostname.clone());
-                    return Err(VolumeFault::There { name, node }.into());
-                }
-                if let (VolumeStep::Move { .. }, Some(from)) = (&request.step, &volume.moved_from) {
-                    let node = self.nodes.get(from).map_or_else(|| from.0.clone(), |node| node.facts.hostname.clone());
-                    return Err(VolumeFault::Unfinished { name: volume.name.clone(), node }.into());
-                }
-                self.check_volume_users(&joined, to)?;
-                self.check_movable(&joined, to)?;
+                let is_managed = matches!(request.step, VolumeStep::Move { .. });
+                self.check_move(volume, &joined, to, is_managed)?;
+                self.hold_volumes(&joined, to, is_managed);
+                self.end_step(moment, request, &joined, ("hold", Some(to)), changes);
             }
-            VolumeStep::Pin { node } | VolumeStep::Empty { node } if !was_moved => {
-                self.check_volume_users(&joined, node)?;
-                if matches!(request.step, VolumeStep::Empty { .. })
-                    && self.local_copy(node, &request.volume).and_then(LocalCopy::stamp).is_some()
-                {
-                    let node = self.hostname(node).to_owned();
-                    return Err(VolumeFault::NotEmpty { name: request.volume.clone(), node }.into());
-                }
-                self.choose_copies(moment, &joined, request, node);
-                // Its tasks leave their node, as in a move with a copy.
-                self.hold_volumes(&joined, node, false);
-                self.settle_volumes(moment, &joined, changes);
+            VolumeStep::Pin { node } | VolumeStep::Empty { node } => {
+                let was_moved =
+                    matches!(request.step, VolumeStep::Pin { .. }) && self.ends_move_of_client(volume, node);
+                self.pin_volumes(moment, request, &joined, (node, was_moved), changes)?;
+                self.end_step(moment, request, &joined, ("pin", Some(node)), changes);
             }
-            VolumeStep::Pin { node } | VolumeStep::Empty { node } => self.choose_copies(moment, &joined, request, node),
-            VolumeStep::Release => {}
+            VolumeStep::Release => {
+                for volume in self.volumes.values_mut().filter(|volume| joined.contains(&volume.name)) {
+                    volume.moving = None;
+                    volume.moved_from = None;
+                }
+                self.end_step(moment, request, &joined, ("release", None), changes);
+            }
         }
-        let index = self.index;
-        if let VolumeStep::Hold { to } | VolumeStep::Move { to } = &request.step {
-            self.hold_volumes(&joined, to, matches!(request.step, VolumeStep::Move { .. }));
+        Ok(())
+    }
+
+    /// Whether a pin to this node ends the move of a client of an older version. Any other pin is a person's choice.
+    fn ends_move_of_client(&self, volume: &Volume, node: &NodeId) -> bool {
+        let Some(moving) = &volume.moving else { return false };
+        former::moves_volumes_without_stamps(self) || !moving.managed && moving.to == *node
+    }
+
+    /// Refuses to begin a move of a volume, together with the `joined` ones.
+    fn check_move(
+        &self,
+        volume: &Volume,
+        joined: &BTreeSet<String>,
+        to: &NodeId,
+        is_managed: bool,
+    ) -> Result<(), Refusal> {
+        let Some(node) = self.nodes.get(to) else { return Err(Missing::Node(to.0.clone()).into()) };
+        if volume.pinned.is_none() {
+            return Err(VolumeFault::Unpinned(volume.name.clone()).into());
+        }
+        if volume.pinned.as_ref() == Some(to) {
+            return Err(VolumeFault::There { name: volume.name.clone(), node: node.facts.hostname.clone() }.into());
+        }
+        if is_managed && let Some(from) = &volume.moved_from {
+            let node = self.hostname(from).to_owned();
+            return Err(VolumeFault::Unfinished { name: volume.name.clone(), node }.into());
+        }
+        self.check_volume_users(joined, to)?;
+        Ok(self.check_movable(joined, to)?)
+    }
+
+    /// Pins volumes to a node. `was_moved`: a client has copied their files there, and their tasks have stopped for that.
+    fn pin_volumes(
+        &mut self,
+        moment: Moment,
+        request: &PlaceVolume,
+        joined: &BTreeSet<String>,
+        (node, was_moved): (&NodeId, bool),
+        changes: &mut Changes,
+    ) -> Result<(), Refusal> {
+        if was_moved {
+            self.choose_copies(moment, joined, request, node);
+        } else {
+            self.check_volume_users(joined, node)?;
+            if matches!(request.step, VolumeStep::Empty { .. })
+                && self.local_copy(node, &request.volume).and_then(LocalCopy::stamp).is_some()
+            {
+                let node = self.hostname(node).to_owned();
+                return Err(VolumeFault::NotEmpty { name: request.volume.clone(), node }.into());
+            }
+            self.choose_copies(moment, joined, request, node);
+            // The tasks leave their node, as in a move with a copy.
+            self.hold_volumes(joined, node, false);
+            self.settle_volumes(moment, joined, changes);
         }
         for volume in self.volumes.values_mut().filter(|volume| joined.contains(&volume.name)) {
-            match &request.step {
-                VolumeStep::Pin { node } | VolumeStep::Empty { node } => volume.pin(node, was_moved),
-                VolumeStep::Release => (volume.moving, volume.moved_from) = (None, None),
-                _ => {}
-            }
-            volume.changed = index;
+            volume.pin(node, was_moved);
+        }
+        Ok(())
+    }
+
+    /// Records the event of a step that has changed the `joined` volumes, and lets their tasks follow.
+    fn end_step(
+        &mut self,
+        moment: Moment,
+        request: &PlaceVolume,
+        joined: &BTreeSet<String>,
+        (action, node): (&'static str, Option<&NodeId>),
+        changes: &mut Changes,
+    ) {
+        for volume in self.volumes.values_mut().filter(|volume| joined.contains(&volume.name)) {
+            volume.changed = self.index;
         }
         changes.objects = true;
-        let (action, node) = match &request.step {
-            VolumeStep::Hold { to } | VolumeStep::Move { to } => ("hold", Some(to)),
-            VolumeStep::Pin { node } | VolumeStep::Empty { node } => ("pin", Some(node)),
-            _ => ("release", None),
-        };
-        let attributes: Vec<_> = node.map(|node| ("node", node.0.clone())).into_iter().collect();
+        let attributes = Vec::from_iter(node.map(|node| ("node", node.0.clone())));
         self.event(moment, "volume", action, &request.volume, &request.volume, "", &attributes);
-        self.settle_volumes(moment, &joined, changes);
-        Ok(())
+        self.settle_volumes(moment, joined, changes);
     }
 
     /// Records that a person has chosen the copies of a node. They become new data, and all other copies are set aside, so that none is
     /// ever taken for an older state of them.
     fn choose_copies(&mut self, moment: Moment, volumes: &BTreeSet<String>, request: &PlaceVolume, node: &NodeId) {
-        if !self.follows(rules::VOLUME_STAMPS) {
+        if former::moves_volumes_without_stamps(self) {
             return;
         }
         for name in volumes {
@@ -199,15 +238,18 @@ impl State {
             let retired: BTreeMap<_, _> =
                 others.filter(|other| *other != node).map(|other| (other.clone(), Phase::Aside)).collect();
             if let Some(volume) = self.volumes.get_mut(name) {
-                (volume.data, volume.retired) = (data, retired);
+                volume.data = data;
+                volume.retired = retired;
             }
         }
     }
 
     /// Refuses to move volumes whose data is missing, or is not orch's to copy, and moves with a node that is down.
     fn check_movable(&self, volumes: &BTreeSet<String>, to: &NodeId) -> Result<(), VolumeFault> {
-        let volumes = volumes.iter().filter_map(|name| self.volumes.get(name));
-        for volume in volumes.filter(|_| self.follows(rules::VOLUME_STAMPS)) {
+        if former::moves_volumes_without_stamps(self) {
+            return Ok(());
+        }
+        for volume in volumes.iter().filter_map(|name| self.volumes.get(name)) {
             if let Some(node) = volume.pinned.iter().chain([to]).find(|node| self.node_state(node) == NodeState::Down) {
                 return Err(VolumeFault::Down { name: volume.name.clone(), node: self.hostname(node).to_owned() });
             }
@@ -253,9 +295,9 @@ impl State {
         self.check_services_fit(volumes, to)?;
         for volume in volumes.iter().filter_map(|name| self.volumes.get(name)) {
             let users: Vec<&Task> = volume.users.iter().filter_map(|id| self.tasks.get(id)).collect();
-            // One that waits for a node gets the new one, and one on a node that is down must not block the way out.
+            // A one-off that waits for a node gets the new one, and one on a node that is down must not block the way out.
             let is_gone = |task: &Task| task.node.as_ref().is_none_or(|node| self.node_state(node) == NodeState::Down);
-            let is_bound = |task: &Task| task.one_off && !(is_gone(task) && self.follows_stamps());
+            let is_bound = |task: &Task| task.one_off && (!is_gone(task) || former::moves_volumes_without_stamps(self));
             let one_offs = users.iter().filter(|task| is_bound(task)).map(|task| task.container_name.clone());
             let one_offs: Vec<String> = one_offs.collect();
             if !one_offs.is_empty() {
@@ -273,8 +315,10 @@ impl State {
             for task in users.filter(|task| task.is_replica() && !task.cleared) {
                 let obstacle = NodeCheck::new(self, task).without_volumes().obstacle(to, node, None);
                 if let Some(obstacle) = obstacle.filter(|obstacle| !matches!(obstacle, Obstacle::MaxReplicas(_))) {
-                    let (name, service) = (volume.name.clone(), task.service.clone());
-                    let (node, why) = (node.facts.hostname.clone(), obstacle.on_one());
+                    let name = volume.name.clone();
+                    let service = task.service.clone();
+                    let node = node.facts.hostname.clone();
+                    let why = obstacle.on_one();
                     return Err(VolumeFault::Unfit { name, node, service, why }.into());
                 }
             }

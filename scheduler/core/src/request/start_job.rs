@@ -6,13 +6,13 @@ use orch_spec::id::TaskId;
 use orch_spec::schedule::Overlap;
 use orch_spec::task::DesiredTask;
 
+use super::former;
 use crate::error::{Missing, Refusal, SpecFault};
 use crate::guards::admit::{Origin, admit};
 use crate::guards::rights::Bound;
 use crate::log::command::{Command, StartRun};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan;
-use crate::rules;
 use crate::settle::Settling;
 use crate::settle::job_run;
 use crate::state::{JobRun, RevisionId, Service, State};
@@ -52,10 +52,12 @@ impl State {
             return Ok(Answer::default());
         }
         let index = self.index;
-        if let Some(record) = self.stacks.get_mut(stack).filter(|_| scheduled_at.is_some()) {
+        if let Some(at) = scheduled_at
+            && let Some(record) = self.stacks.get_mut(stack)
+        {
             record.changed = index;
             if let Some(service) = record.services.get_mut(job) {
-                service.scheduled_until = scheduled_at.unwrap_or_default();
+                service.scheduled_until = *at;
             }
             changes.stacks.insert(stack.clone());
         }
@@ -63,7 +65,7 @@ impl State {
         let active = record.into_iter().flat_map(|record| record.runs(job)).filter(|(_, run)| run.is_active());
         let active: Vec<(String, u64)> = active.map(|(name, run)| (name.clone(), run.number)).collect();
         let overlap = if active.len() < MAX_ACTIVE_RUNS { overlap } else { Overlap::Skip };
-        let mut former = Vec::new();
+        let mut replaced = Vec::new();
         match (overlap, active.first()) {
             (Overlap::Skip, Some((_, number))) if scheduled_at.is_some() => {
                 let why = format!("run {number} is still in progress");
@@ -75,14 +77,14 @@ impl State {
             }
             (Overlap::Replace, _) => {
                 for (name, _) in &active {
-                    former.extend(self.replace_run(moment, stack, name));
+                    replaced.extend(self.replace_run(moment, stack, name));
                 }
             }
             (Overlap::Allow, _) | (_, None) => {}
         }
         let origin = if scheduled_at.is_some() { Origin::Unattended } else { Origin::Request };
-        let bound = bound.filter(|_| self.follows(rules::ADMISSION));
-        match plan::plan_run_of_job(self, request, &former, moment).and_then(|it| admit(self, origin, bound, it)) {
+        let bound = if former::starts_runs_without_limits(self) { None } else { bound };
+        match plan::plan_run_of_job(self, request, &replaced, moment).and_then(|it| admit(self, origin, bound, it)) {
             Ok((admitted, answer)) => {
                 let name = answer.run.clone().unwrap_or_default();
                 self.execute(moment, command, admitted, changes);
@@ -112,11 +114,12 @@ impl State {
             return Err(Refusal::Busy { stack: stack.clone() });
         }
         let Some(service) = record.services.get(job) else {
-            let (stack, has) = (stack.clone(), record.services.keys().cloned().collect());
+            let stack = stack.clone();
+            let has = record.services.keys().cloned().collect();
             return Err(Missing::Service { stack, service: job.clone(), has }.into());
         };
         let spec = &self.revision(service.revision).spec;
-        if !job::is_job(self, spec) || service.job(job).is_some() || !self.follows(rules::JOB_RUNS) {
+        if !job::is_job(self, spec) || service.job(job).is_some() || former::has_no_runs(self) {
             return Err(SpecFault::Options(format!("service {job} is not a job")).into());
         }
         let is_due = |at: u64| spec.is_scheduled() && !service.orphan && at > service.scheduled_until;
@@ -129,7 +132,9 @@ impl State {
         let index = self.index;
         for id in &tasks {
             if let Some(task) = self.tasks.get_mut(id) {
-                (task.desired, task.remove_volumes, task.changed) = (DesiredTask::Removed, true, index);
+                task.desired = DesiredTask::Removed;
+                task.remove_volumes = true;
+                task.changed = index;
             }
             self.mark_unsettled(id);
         }

@@ -10,7 +10,6 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use orch_spec::id::TaskId;
 use serde::{Deserialize, Serialize};
 
-use super::State;
 use crate::operation::Answer;
 
 /// How long a request is remembered, milliseconds. Senders retry for a few seconds.
@@ -47,13 +46,6 @@ struct Done {
     warnings: Vec<String>,
 }
 
-impl State {
-    /// The warnings to store for a client that has missed this answer.
-    pub(crate) fn warnings_to_keep(&self, answer: &Answer) -> Vec<String> {
-        if self.tracks_requests() { answer.warnings.clone() } else { Vec::new() }
-    }
-}
-
 impl Requests {
     /// The answer to an applied request, without its plan; `None` = not applied.
     pub(crate) fn answer(&self, request: u64) -> Option<Answer> {
@@ -68,7 +60,8 @@ impl Requests {
     /// One of several equal ranges of request numbers, which are evenly distributed.
     pub(crate) fn piece(&self, piece: u64, pieces: u64) -> impl Serialize {
         let width = u64::MAX / pieces;
-        let (from, to) = (piece * width, if piece + 1 == pieces { u64::MAX } else { (piece + 1) * width - 1 });
+        let from = piece * width;
+        let to = if piece + 1 == pieces { u64::MAX } else { (piece + 1) * width - 1 };
         let done: Vec<(u64, Done)> = self.done.range(from..=to).map(|(number, done)| (*number, done.clone())).collect();
         let is_of = |(_, number): &&(u64, u64)| (from..=to).contains(number);
         let order: Vec<(u64, u64)> = self.order.iter().filter(is_of).copied().collect();
@@ -103,7 +96,7 @@ impl Requests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, Entry, NewVolume};
+    use crate::{Command, Entry, NewVolume, State};
 
     #[test]
     fn repeated_request_is_applied_once() {
