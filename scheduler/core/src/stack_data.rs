@@ -8,6 +8,7 @@ mod binds;
 mod capture;
 mod folder_homes;
 mod folders;
+mod former;
 mod latest;
 mod lineage;
 mod pull;
@@ -33,7 +34,6 @@ use crate::guards::rights::Bound;
 use crate::log::command::{Command, DataCommand, Down, Naming};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan;
-use crate::rules;
 use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPhase, Stack, StackSnapshot, State};
 
 /// A step that the leader has to carry out.
@@ -141,7 +141,9 @@ impl State {
             let is_replica = |volume: &crate::Volume| volume.replica.as_ref().is_some_and(|it| it.id == *id);
             match snapshot.phase {
                 SnapshotPhase::Replica if self.volumes.values().any(is_replica) => {}
-                SnapshotPhase::Filling | SnapshotPhase::Replica => drop(due.insert(Due::Abandon { id: id.clone() })),
+                SnapshotPhase::Filling | SnapshotPhase::Replica => {
+                    due.insert(Due::Abandon { id: id.clone() });
+                }
                 SnapshotPhase::Collecting => {
                     let missing = snapshot.parts.iter().filter(|part| part.size.is_none() && is_up(&part.node));
                     due.extend(missing.map(|part| Due::Collect { id: id.clone(), key: part.key.clone() }));
@@ -164,7 +166,7 @@ impl State {
         bound: Option<&Bound>,
         changes: &mut Changes,
     ) -> Result<Answer, Refusal> {
-        if !self.keeps_stack_data() {
+        if former::knows_no_snapshots(self) {
             return Err(SpecFault::Options("a manager of an older version does not know snapshots".to_owned()).into());
         }
         match command {
@@ -173,44 +175,18 @@ impl State {
                 self.snapshots.entry(id.clone()).or_insert(StackSnapshot { id: id.clone(), ..snapshot });
             }
             DataCommand::Reserve { id, stack, nodes } => {
-                let (id, stack, nodes) = (id.clone(), stack.clone(), nodes.clone());
+                let id = id.clone();
+                let stack = stack.clone();
+                let nodes = nodes.clone();
                 self.snapshots.entry(id.clone()).or_insert(StackSnapshot { id, stack, nodes, ..Default::default() });
             }
             DataCommand::Complete { id, paused_ms, sizes, folder_ids, force } => {
-                let mut snapshot = StackSnapshot { paused_ms: *paused_ms, ..self.filling(id)?.clone() };
-                for part in &mut snapshot.parts {
-                    part.size = sizes.get(&part.key).copied();
-                }
-                let (folders, stack) = (Self::identify_folders(&mut snapshot, folder_ids)?, snapshot.stack.clone());
-                self.list_snapshot(moment, snapshot, *force)?;
-                self.remember_folders(&stack, folders);
+                let snapshot = StackSnapshot { paused_ms: *paused_ms, ..self.filling(id)?.clone() };
+                self.complete_snapshot(moment, snapshot, sizes, folder_ids, *force)?;
             }
-            DataCommand::Import(snapshot) if snapshot.name.is_empty() && self.records_backups() => {
-                let StackSnapshot { nodes, phase, .. } = self.filling(&snapshot.id)?.clone();
-                self.snapshots.insert(snapshot.id.clone(), StackSnapshot { nodes, phase, ..(**snapshot).clone() });
-            }
-            DataCommand::Import(snapshot) => {
-                let nodes = self.filling(&snapshot.id)?.nodes.clone();
-                let has_bound_repo = bound.is_some() && self.follows(rules::BOUND_REPOSITORIES);
-                let replaces = self.follows(rules::OWN_DATA) && matches!(self.pulled_already(snapshot), Ok(None));
-                self.list_snapshot(
-                    moment,
-                    StackSnapshot {
-                        nodes,
-                        named: self.index,
-                        is_imported: true,
-                        has_bound_repo,
-                        ..(**snapshot).clone()
-                    },
-                    replaces,
-                )?;
-            }
+            DataCommand::Import(snapshot) => self.import_snapshot(moment, snapshot, bound.is_some())?,
             DataCommand::Surveyed { node, missing, found } => self.record_survey(node, missing, found),
-            DataCommand::Remove { ids } => {
-                let listed: Vec<&String> =
-                    ids.iter().filter(|id| self.snapshots.get(*id).is_some_and(|it| it.is_listed())).collect();
-                listed.into_iter().for_each(|id| self.remove_snapshot(moment, id));
-            }
+            DataCommand::Remove { ids } => self.remove_listed_snapshots(moment, ids),
             DataCommand::Abandon { id } => {
                 if self.due_data_steps().contains(&Due::Abandon { id: id.clone() }) {
                     self.remove_snapshot(moment, id);
@@ -248,19 +224,68 @@ impl State {
                 self.record_verification(moment, stack, chosen.as_deref(), error);
             }
             DataCommand::Renew { stack, ttl_ms, since } => {
-                let record = self
-                    .stacks
-                    .get_mut(stack)
-                    .filter(|it| it.removing.is_none() && since.is_none_or(|since| it.data.expiring_since <= since));
-                let record = record.ok_or_else(|| Missing::Stack(stack.clone()))?;
-                let lasting = || DataFault::Lasting { what: format!("stack {stack} has no time to live") };
-                *record.data.expires_at.as_mut().ok_or_else(lasting)? = moment.now_ms.saturating_add(*ttl_ms);
+                self.renew(stack, moment.now_ms.saturating_add(*ttl_ms), *since)?
             }
             DataCommand::Expire { stack, at } => self.expire(moment, stack, *at, changes)?,
         }
         // Snapshots in progress hold volumes.
         changes.objects = true;
         Ok(Answer::default())
+    }
+
+    /// Lists a snapshot whose nodes have copied its volumes.
+    fn complete_snapshot(
+        &mut self,
+        moment: Moment,
+        mut snapshot: StackSnapshot,
+        sizes: &Sizes,
+        folder_ids: &BTreeMap<String, String>,
+        force: bool,
+    ) -> Result<(), Refusal> {
+        for part in &mut snapshot.parts {
+            part.size = sizes.get(&part.key).copied();
+        }
+        let folders = Self::identify_folders(&mut snapshot, folder_ids)?;
+        let stack = snapshot.stack.clone();
+        self.list_snapshot(moment, snapshot, force)?;
+        self.remember_folders(&stack, folders);
+        Ok(())
+    }
+
+    /// Records a snapshot from a repository. `is_bound`: a client that is bound to stacks has pulled it.
+    fn import_snapshot(&mut self, moment: Moment, pulled: &StackSnapshot, is_bound: bool) -> Result<(), Refusal> {
+        let reserved = self.filling(&pulled.id)?;
+        let nodes = reserved.nodes.clone();
+        // A snapshot without a name only fills a stack copy.
+        if pulled.name.is_empty() && !former::lists_every_import(self) {
+            let phase = reserved.phase;
+            self.snapshots.insert(pulled.id.clone(), StackSnapshot { nodes, phase, ..pulled.clone() });
+            return Ok(());
+        }
+        let has_bound_repo = is_bound && !former::forgets_who_pulled(self);
+        let replaces = !former::keeps_unreachable_snapshots(self) && matches!(self.pulled_already(pulled), Ok(None));
+        let snapshot = StackSnapshot { nodes, named: self.index, is_imported: true, has_bound_repo, ..pulled.clone() };
+        self.list_snapshot(moment, snapshot, replaces)
+    }
+
+    fn remove_listed_snapshots(&mut self, moment: Moment, ids: &BTreeSet<String>) {
+        let listed = Vec::from_iter(ids.iter().filter(|id| self.snapshots.get(*id).is_some_and(|it| it.is_listed())));
+        for id in listed {
+            self.remove_snapshot(moment, id);
+        }
+    }
+
+    /// Moves the end of a stack's time to live, unless the stack was created after the entry `since`.
+    fn renew(&mut self, stack: &str, expires_at: u64, since: Option<u64>) -> Result<(), Refusal> {
+        let record = self.stacks.get_mut(stack).filter(|it| it.removing.is_none());
+        let Some(record) = record.filter(|it| since.is_none_or(|since| it.data.expiring_since <= since)) else {
+            return Err(Missing::Stack(stack.to_owned()).into());
+        };
+        if record.data.expires_at.is_none() {
+            return Err(DataFault::Lasting { what: format!("stack {stack} has no time to live") }.into());
+        }
+        record.data.expires_at = Some(expires_at);
+        Ok(())
     }
 
     fn expire(&mut self, moment: Moment, stack: &str, at: u64, changes: &mut Changes) -> Result<(), Refusal> {
@@ -280,7 +305,8 @@ impl State {
     /// # Errors
     /// When the stack is unknown, the name is taken, or a volume cannot be reached.
     pub fn plan_snapshot(&self, stack: &str, naming: Option<&Naming>, now_ms: u64) -> Result<StackSnapshot, Refusal> {
-        let down = naming.filter(|it| it.cause == Cause::Up).and_then(|_| self.stack_before_down(stack));
+        let is_for_up = naming.is_some_and(|naming| naming.cause == Cause::Up);
+        let down = if is_for_up { self.stack_before_down(stack) } else { None };
         let record = self.stacks.get(stack).or(down.as_ref()).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
         if record.removing.is_some() {
             return Err(Refusal::Busy { stack: stack.to_owned() });
@@ -290,7 +316,9 @@ impl State {
         snapshot.parts = self.parts_of(record);
         for part in &snapshot.parts {
             self.check_reachable(part)?;
-            self.volumes.get(&part.name).into_iter().try_for_each(|volume| self.check_at_rest(volume))?;
+            if let Some(volume) = self.volumes.get(&part.name) {
+                self.check_at_rest(volume)?;
+            }
         }
         self.check_has_data(record)?;
         snapshot.nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
@@ -359,11 +387,14 @@ impl State {
         }
         snapshot.parts.retain(|part| part.size.is_some());
         snapshot.phase = SnapshotPhase::Ready;
-        let (taker, cause) = (snapshot.taker(), [("cause", snapshot.cause.as_str().to_owned())]);
+        let taker = snapshot.taker();
+        let cause = [("cause", snapshot.cause.as_str().to_owned())];
         self.event(moment, "snapshot", "create", &snapshot.id, &snapshot.name, &taker, &cause);
         let id = snapshot.id.clone();
         self.snapshots.insert(id.clone(), snapshot);
-        self.list_for_undo(&id, &taker).iter().for_each(|id| self.remove_snapshot(moment, id));
+        for surplus in self.list_for_undo(&id, &taker) {
+            self.remove_snapshot(moment, &surplus);
+        }
         Ok(())
     }
 
@@ -383,7 +414,9 @@ impl State {
     /// Removes what `undo` of a copy would use: the copy is gone with its volumes.
     pub(crate) fn remove_undo_snapshots(&mut self, moment: Moment, copy: &str) {
         let own = self.undo_snapshots(copy).into_iter().filter(|it| it.copy.is_some()).map(|it| it.id.clone());
-        own.collect::<Vec<_>>().iter().for_each(|id| self.remove_snapshot(moment, id));
+        for id in own.collect::<Vec<_>>() {
+            self.remove_snapshot(moment, &id);
+        }
     }
 
     fn record_part(&mut self, moment: Moment, id: &str, key: &str, size: Option<CopiedFiles>) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
-use crate::rules;
+use super::former;
 use crate::state::{Stack, State};
 
 /// The sources of the writable bind mounts of a service.
@@ -20,7 +20,7 @@ impl State {
     /// that an original can return to.
     fn binds_of<'s>(&'s self, stack: &'s Stack) -> impl Iterator<Item = &'s String> {
         let deployed = stack.services.values().map(|it| &**self.revision(it.revision));
-        let releases = self.releases.get(&stack.name).filter(|_| stack.data.copy.is_none());
+        let releases = if stack.data.copy.is_none() { self.releases.get(&stack.name) } else { None };
         let versions = releases.into_iter().flat_map(|it| &it.kept).flat_map(|it| it.services.values());
         deployed
             .chain(versions.map(|it| &**self.revision(it.revision)))
@@ -35,19 +35,25 @@ impl State {
         }
         let original = spec.copy.as_ref().map_or(&spec.name, |copy| &copy.original);
         let others = self.stacks.values().filter(|it| it.name != spec.name && self.original_of(&it.name) == original);
-        let binds = others
-            .filter(|other| spec.copy.is_some() || !other.data.shares_binds)
-            .flat_map(|other| self.binds_of(other).map(|path| (path.clone(), other.name.clone())));
-        let kept = self.kept_binds.get(original).filter(|_| spec.copy.is_some() && !self.stacks.contains_key(original));
-        binds.chain(kept.into_iter().flatten().map(|path| (path.clone(), original.clone()))).collect()
+        let mut binds = BTreeSet::new();
+        for other in others.filter(|other| spec.copy.is_some() || !other.data.shares_binds) {
+            binds.extend(self.binds_of(other).map(|path| (path.clone(), other.name.clone())));
+        }
+        if spec.copy.is_some()
+            && !self.stacks.contains_key(original)
+            && let Some(kept) = self.kept_binds.get(original)
+        {
+            binds.extend(kept.iter().map(|path| (path.clone(), original.clone())));
+        }
+        binds
     }
 
     /// Remembers the folders of an original that is being removed, unless its user gives up its data.
     pub(crate) fn keep_binds(&mut self, name: &str, keeps_data: bool) {
-        let Some(stack) = self.stacks.get(name).filter(|it| it.data.copy.is_none() && self.follows(rules::KEPT_BINDS))
-        else {
+        if former::forgets_binds_at_down(self) {
             return;
-        };
+        }
+        let Some(stack) = self.stacks.get(name).filter(|it| it.data.copy.is_none()) else { return };
         let paths: BTreeSet<String> = self.binds_of(stack).cloned().collect();
         if !keeps_data {
             self.kept_binds.remove(name);

@@ -1,13 +1,13 @@
 //! An included folder holds the services that mount it on its node, as a volume does. Elsewhere they would start on an empty one.
 //!
-//! Its home is the node of the first task that writes to it, until a restore fills it on another one. Global services have a folder on
+//! A folder's home is the node of the first task that writes to it, until a restore fills it on another one. Global services have a folder on
 //! each node, and a volume with `o: bind` has a pin of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_spec::id::NodeId;
-use orch_spec::model::MountSource;
+use orch_spec::model::{MountSource, MountSpec};
 
 use super::folders::is_within;
 use crate::state::{
@@ -34,19 +34,22 @@ impl State {
     pub(crate) fn mounted_folders(&self, stack: &str, revision: &Revision) -> Vec<MountedFolder<'_>> {
         // Placement asks this for each task, and `included` parses the whole of `x-snapshots`.
         let has_binds = revision.spec.volumes.iter().any(|it| matches!(it.source, MountSource::Bind { .. }));
-        let record = self.stacks.get(stack).filter(|_| has_binds && !revision.spec.deploy.mode.is_global());
-        let mounted = |path: String| {
-            let mounts =
-                revision.spec.volumes.iter().filter(
-                    |it| matches!(&it.source, MountSource::Bind { path: source, .. } if is_within(source, &path)),
-                );
-            let is_written = mounts.map(|it| !it.read_only).max()?;
-            Some(MountedFolder { is_written, homes: self.homes_of(stack, &path), path })
-        };
-        record.into_iter().flat_map(|it| self.included(it).into_values()).filter_map(mounted).collect()
+        if !has_binds || revision.spec.deploy.mode.is_global() {
+            return Vec::new();
+        }
+        let Some(record) = self.stacks.get(stack) else { return Vec::new() };
+        let mut folders = Vec::new();
+        for path in self.included(record).into_values() {
+            let mounts = || revision.spec.volumes.iter().filter(|mount| binds_within(mount, &path));
+            if mounts().next().is_some() {
+                let is_written = mounts().any(|mount| !mount.read_only);
+                folders.push(MountedFolder { is_written, homes: self.homes_of(stack, &path), path });
+            }
+        }
+        folders
     }
 
-    /// The same for a task.
+    /// The included folders that hold a task.
     pub(crate) fn folders_of(&self, task: &Task) -> Vec<MountedFolder<'_>> {
         self.mounted_folders(&task.stack, self.revision(task.revision))
     }
@@ -66,24 +69,28 @@ impl State {
     /// Gives each included folder that has no home the nodes of its writers, and forgets those that are no longer included.
     pub(crate) fn pin_folders(&mut self, name: &str) {
         let Some(stack) = self.stacks.get(name) else { return };
-        let writers = |folder: &String| -> BTreeSet<NodeId> {
-            let writes = |task: &&Task| self.folders_of(task).iter().any(|it| it.is_written && it.path == *folder);
-            self.stack_tasks(name)
-                .filter(|it| !it.is_retiring())
-                .filter(writes)
-                .filter_map(|it| it.node.clone())
-                .collect()
-        };
         // A single host may have got another ID by a restore of its state.
         let holds = |homes: &&BTreeSet<NodeId>| self.is_cluster() || homes.iter().all(|it| self.nodes.contains_key(it));
-        let homes = self.included(stack).into_values().filter_map(|folder| {
-            let homes = self.homes_of(name, &folder).filter(holds).cloned().unwrap_or_else(|| writers(&folder));
-            (!homes.is_empty()).then_some((folder, homes))
-        });
-        let homes: BTreeMap<_, _> = homes.collect();
+        let mut homes = BTreeMap::new();
+        for folder in self.included(stack).into_values() {
+            let nodes = match self.homes_of(name, &folder).filter(holds) {
+                Some(nodes) => nodes.clone(),
+                None => self.nodes_of_writers(name, &folder),
+            };
+            if !nodes.is_empty() {
+                homes.insert(folder, nodes);
+            }
+        }
         if !homes.is_empty() || self.stack_backups.contains_key(name) {
             self.stack_backups.entry(name.to_owned()).or_default().homes = homes;
         }
+    }
+
+    /// The nodes of the tasks of a stack that write to an included folder.
+    fn nodes_of_writers(&self, stack: &str, folder: &str) -> BTreeSet<NodeId> {
+        let writes = |task: &Task| self.folders_of(task).iter().any(|it| it.is_written && it.path == folder);
+        let writers = self.stack_tasks(stack).filter(|task| !task.is_retiring() && writes(task));
+        writers.filter_map(|task| task.node.clone()).collect()
     }
 
     /// Makes the nodes on which a restore puts a folder its homes, unless it has one among them. `kept` is the snapshot of that restore.
@@ -94,7 +101,10 @@ impl State {
             let folder = &place.volume;
             let new = BTreeSet::from_iter(places.iter().filter(|it| it.volume == *folder).map(|it| it.node.clone()));
             let homes = self.homes_of(stack, folder).cloned().unwrap_or_default();
-            if let Some(home) = homes.first().filter(|_| homes.is_disjoint(&new) && self.places_tasks()) {
+            if let Some(home) = homes.first()
+                && homes.is_disjoint(&new)
+                && self.places_tasks()
+            {
                 let left = self.part_of(stack, place.key.clone(), folder, home);
                 let skipped = &mut Arc::make_mut(&mut kept.content).skipped;
                 skipped.insert(format!("{folder}@{}", left.hostname), SkipReason::Unreachable);
@@ -110,28 +120,40 @@ impl State {
 
     /// Why a task waits for the node of an included folder, with the ways out; `None` = it does not.
     pub fn folder_trouble(&self, task: &Task) -> Option<String> {
-        let trouble = |home: &NodeId| {
-            let host = self.hostname(home);
-            match self.nodes.get(home) {
-                None => Some("a node that was removed:".to_owned()),
-                Some(node) if node.state == NodeState::Down => {
-                    Some(format!("{host}, which is down: bring it back, or"))
+        for MountedFolder { path, homes, .. } in self.folders_of(task) {
+            let is_awaited = |home: &&NodeId| task.node.as_ref().is_none_or(|node| node == *home);
+            let Some(home) = homes.into_iter().flatten().find(is_awaited) else { continue };
+            let Some(place) = self.home_trouble(home) else { continue };
+            let mut backup = String::new();
+            if self.node_state(home) == NodeState::Down {
+                let origin =
+                    self.known_folders(&task.stack, &path).find(|(its, _)| *its == home).map(|(_, it)| it.origin());
+                if let Some(way) = self.backup_with(&path, origin, None) {
+                    backup = format!(" {way}, or");
                 }
-                Some(node) if node.availability != Availability::Active => {
-                    Some(format!("{host}, which is drained or paused: make it active, or"))
-                }
-                Some(_) => None,
             }
-        };
-        self.folders_of(task).into_iter().find_map(|MountedFolder { path, homes, .. }| {
-            let home = homes?.iter().find(|home| task.node.as_ref().is_none_or(|node| node == *home))?;
-            let place = trouble(home)?;
-            let origin = self.known_folders(&task.stack, &path).find(|(its, _)| *its == home).map(|(_, it)| it.origin());
-            let backup = self.backup_with(&path, origin, None).filter(|_| self.node_state(home) == NodeState::Down);
-            let backup = backup.map(|way| format!(" {way}, or")).unwrap_or_default();
-            Some(format!(
+            return Some(format!(
                 "folder {path} is on {place}{backup} an `orch up` without it in `x-snapshots.include` lets the service move"
-            ))
-        })
+            ));
+        }
+        None
     }
+
+    /// Names the home of a folder and the first way out, if that node takes no tasks.
+    fn home_trouble(&self, home: &NodeId) -> Option<String> {
+        let Some(node) = self.nodes.get(home) else { return Some("a node that was removed:".to_owned()) };
+        let host = &node.facts.hostname;
+        if node.state == NodeState::Down {
+            return Some(format!("{host}, which is down: bring it back, or"));
+        }
+        if node.availability != Availability::Active {
+            return Some(format!("{host}, which is drained or paused: make it active, or"));
+        }
+        None
+    }
+}
+
+/// Whether a mount is a bind of a folder, or of a path in it.
+fn binds_within(mount: &MountSpec, folder: &str) -> bool {
+    matches!(&mount.source, MountSource::Bind { path, .. } if is_within(path, folder))
 }

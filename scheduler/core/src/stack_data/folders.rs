@@ -8,6 +8,7 @@ use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
 use orch_spec::snapshot::Cause;
 
+use super::former;
 use crate::error::DataFault;
 use crate::plan::Records;
 use crate::state::{KnownFolder, Revision, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Volume};
@@ -23,8 +24,10 @@ pub(super) fn is_within(path: &str, folder: &str) -> bool {
 impl State {
     /// The folders that a stack includes, by key.
     pub(crate) fn included(&self, stack: &Stack) -> BTreeMap<String, String> {
-        let policy = stack.data.policy.as_ref().filter(|_| self.records_backups() && stack.data.copy.is_none());
-        policy.map(|policy| policy.include.clone()).unwrap_or_default()
+        if stack.data.copy.is_some() || former::includes_no_folders(self) {
+            return BTreeMap::new();
+        }
+        stack.data.policy.as_ref().map(|policy| policy.include.clone()).unwrap_or_default()
     }
 
     /// The folder at a path on each node, as a stack has last found it.
@@ -55,7 +58,7 @@ impl State {
     ) -> Result<Folders, DataFault> {
         let is_gone = |it: &&SnapshotPart| it.is_folder() && it.data.is_some() && !ids.contains_key(&it.key);
         let may_be_pushed = matches!(snapshot.cause, Cause::Schedule | Cause::Manual);
-        if let Some(part) = snapshot.parts.iter().find(is_gone).filter(|_| may_be_pushed) {
+        if may_be_pushed && let Some(part) = snapshot.parts.iter().find(is_gone) {
             let why = "the folder is gone; create it, or bring it back by `orch snapshot restore NAME`".to_owned();
             return Err(DataFault::Volume { volume: part.name.clone(), why });
         }
@@ -68,7 +71,8 @@ impl State {
         for part in snapshot.parts.iter_mut().filter(|part| part.is_folder()) {
             let Some(id) = ids.get(&part.key) else { continue };
             if part.data.as_ref() != Some(id) {
-                (part.data, part.restored) = (Some(id.clone()), None);
+                part.data = Some(id.clone());
+                part.restored = None;
             }
             let known = KnownFolder { id: id.clone(), restored: part.restored.clone() };
             found.entry(part.name.clone()).or_default().insert(part.node.clone(), known);
@@ -98,12 +102,14 @@ impl State {
     ///
     /// A stack that exists does not follow the file: a restore from a second checkout would leave its data behind, out of reach of `undo`.
     pub(crate) fn present_folders(&self, stack: &str, of_file: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        if former::includes_no_folders(self) {
+            return BTreeMap::new();
+        }
         let policy = self.settings_of(stack).and_then(|it| it.policy);
         let mut folders = policy.map(|it| it.include.clone()).unwrap_or_default();
         if !self.stacks.contains_key(stack) {
             folders.extend(of_file.clone());
         }
-        folders.retain(|_, _| self.records_backups());
         folders
     }
 
@@ -118,13 +124,15 @@ impl State {
         if let Some(policy) = &mut data.policy {
             policy.move_included(&present);
         }
-        let warning = |(key, named): (&String, &String)| {
-            let own = present.get(key).filter(|own| *own != named)?;
-            Some(format!(
-                "stack {name} keeps its folder {own}; after `orch down`, a restore fills {named} of this stack file"
-            ))
-        };
-        of_file.iter().filter_map(warning).collect()
+        let mut warnings = Vec::new();
+        for (key, named) in of_file {
+            if let Some(own) = present.get(key).filter(|own| *own != named) {
+                warnings.push(format!(
+                    "stack {name} keeps its folder {own}; after `orch down`, a restore fills {named} of this stack file"
+                ));
+            }
+        }
+        warnings
     }
 
     /// The included folder that has the files of a path.
@@ -162,7 +170,9 @@ impl State {
             // A snapshot must not lack the folder while its service waits for that node.
             nodes.extend(self.needed_homes(stack, &folder));
             // A single host has the folder also while no container mounts it.
-            nodes.extend(self.nodes.keys().filter(|_| !self.is_cluster()));
+            if !self.is_cluster() {
+                nodes.extend(self.nodes.keys());
+            }
             for node in &nodes {
                 let key = if nodes.len() == 1 { key.clone() } else { format!("{key}@{}", self.hostname(node)) };
                 parts.push(self.part_of(&stack.name, key, &folder, node));
@@ -173,7 +183,7 @@ impl State {
 
     /// The folder that gets a part of a snapshot. Ties the new tasks that write to it to the node of the part.
     ///
-    /// It is one that the stack mounts after the restore. So a backup cannot name another path of the host than its containers reach.
+    /// The folder is one that the stack mounts after the restore. So a backup cannot name another path of the host than its containers reach.
     pub(super) fn folder_target(
         &self,
         records: &mut Records,
@@ -181,27 +191,41 @@ impl State {
         is_whole: bool,
         is_fill: bool,
     ) -> Result<Option<String>, DataFault> {
-        let Some(stack) = records.stack.as_ref().filter(|it| self.records_backups() && it.data.copy.is_none()) else {
+        if former::includes_no_folders(self) {
             return Ok(None);
-        };
+        }
+        let Some(stack) = records.stack.as_ref().filter(|it| it.data.copy.is_none()) else { return Ok(None) };
         let (key, host) = part.key.split_once('@').map_or((&*part.key, None), |(key, host)| (key, Some(host)));
+        if host.is_some_and(|host| host != part.hostname) {
+            return Ok(None);
+        }
         let revision = |id| records.revisions.get(&id).unwrap_or_else(|| self.revision(id));
         let writes = |id, folder: &str| self.writes_to_folder(Some(records), revision(id), folder);
-        let mut folders = self.included(stack).remove(key).into_iter().chain(
-            // It was included when the snapshot was taken.
-            (is_whole && part.is_folder()).then(|| part.name.clone()),
-        );
-        let found = folders.find(|folder| stack.services.values().any(|it| writes(it.revision, folder)));
-        let Some(folder) = found.filter(|_| host.is_none_or(|host| host == part.hostname)) else { return Ok(None) };
+        let mut folders = Vec::from_iter(self.included(stack).remove(key));
+        if is_whole && part.is_folder() {
+            // The folder was included when the snapshot was taken.
+            folders.push(part.name.clone());
+        }
+        let found = folders.into_iter().find(|folder| stack.services.values().any(|it| writes(it.revision, folder)));
+        let Some(folder) = found else { return Ok(None) };
         if is_fill && self.stack_tasks(&stack.name).any(|task| writes(task.revision, &folder)) {
             return Ok(None);
         }
-        let new =
-            records.tasks.values().filter(|task| !self.tasks.contains_key(&task.id) && writes(task.revision, &folder));
-        let tied = new.filter(|task| {
-            self.places_tasks() && host.is_none() && !revision(task.revision).spec.deploy.mode.is_global()
-        });
-        let tied: Vec<_> = tied.map(|task| (task.id.clone(), revision(task.revision).volumes.clone())).collect();
+        if self.places_tasks() && host.is_none() {
+            self.tie_writers(records, part, &folder)?;
+        }
+        Ok(Some(folder))
+    }
+
+    /// Ties the new tasks that write to a folder, and their volumes in that folder, to the node of a part.
+    fn tie_writers(&self, records: &mut Records, part: &SnapshotPart, folder: &str) -> Result<(), DataFault> {
+        let mut tied = Vec::new();
+        for task in records.tasks.values().filter(|task| !self.tasks.contains_key(&task.id)) {
+            let revision = records.revisions.get(&task.revision).unwrap_or_else(|| self.revision(task.revision));
+            if self.writes_to_folder(Some(records), revision, folder) && !revision.spec.deploy.mode.is_global() {
+                tied.push((task.id.clone(), revision.volumes.clone()));
+            }
+        }
         for (id, volumes) in tied {
             let Some(task) = records.tasks.get_mut(&id) else { continue };
             if task.bound.replace(part.node.clone()).is_some_and(|other| other != part.node) {
@@ -209,20 +233,19 @@ impl State {
                     "the snapshot has it on {}, and other data of service {} elsewhere",
                     part.hostname, task.service
                 );
-                return Err(DataFault::Volume { volume: folder, why });
+                return Err(DataFault::Volume { volume: folder.to_owned(), why });
             }
             for name in volumes.values() {
-                let is_it =
-                    |it: &&Volume| VolumeSpec::bound_folder(&it.driver_opts).is_some_and(|it| is_within(it, &folder));
-                let volume = records.volumes.get(name).or(self.volumes.get(name)).filter(is_it);
-                if let Some(mut volume) =
-                    volume.filter(|it| it.pinned.as_ref().is_some_and(|it| *it != part.node)).cloned()
+                if let Some(volume) = records.volumes.get(name).or(self.volumes.get(name))
+                    && VolumeSpec::bound_folder(&volume.driver_opts).is_some_and(|path| is_within(path, folder))
+                    && volume.pinned.as_ref().is_some_and(|node| *node != part.node)
                 {
+                    let mut volume = volume.clone();
                     volume.pin(&part.node, false);
                     records.volumes.insert(name.clone(), volume);
                 }
             }
         }
-        Ok(Some(folder))
+        Ok(())
     }
 }

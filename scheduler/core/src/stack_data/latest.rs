@@ -33,71 +33,87 @@ fn is_same_data(one: &StackSnapshot, other: &StackSnapshot) -> Option<bool> {
     verdicts.reduce(|all, one| all && one)
 }
 
+/// Sorts the backups of a stack into series. Those of a stack copy have other volumes, and are left out.
+fn series_of<'b>(stack: &str, backups: &'b [(String, StackSnapshot)]) -> Vec<Series<'b>> {
+    let mut all: Vec<Series<'b>> = Vec::new();
+    for (cluster, backup) in backups.iter().filter(|(_, it)| it.taker() == stack) {
+        let continues = |it: &&mut Series<'b>| it.cluster == cluster && is_same_data(it.last(), backup) != Some(false);
+        match all.iter_mut().rfind(continues) {
+            Some(series) => series.backups.push(backup),
+            None => all.push(Series { cluster, backups: vec![backup] }),
+        }
+    }
+    all
+}
+
 impl State {
     /// The backup of a stack that `latest` stands for. Each comes with the ID of the cluster that has sent it, the oldest first.
     /// `trusts_present`: the data that the stack has now is the one that is meant.
     ///
     /// # Errors
-    /// When several lineages fit. It names the newest backup of each.
+    /// When several lineages fit. The error names the newest backup of each.
     pub fn latest_backup<'b>(
         &self,
         stack: &str,
         backups: &'b [(String, StackSnapshot)],
         trusts_present: bool,
     ) -> Result<Option<&'b StackSnapshot>, Refusal> {
-        let mut all: Vec<Series<'b>> = Vec::new();
-        // Those of a stack copy have other volumes.
-        for (cluster, backup) in backups.iter().filter(|(_, it)| it.taker() == stack) {
-            let continues =
-                |it: &&mut Series<'b>| it.cluster == cluster && is_same_data(it.last(), backup) != Some(false);
-            match all.iter_mut().rfind(continues) {
-                Some(series) => series.backups.push(backup),
-                None => all.push(Series { cluster, backups: vec![backup] }),
-            }
-        }
-        // A new host continues the data of a lost one. If both have sent it at the same time, one is a drill.
-        let is_continued = |series: &Series<'_>| {
-            all.iter().any(|next| {
-                next.first().created_at > series.last().created_at
-                    && is_same_data(series.last(), next.first()) == Some(true)
-                    && (next.cluster == self.cluster || series.cluster != self.cluster)
-            })
-        };
-        let mut fitting: Vec<&Series<'b>> = all.iter().filter(|it| !is_continued(it)).collect();
-        let is_present = |it: &Series<'_>| self.has_data_of(it.last()) == Some(true);
-        if let Some(own) =
-            fitting.iter().copied().filter(|it| is_present(it)).max_by_key(|it| it.cluster == self.cluster)
-        {
-            // Otherwise the volumes may be empty ones, which have taken the place of the data that came before them.
-            let is_meant = |part: &SnapshotPart| match self.volumes.get(&part.name) {
-                Some(it) => it.restored.is_some() || self.volume_trouble(it, None).is_some(),
-                None => self.known_folders(stack, &part.name).any(|(_, it)| it.restored.is_some()),
-            };
-            // Only the parts in which two lineages differ tell which is meant.
-            let is_given_up = |other: &Series<'_>| {
-                let differs = |part: &&SnapshotPart| {
-                    !other.last().parts.iter().any(|it| it.name == part.name && it.origin() == part.origin())
-                };
-                trusts_present || own.last().parts.iter().filter(differs).any(is_meant)
-            };
-            fitting.retain(|it| {
-                std::ptr::eq(*it, own)
-                    || !is_given_up(it) && !is_present(it) && it.first().created_at < own.first().created_at
+        let all = series_of(stack, backups);
+        let mut fitting: Vec<&Series<'b>> = all.iter().filter(|series| !self.is_continued(series, &all)).collect();
+        let present = fitting.iter().copied().filter(|series| self.is_present(series));
+        if let Some(own) = present.max_by_key(|series| series.cluster == self.cluster) {
+            // Beside the present data, only older data that was not given up can be meant.
+            fitting.retain(|other| {
+                std::ptr::eq(*other, own)
+                    || !trusts_present
+                        && !self.is_given_up(stack, other, own)
+                        && !self.is_present(other)
+                        && other.first().created_at < own.first().created_at
             });
         }
         if fitting.len() < 2 {
             return Ok(fitting.pop().map(Series::last));
         }
-        let describe = |series: &&Series<'_>| {
-            let whose = match () {
-                () if is_present(series) => "the present volumes",
-                () if series.cluster == self.cluster => "former volumes",
-                () => "another host or cluster",
-            };
-            format!("{} (of {whose}, {})", series.last().name, time_text(series.last().created_at))
-        };
-        let newest = fitting.iter().map(describe).collect::<Vec<_>>().join(", ");
+        let newest = fitting.iter().map(|series| self.describe_series(series)).collect::<Vec<_>>().join(", ");
         Err(DataFault::Lineages { stack: stack.to_owned(), newest }.into())
+    }
+
+    /// Whether a new host continues the data of a lost one. If both have sent it at the same time, one is a drill.
+    fn is_continued(&self, series: &Series<'_>, all: &[Series<'_>]) -> bool {
+        all.iter().any(|next| {
+            next.first().created_at > series.last().created_at
+                && is_same_data(series.last(), next.first()) == Some(true)
+                && (next.cluster == self.cluster || series.cluster != self.cluster)
+        })
+    }
+
+    fn is_present(&self, series: &Series<'_>) -> bool {
+        self.has_data_of(series.last()) == Some(true)
+    }
+
+    /// Whether the present data `own` is meant in the place of `other`: a restore has brought it, or it is out of reach. Otherwise the
+    /// volumes may be empty ones, which have taken the place of the data that came before them.
+    fn is_given_up(&self, stack: &str, other: &Series<'_>, own: &Series<'_>) -> bool {
+        // Only the parts in which two lineages differ tell which is meant.
+        let differs = |part: &&SnapshotPart| {
+            !other.last().parts.iter().any(|it| it.name == part.name && it.origin() == part.origin())
+        };
+        own.last().parts.iter().filter(differs).any(|part| match self.volumes.get(&part.name) {
+            Some(volume) => volume.restored.is_some() || self.volume_trouble(volume, None).is_some(),
+            None => self.known_folders(stack, &part.name).any(|(_, folder)| folder.restored.is_some()),
+        })
+    }
+
+    /// Names the newest backup of a series, and whose data it has.
+    fn describe_series(&self, series: &Series<'_>) -> String {
+        let whose = if self.is_present(series) {
+            "the present volumes"
+        } else if series.cluster == self.cluster {
+            "former volumes"
+        } else {
+            "another host or cluster"
+        };
+        format!("{} (of {whose}, {})", series.last().name, time_text(series.last().created_at))
     }
 }
 
@@ -112,8 +128,9 @@ mod tests {
     fn latest(backups: &str, present: &str) -> String {
         let mut state = State { cluster: "own".to_owned(), ..State::default() };
         if let Some(id) = present.split_whitespace().next() {
-            let (data, pinned) = (Some(Expected::new(id.to_owned(), Claim::Confirmed)), Some("node".into()));
-            let volume = Volume { data, pinned: pinned.filter(|_| !present.ends_with("lost")), ..Volume::default() };
+            let data = Some(Expected::new(id.to_owned(), Claim::Confirmed));
+            let pinned = if present.ends_with("lost") { None } else { Some("node".into()) };
+            let volume = Volume { data, pinned, ..Volume::default() };
             state.volumes.insert(String::new(), volume);
         }
         let backup = |(text, created_at): (&str, u64)| {

@@ -57,7 +57,7 @@ impl StackSnapshot {
         ancestors.iter().map(|it| it.created_at).filter(|time| !newest.values().any(|it| it == time)).collect()
     }
 
-    /// Its part of the volume that an earlier snapshot has.
+    /// This snapshot's part of the volume that an earlier snapshot has.
     fn part_like(&self, former: &SnapshotPart) -> Option<&SnapshotPart> {
         let by_name = self.parts.iter().find(|it| it.name == former.name && !it.key.contains('@'));
         by_name.or_else(|| self.parts.iter().find(|it| it.key == former.key))
@@ -69,17 +69,24 @@ impl StackSnapshot {
     /// Anonymous volumes, those of global services, and backups of 0.2.0 have no data IDs. For them `created` decides: by key, when the
     /// volumes of this snapshot were created on their nodes, in milliseconds since the epoch.
     fn descends_from(&self, earlier: &Self, created: &BTreeMap<String, u64>) -> bool {
-        let continues = |former: &SnapshotPart| {
+        let mut shares_volume = false;
+        for former in &earlier.parts {
             let Some(part) = self.part_like(former) else {
-                return self.misses(former).then_some(false);
+                if self.misses(former) {
+                    return false;
+                }
+                continue;
             };
-            Some(match former.origin() {
+            let continues = match former.origin() {
                 Some(origin) => part.origin() == Some(origin),
                 None => created.get(&part.key).is_some_and(|at| *at <= earlier.created_at),
-            })
-        };
-        let verdicts: Vec<bool> = earlier.parts.iter().filter_map(continues).collect();
-        earlier.parts.is_empty() || !verdicts.is_empty() && !verdicts.contains(&false)
+            };
+            if !continues {
+                return false;
+            }
+            shares_volume = true;
+        }
+        shares_volume || earlier.parts.is_empty()
     }
 
     /// Whether the stack still has a volume that this snapshot lacks: it has no files yet, or its node is down.

@@ -9,18 +9,17 @@ use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
 use orch_spec::task::DesiredTask;
 
-use super::Due;
+use super::{Due, former};
 use crate::error::{DataFault, Refusal};
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::state::{
-    Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPhase, StackSnapshot, State, Task, Volume,
+    Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State,
+    Task, Volume,
 };
 
 /// Volumes that services mount together, which have one replica.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaGroup {
-    /// Their stack.
     pub stack: String,
     /// Their names, each with the id of its data.
     pub volumes: BTreeMap<String, String>,
@@ -33,11 +32,10 @@ pub struct ReplicaGroup {
 }
 
 impl Volume {
-    /// Its volume replica, unless a restore or a person has replaced its data since. An outdated one only shortens the next transfer.
+    /// The replica, unless a restore or a person has replaced the volume's data since. An outdated one only shortens the next transfer.
     pub fn current_replica(&self) -> Option<&Replica> {
-        self.replica
-            .as_ref()
-            .filter(|_| !self.removing && self.replicated.as_ref() == self.data.as_ref().map(|data| &data.id))
+        let is_current = !self.removing && self.replicated.as_ref() == self.data.as_ref().map(|data| &data.id);
+        if is_current { self.replica.as_ref() } else { None }
     }
 }
 
@@ -55,7 +53,7 @@ impl State {
     fn users<'s>(&'s self, group: &'s [&Volume]) -> impl Iterator<Item = &'s Task> {
         let mut users: Vec<&Task> =
             group.iter().flat_map(|volume| &volume.users).filter_map(|id| self.tasks.get(id)).collect();
-        if !self.follows(rules::INHERITED_VOLUMES) {
+        if former::overlooks_inherited_volumes(self) {
             return users.into_iter();
         }
         let homes: BTreeSet<&NodeId> = group.iter().filter_map(|volume| volume.pinned.as_ref()).collect();
@@ -83,7 +81,8 @@ impl State {
     }
 
     pub(super) fn due_replica_steps(&self) -> Vec<Due> {
-        let (mut due, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut due = Vec::new();
+        let mut seen = BTreeSet::new();
         for volume in self.volumes.values().filter(|volume| volume.replication.is_some() && self.is_cluster()) {
             if seen.contains(&volume.name) {
                 continue;
@@ -121,35 +120,42 @@ impl State {
     fn replication(&self, group: &[&Volume]) -> Option<ReplicaGroup> {
         let first = group.first()?;
         let from = first.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Ready)?;
-        // An empty or outdated copy must not replace the volume replica.
-        let data = |volume: &&Volume| {
-            let data = volume
-                .data
-                .as_ref()
-                .filter(|data| self.local_copy(from, &volume.name).is_some_and(|it| data.allows_start(it)))?;
-            Some((volume.name.clone(), data.id.clone()))
-        };
-        let present = first.replica.as_ref().map(|replica| &replica.node).filter(|node| *node != from);
-        // A short silence is no reason to send everything to another node.
-        let is_silent = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.state == NodeState::Suspect);
-        let to = present.filter(|node| is_silent(node) || self.may_have_replica(group, node)).or_else(|| {
-            // Only tasks tell which nodes can run the services.
-            self.users(group).next()?;
-            let replicas = |node: &NodeId| {
-                self.volumes.values().filter(|it| it.replica.as_ref().is_some_and(|it| it.node == *node)).count()
-            };
-            self.nodes
-                .keys()
-                .filter(|node| *node != from && self.may_have_replica(group, node))
-                .min_by_key(|node| replicas(node))
-        })?;
+        let to = self.replica_node(group, from)?;
+        let mut volumes = BTreeMap::new();
+        for volume in group {
+            let data = volume.data.as_ref()?;
+            // An empty or outdated copy must not replace the volume replica.
+            if !data.allows_start(self.local_copy(from, &volume.name)?) {
+                return None;
+            }
+            volumes.insert(volume.name.clone(), data.id.clone());
+        }
         Some(ReplicaGroup {
             stack: first.stack.clone(),
-            volumes: group.iter().map(data).collect::<Option<_>>()?,
+            volumes,
             from: from.clone(),
             to: to.clone(),
             every_ms: group.iter().filter_map(|volume| volume.replication).map(|it| it.every_ms).min()?,
         })
+    }
+
+    /// The node for the replica of a group: the one that has it, or else the suitable one with the fewest replicas.
+    fn replica_node<'s>(&'s self, group: &[&'s Volume], from: &NodeId) -> Option<&'s NodeId> {
+        // A short silence is no reason to send everything to another node.
+        let is_silent = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.state == NodeState::Suspect);
+        if let Some(Replica { node, .. }) = &group.first()?.replica
+            && node != from
+            && (is_silent(node) || self.may_have_replica(group, node))
+        {
+            return Some(node);
+        }
+        // Only tasks tell which nodes can run the services.
+        self.users(group).next()?;
+        let replicas = |node: &NodeId| {
+            self.volumes.values().filter(|it| it.replica.as_ref().is_some_and(|it| it.node == *node)).count()
+        };
+        let suitable = self.nodes.keys().filter(|node| *node != from && self.may_have_replica(group, node));
+        suitable.min_by_key(|node| replicas(node))
     }
 
     /// The IDs of the images that a node needs after a failover of those of these volumes whose replica it has.
@@ -169,7 +175,8 @@ impl State {
             .volumes
             .values()
             .any(|it| !group.volumes.contains_key(&it.name) && it.replica.as_ref().is_some_and(|it| it.id == first.id));
-        (is_same && !has_others && self.snapshots.get(&first.id)?.nodes.contains(&group.from)).then_some(&first.id)
+        let is_usable = is_same && !has_others && self.snapshots.get(&first.id)?.nodes.contains(&group.from);
+        if is_usable { Some(&first.id) } else { None }
     }
 
     pub(super) fn record_replica(
@@ -185,16 +192,17 @@ impl State {
             volume.and_then(|it| it.data.as_ref()).is_some_and(|it| it.id == *data)
         };
         let is_current = volumes.iter().all(is_current);
-        let is_open = |it: &&mut StackSnapshot| matches!(it.phase, SnapshotPhase::Filling | SnapshotPhase::Replica);
-        let Some(snapshot) = self.snapshots.get_mut(&replica.id).filter(is_open).filter(|_| is_current) else {
-            return Err(DataFault::Changed { what: "the volume".to_owned() }.into());
-        };
-        snapshot.phase = SnapshotPhase::Replica;
+        let is_open = |phase| matches!(phase, SnapshotPhase::Filling | SnapshotPhase::Replica);
+        match self.snapshots.get_mut(&replica.id) {
+            Some(snapshot) if is_current && is_open(snapshot.phase) => snapshot.phase = SnapshotPhase::Replica,
+            _ => return Err(DataFault::Changed { what: "the volume".to_owned() }.into()),
+        }
         for volume in self.volumes.values_mut().filter(|volume| volumes.contains_key(&volume.name)) {
             // The loss that was measured for an older state is an upper bound for this one, too.
             let loss = volume.current_replica().and_then(|former| former.loss);
             volume.replicated = volumes.get(&volume.name).cloned();
-            (volume.replica, volume.changed) = (Some(Replica { loss, ..replica.clone() }), self.index);
+            volume.replica = Some(Replica { loss, ..replica.clone() });
+            volume.changed = self.index;
         }
         changes.objects = true;
         Ok(())
@@ -214,22 +222,22 @@ impl State {
             };
             let group = self.group(&volume.name);
             let there = self.users(&group).filter(|task| task.node.as_ref() == Some(node));
-            let Some(end) = there
-                .filter_map(|task| self.lease_end_ms(task))
-                .max()
-                .filter(|end| *end <= silent_ms && self.all_have_leases(&group))
-            else {
-                continue;
-            };
-            // The log's time stands still without a leader, and the clocks of two leaders differ.
-            let age = moment.now_ms.saturating_sub(replica.taken_at).max(self.time.saturating_sub(replica.taken_time));
-            losses.push((volume.name.clone(), age.saturating_sub(silent_ms - end)));
+            let Some(end) = there.filter_map(|task| self.lease_end_ms(task)).max() else { continue };
+            if end <= silent_ms && self.all_have_leases(&group) {
+                losses.push((volume.name.clone(), self.replica_age(replica, moment).saturating_sub(silent_ms - end)));
+            }
         }
         for (name, loss) in losses {
             if let Some(replica) = self.volumes.get_mut(&name).and_then(|volume| volume.replica.as_mut()) {
                 replica.loss = Some((down_since, loss));
             }
         }
+    }
+
+    /// The age of a replica in milliseconds, by the clock that shows more. The log's time stands still without a leader, and the clocks of
+    /// two leaders differ.
+    fn replica_age(&self, replica: &Replica, moment: Moment) -> u64 {
+        moment.now_ms.saturating_sub(replica.taken_at).max(self.time.saturating_sub(replica.taken_time))
     }
 
     /// The milliseconds of writes that a volume's replica lacks at most, if its node is down and its leases are over.
@@ -242,22 +250,24 @@ impl State {
     fn usable_replica<'v>(&self, group: &[&'v Volume]) -> Option<&'v Replica> {
         let replica = group.first()?.replica.as_ref()?;
         let is_shared = group.iter().all(|volume| volume.current_replica().is_some_and(|it| it.id == replica.id));
-        (is_shared && self.may_have_replica(group, &replica.node)).then_some(replica)
+        if is_shared && self.may_have_replica(group, &replica.node) { Some(replica) } else { None }
     }
 
-    /// The same for a person's choice.
+    /// The one replica of all of these volumes that a person can choose, if its node can take over.
     fn last_replica<'v>(&self, group: &[&'v Volume]) -> Option<&'v Replica> {
         let replica = self.offered_replica(group.first()?)?;
         let is_shared = group.iter().all(|volume| self.offered_replica(volume).is_some_and(|it| it.id == replica.id));
-        (is_shared && self.may_have_replica(group, &replica.node)).then_some(replica)
+        if is_shared && self.may_have_replica(group, &replica.node) { Some(replica) } else { None }
     }
 
     /// The replica that a person can choose. One from before the last restore or pin counts once the volume's node is removed: it may be
     /// the last copy.
     pub fn offered_replica<'v>(&self, volume: &'v Volume) -> Option<&'v Replica> {
         let is_lost = volume.pinned.as_ref().is_none_or(|node| !self.nodes.contains_key(node));
-        let outdated = volume.replica.as_ref().filter(|_| is_lost && !volume.removing && self.follows(rules::OWN_DATA));
-        volume.current_replica().or(outdated)
+        if is_lost && !volume.removing && !former::offers_only_current_replicas(self) {
+            return volume.replica.as_ref();
+        }
+        volume.current_replica()
     }
 
     /// A task that may still write to one of these volumes on a node that is down.
@@ -284,15 +294,16 @@ impl State {
 
     /// Whether a restore waits for a node that is down, and only for the volumes that fail over together with this one.
     pub(crate) fn is_restore_stuck_at(&self, name: &str) -> bool {
+        if former::lets_restores_block_failovers(self) {
+            return false;
+        }
         let group = self.group(name);
         let is_stuck = |it: &Exchange| self.node_state(&it.node) == NodeState::Down;
         let is_of_group = |it: &Exchange| group.iter().any(|volume| volume.name == it.volume);
-        let mut restores = self.restores.values().filter(|it| it.kind == RestoreKind::Restore);
-        self.follows(rules::OWN_DATA)
-            && restores.any(|restoring| {
-                restoring.exchanges.iter().any(|it| it.volume == name)
-                    && restoring.exchanges.iter().all(|it| is_stuck(it) == is_of_group(it))
-            })
+        self.restores.values().filter(|it| it.kind == RestoreKind::Restore).any(|restoring| {
+            restoring.exchanges.iter().any(|it| it.volume == name)
+                && restoring.exchanges.iter().all(|it| is_stuck(it) == is_of_group(it))
+        })
     }
 
     /// Lets restores go on without these volumes. What their node has becomes a snapshot of the failover. The node may have exchanged them
@@ -300,8 +311,10 @@ impl State {
     fn leave_out_of_restores(&mut self, volumes: &BTreeSet<String>) {
         for (id, restoring) in &mut self.restores {
             let dropped = restoring.exchanges.extract_if(.., |it| volumes.contains(&it.volume)).count();
-            if let Some(former) = self.snapshots.get_mut(id).filter(|_| dropped > 0) {
-                former.cause = Cause::Failover;
+            if dropped > 0
+                && let Some(snapshot) = self.snapshots.get_mut(id)
+            {
+                snapshot.cause = Cause::Failover;
             }
         }
     }
@@ -334,10 +347,13 @@ impl State {
 
     /// Why a volume with `x-replicate` would not fail over now; `None` = it would, or needs no replica.
     pub fn replica_problem(&self, volume: &Volume, now_ms: u64) -> Option<String> {
-        let replication = volume.replication.filter(|_| self.is_cluster() && self.check_at_rest(volume).is_ok())?;
+        let replication = volume.replication?;
+        if !self.is_cluster() || self.check_at_rest(volume).is_err() {
+            return None;
+        }
         let from = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Ready)?;
-        let (group, taken) =
-            (self.group(&volume.name), volume.replica.as_ref().map_or(volume.created_at, |it| it.taken_at));
+        let group = self.group(&volume.name);
+        let taken = volume.replica.as_ref().map_or(volume.created_at, |it| it.taken_at);
         let why = if let Some(odd) = self.odd_volume(volume, &group) {
             let what = if odd.replication.is_none() { "has no `x-replicate`" } else { "is busy or on another node" };
             &format!("a service mounts it together with volume {}, which {what}", odd.name)
@@ -369,11 +385,12 @@ impl State {
 
     pub(super) fn fail_over(&mut self, moment: Moment, name: &str, changes: &mut Changes) {
         let group = self.group(name);
-        let Some((first, replica)) = group.first().and_then(|first| Some((*first, first.replica.clone()?))) else {
-            return;
-        };
-        let (stack, from, to) = (first.stack.clone(), first.pinned.clone(), replica.node.clone());
-        let age = moment.now_ms.saturating_sub(replica.taken_at).max(self.time.saturating_sub(replica.taken_time));
+        let Some(&first) = group.first() else { return };
+        let Some(replica) = first.replica.clone() else { return };
+        let stack = first.stack.clone();
+        let from = first.pinned.clone();
+        let to = replica.node.clone();
+        let age = self.replica_age(&replica, moment);
         let failover = Failover {
             from: from.as_ref().map_or("", |node| self.hostname(node)).to_owned(),
             to: self.hostname(&to).to_owned(),
@@ -382,24 +399,15 @@ impl State {
         };
         let names: BTreeSet<String> = group.iter().map(|volume| volume.name.clone()).collect();
         if let Some(from) = &from {
-            // After a recovery of the cluster, a node that is down has reported nothing.
-            let has_data = |it: &&&Volume| match self.local_copy(from, &it.name) {
-                Some(copy) => copy.stamp().is_some(),
-                None => self.follows(rules::OWN_DATA) && self.nodes.contains_key(from) && it.data.is_some(),
-            };
-            let parts: Vec<_> =
-                group.iter().filter(has_data).map(|it| self.part(it.key.clone(), &it.name, from)).collect();
-            let (id, phase, nodes) =
-                (format!("{}-former", replica.id), SnapshotPhase::Collecting, [from.clone()].into());
-            let former = StackSnapshot {
-                id,
-                phase,
-                parts,
-                nodes,
+            let id = format!("{}-former", replica.id);
+            let snapshot = StackSnapshot {
+                id: id.clone(),
+                phase: SnapshotPhase::Collecting,
+                parts: self.parts_left_on(from, &group),
+                nodes: [from.clone()].into(),
                 ..self.new_snapshot(&stack, Some(Cause::Failover), moment.now_ms)
             };
-            let id = former.id.clone();
-            self.snapshots.insert(id.clone(), former);
+            self.snapshots.insert(id.clone(), snapshot);
             self.list_if_collected(moment, &id);
         }
         let exchange =
@@ -407,24 +415,44 @@ impl State {
         let exchanges = names.iter().map(exchange).collect();
         self.restores
             .insert(replica.id.clone(), Restoring { stack: stack.clone(), kind: RestoreKind::Failover, exchanges });
-        self.snapshots.get_mut(&replica.id).into_iter().for_each(|it| it.phase = SnapshotPhase::Exchanging);
-        // Its tasks leave their node, as in a move.
+        if let Some(snapshot) = self.snapshots.get_mut(&replica.id) {
+            snapshot.phase = SnapshotPhase::Exchanging;
+        }
+        // The tasks leave their node, as in a move.
         let joined = self.joined_volumes(name);
         self.hold_volumes(&joined, &to, false);
         self.settle_volumes(moment, &joined, changes);
         for volume in self.volumes.values_mut() {
-            volume.replica = volume.replica.take().filter(|it| it.id != replica.id);
+            volume.replica.take_if(|it| it.id == replica.id);
             if names.contains(&volume.name) {
                 volume.take_copy_of(&to, moment);
-                (volume.last_failover, volume.changed) = (Some(failover.clone()), self.index);
+                volume.last_failover = Some(failover.clone());
+                volume.changed = self.index;
             } else if joined.contains(&volume.name) {
                 volume.pin(&to, false);
             }
         }
         let attributes =
             [("from", failover.from), ("to", failover.to), ("lost_seconds", failover.lost_seconds.to_string())];
-        names.iter().for_each(|name| self.event(moment, "volume", "failover", name, name, &stack, &attributes));
+        for name in &names {
+            self.event(moment, "volume", "failover", name, name, &stack, &attributes);
+        }
         changes.objects = true;
         self.settle_volumes(moment, &joined, changes);
+    }
+
+    /// The parts for the data that a failover leaves on the former node of a group.
+    fn parts_left_on(&self, from: &NodeId, group: &[&Volume]) -> Vec<SnapshotPart> {
+        let has_data = |volume: &Volume| match self.local_copy(from, &volume.name) {
+            Some(copy) => copy.stamp().is_some(),
+            None if former::saves_only_reported_copies(self) => false,
+            // After a recovery of the cluster, a node that is down has reported nothing.
+            None => self.nodes.contains_key(from) && volume.data.is_some(),
+        };
+        group
+            .iter()
+            .filter(|volume| has_data(volume))
+            .map(|volume| self.part(volume.key.clone(), &volume.name, from))
+            .collect()
     }
 }

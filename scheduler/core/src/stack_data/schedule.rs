@@ -1,17 +1,17 @@
 //! When the schedule of `x-snapshots` runs, and what holds it back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::id::NodeId;
-use orch_spec::model::{MountSource, ServiceSpec};
+use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 use orch_spec::snapshot::{Policy, When};
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::folders::is_within;
+use super::former;
 use crate::log::command::ApplyStack;
 use crate::operation::Moment;
 use crate::plan;
-use crate::rules;
 use crate::state::{
     Availability, Node, NodeRole, NodeState, PausedSchedule, ScheduleHold, Stack, StackData, StackSnapshot, State, Task,
 };
@@ -25,12 +25,12 @@ const FIRST_RETRY_DELAY_MS: u64 = 60_000;
 const MAX_RETRY_DELAY_MS: u64 = 15 * 60_000;
 
 impl StackData {
-    /// Its `x-snapshots`, if that has a schedule. The data of a stack with a time to live is not worth a backup.
+    /// The stack's `x-snapshots`, if that has a schedule. The data of a stack with a time to live is not worth a backup.
     pub fn scheduled(&self) -> Option<Policy> {
         self.policy.as_deref().filter(|policy| policy.schedule.is_some() && self.expires_at.is_none()).cloned()
     }
 
-    /// The repository that its `x-snapshots` names.
+    /// The repository that the stack's `x-snapshots` names.
     pub fn repo(&self) -> Option<&String> {
         self.policy.as_ref()?.repo.as_ref()
     }
@@ -43,7 +43,7 @@ impl StackData {
 }
 
 impl Stack {
-    /// Since when it has run with its schedule, milliseconds since the epoch.
+    /// Since when the stack has run with its schedule, milliseconds since the epoch.
     pub(super) fn scheduled_since(&self) -> u64 {
         self.created_at.max(self.data.scheduled_since)
     }
@@ -52,7 +52,8 @@ impl Stack {
 impl State {
     /// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
     pub fn next_snapshot(&self, stack: &Stack) -> Option<u64> {
-        let (when, until) = (self.running_schedule(stack)?.schedule?, stack.data.scheduled_until);
+        let when = self.running_schedule(stack)?.schedule?;
+        let until = stack.data.scheduled_until;
         let due = if until == 0 { 0 } else { when.after(until)? };
         let has_started = |task: &Task| {
             task.is_ready()
@@ -78,7 +79,9 @@ impl State {
     /// When the newest backup of a stack is verified next, milliseconds since the epoch. An interval begins with the first backup.
     pub fn next_verification(&self, stack: &Stack) -> Option<u64> {
         let policy = self.running_schedule(stack)?;
-        let (when, _) = (policy.verify?, self.known_backup(&stack.name, &policy.repo?)?);
+        let when = policy.verify?;
+        // There is nothing to verify before the first backup.
+        self.known_backup(&stack.name, &policy.repo?)?;
         match self.stack_backups.get(&stack.name)?.verified_until {
             0 if matches!(when, When::Every(_)) => Some(0),
             0 => when.after(stack.scheduled_since()),
@@ -113,9 +116,14 @@ impl State {
     /// The `x-snapshots` of a stack whose schedule may run now.
     pub(super) fn running_schedule(&self, stack: &Stack) -> Option<Policy> {
         // Snapshots of a stack whose last service was removed would push out all that can bring it back.
-        let is_deployed = stack.removing.is_none() && !(stack.services.is_empty() && self.records_backups());
-        let is_at_rest = is_deployed && self.check_not_restoring(&stack.name).is_ok();
-        stack.data.scheduled().filter(|_| is_at_rest && stack.data.hold != Some(ScheduleHold::Everything))
+        if stack.services.is_empty() && !former::schedules_empty_stacks(self) {
+            return None;
+        }
+        let is_at_rest = stack.removing.is_none() && self.check_not_restoring(&stack.name).is_ok();
+        if !is_at_rest || stack.data.hold == Some(ScheduleHold::Everything) {
+            return None;
+        }
+        stack.data.scheduled()
     }
 
     /// Records the end of a run for the time `at`.
@@ -126,7 +134,7 @@ impl State {
         (at, repository): (u64, &Option<String>),
         error: &Option<String>,
     ) {
-        let counts_failures = self.records_backups();
+        let counts_failures = !former::counts_no_failures(self);
         if let Some(data) = self.stacks.get_mut(stack).map(|it| &mut it.data).filter(|it| it.scheduled().is_some()) {
             self.paused_schedules.remove(stack);
             data.scheduled_until = data.scheduled_until.max(at);
@@ -134,14 +142,20 @@ impl State {
             data.snapshot_error.clone_from(error);
             let repo = data.scheduled().and_then(|policy| policy.repo);
             let own = self.snapshots.values_mut().filter(|it| it.stack == *stack && it.repository.is_none());
-            own.filter(|it| it.content.spec.snapshot_policy().repo == repo)
-                .for_each(|it| it.repository.clone_from(&data.repository));
+            for snapshot in own.filter(|it| it.content.spec.snapshot_policy().repo == repo) {
+                snapshot.repository.clone_from(&data.repository);
+            }
             if counts_failures {
                 let record = self.stack_backups.entry(stack.to_owned()).or_default();
-                (record.failures, record.failed_at) =
-                    if error.is_some() { (record.failures.saturating_add(1), moment.now_ms) } else { (0, 0) };
+                if error.is_some() {
+                    record.failures = record.failures.saturating_add(1);
+                    record.failed_at = moment.now_ms;
+                } else {
+                    record.failures = 0;
+                    record.failed_at = 0;
+                }
             }
-        } else if self.follows(rules::LATE_RUNS)
+        } else if !former::ignores_late_runs(self)
             && error.is_none()
             && let Some(paused) = self.paused_schedules.get_mut(stack)
         {
@@ -154,33 +168,45 @@ impl State {
 
     /// Keeps the clock of a stack that is being removed. Otherwise each `down` and `up` would take a snapshot, and push out an older one.
     pub(crate) fn pause_schedule(&mut self, stack: &str) {
+        if former::forgets_clock_at_down(self) {
+            return;
+        }
         let data = self.stacks.get(stack).map(|it| &it.data).filter(|it| it.scheduled().is_some());
-        if self.follows(rules::SCHEDULE_CLOCKS)
-            && let Some(StackData { policy: Some(policy), scheduled_until, snapshot_error, hold, .. }) = data
-        {
-            let (policy, until, error) = (policy.clone(), *scheduled_until, snapshot_error.clone());
+        if let Some(StackData { policy: Some(policy), scheduled_until, snapshot_error, hold, .. }) = data {
+            let policy = policy.clone();
+            let until = *scheduled_until;
+            let error = snapshot_error.clone();
             self.paused_schedules.insert(stack.to_owned(), PausedSchedule { policy, until, error, hold: *hold });
         }
     }
 
     /// Holds back the schedule of a stack that a restore or a rollback creates. `is_foreign`: it comes from the backup of another cluster.
     pub(crate) fn hold_restored_schedule(&self, stack: &mut Stack, is_foreign: bool) {
-        let former = self.paused_schedules.get(&stack.name).and_then(|it| it.hold);
-        let hold = hold(&stack.data, is_foreign).filter(|_| self.records_backups());
-        stack.data.hold = hold.map(|hold| former.unwrap_or(hold).max(hold));
+        if former::runs_restored_schedules(self) {
+            stack.data.hold = None;
+            return;
+        }
+        let paused = self.paused_schedules.get(&stack.name).and_then(|it| it.hold);
+        stack.data.hold = hold(&stack.data, is_foreign).map(|hold| paused.unwrap_or(hold).max(hold));
     }
 
     /// Holds back all schedules of a state that comes from a backup. `is_elsewhere`: this host was no node of that cluster.
     /// Returns a warning for each of those stacks.
     pub fn hold_schedules(&mut self, is_elsewhere: bool) -> Vec<String> {
-        for paused in self.paused_schedules.values_mut().filter(|_| is_elsewhere) {
-            paused.hold = paused.policy.repo.as_ref().map(|_| ScheduleHold::Everything);
+        if is_elsewhere {
+            for paused in self.paused_schedules.values_mut() {
+                let sends = paused.policy.repo.is_some();
+                paused.hold = if sends { Some(ScheduleHold::Everything) } else { None };
+            }
         }
-        let held = self.stacks.values_mut().filter_map(|stack| {
+        let mut warnings = Vec::new();
+        for stack in self.stacks.values_mut() {
             stack.data.hold = hold(&stack.data, is_elsewhere).max(stack.data.hold);
-            Some(stack.data.hold?.describe(stack))
-        });
-        held.collect()
+            if let Some(hold) = stack.data.hold {
+                warnings.push(hold.describe(stack));
+            }
+        }
+        warnings
     }
 
     /// The settings of a stack after an `up` that gives its schedule another repository or other keys, and the nodes that will use them.
@@ -199,24 +225,33 @@ impl State {
             return None;
         }
         let needs = |id: &NodeId, node: &Node| {
-            let may_have_data = |service: &ServiceSpec| {
-                let homes = service.volumes.iter().filter_map(|mount| match &mount.source {
-                    MountSource::Volume { name: Some(key), .. } => {
-                        self.volumes.get(&request.spec.volumes.get(key)?.name)?.pinned.as_ref()
-                    }
-                    _ => None,
-                });
-                let homes: Vec<_> = homes.collect();
-                let fits = node.availability == Availability::Active
-                    && service.deploy.placement.constraints.iter().all(|it| holds(it, id, node));
-                let has_volumes = service.volumes.iter().any(|it| matches!(it.source, MountSource::Volume { .. }))
-                    || super::writable_binds(service).any(|path| include.values().any(|it| is_within(path, it)));
-                homes.contains(&id) || homes.is_empty() && has_volumes && fits
-            };
+            let may_have_data = |service| self.may_have_data((id, node), &request.spec, service, &include);
             node.role == NodeRole::Manager || request.spec.services.values().any(may_have_data)
         };
         let nodes = self.nodes.iter().filter(|(id, node)| node.state == NodeState::Ready && needs(id, node));
         Some((data, nodes.map(|(id, _)| id.clone()).collect()))
+    }
+
+    /// Whether a node has data of a service, or may get it. `include`: the included folders of the stack, by key.
+    fn may_have_data(
+        &self,
+        (id, node): (&NodeId, &Node),
+        stack: &StackSpec,
+        service: &ServiceSpec,
+        include: &BTreeMap<String, String>,
+    ) -> bool {
+        let homes = service.volumes.iter().filter_map(|mount| match &mount.source {
+            MountSource::Volume { name: Some(key), .. } => {
+                self.volumes.get(&stack.volumes.get(key)?.name)?.pinned.as_ref()
+            }
+            _ => None,
+        });
+        let homes: Vec<_> = homes.collect();
+        let fits = node.availability == Availability::Active
+            && service.deploy.placement.constraints.iter().all(|it| holds(it, id, node));
+        let has_volumes = service.volumes.iter().any(|it| matches!(it.source, MountSource::Volume { .. }))
+            || super::writable_binds(service).any(|path| include.values().any(|it| is_within(path, it)));
+        homes.contains(&id) || homes.is_empty() && has_volumes && fits
     }
 
     /// The `x-snapshots` of a stack with their secrets. For a stack that is down they come from its releases, or its newest snapshot.
@@ -243,7 +278,7 @@ fn hold(data: &StackData, is_elsewhere: bool) -> Option<ScheduleHold> {
 }
 
 impl ScheduleHold {
-    /// What it means for a stack, and how it ends.
+    /// What this hold means for a stack, and how it ends.
     pub(super) fn describe(self, Stack { name: stack, files, .. }: &Stack) -> String {
         let file = files.first().map(|path| format!(", which was {path}")).unwrap_or_default();
         let effect = match self {

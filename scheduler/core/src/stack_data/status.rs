@@ -15,7 +15,7 @@ const KNOWN_REPOSITORIES: usize = 4;
 /// should not warn of it.
 const FIRST_RUN_MS: u64 = 10 * 60_000;
 
-/// See the module.
+/// Whether the data of a stack is in a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupStatus {
     /// The repository of the schedule; `None` = its snapshots stay on their nodes, and count in place of backups.
@@ -46,11 +46,19 @@ fn may_be_data(path: &str) -> bool {
     !["/dev", "/proc", "/sys", "/etc/localtime"].iter().any(is_below) && !path.ends_with(".sock")
 }
 
+/// The reason to show if the newest backup lacks a volume or folder that the schedule saves.
+fn why_not_yet(newest: Option<&KnownBackup>, name: &str) -> Option<&'static str> {
+    if newest?.data.contains_key(name) { None } else { Some("the next one will have it") }
+}
+
 impl State {
     /// The status of a stack with a schedule at a time, milliseconds since the epoch.
     pub fn backup_status(&self, stack: &Stack, now_ms: u64) -> Option<BackupStatus> {
-        let (policy, name, data) =
-            (stack.data.scheduled().filter(|_| !stack.services.is_empty())?, &stack.name, &stack.data);
+        if stack.services.is_empty() {
+            return None;
+        }
+        let policy = stack.data.scheduled()?;
+        let name = &stack.name;
         let newest = self.newest_scheduled(stack, &policy);
         let missing = self.missing_mounts(stack, &policy, newest.as_ref());
         let noun = if policy.repo.is_some() { "backup" } else { "snapshot" };
@@ -65,24 +73,36 @@ impl State {
         let verify_error = record.and_then(|it| it.verify_error.as_ref());
         let is_damaged =
             verify_error.is_none() && policy.repo.as_ref().is_some_and(|repo| self.has_found_damage(name, repo));
-        let errors = [
-            data.snapshot_error.as_ref().map(|why| format!("the last scheduled snapshot of {name} has failed: {why}")),
-            verify_error.map(|why| format!("the last verification of a backup of {name} has failed: {why}")),
-            is_damaged.then(|| format!("a backup of {name} is damaged; the next one sends those blocks again")),
-            data.hold.map(|hold| hold.describe(stack)),
-            is_empty.then(|| format!("the newest {noun} of {name} has no data")),
-            is_lacking.then(|| match policy.repo {
+        let mut problems = Vec::new();
+        if let Some(why) = &stack.data.snapshot_error {
+            problems.push(format!("the last scheduled snapshot of {name} has failed: {why}"));
+        }
+        if let Some(why) = verify_error {
+            problems.push(format!("the last verification of a backup of {name} has failed: {why}"));
+        }
+        if is_damaged {
+            problems.push(format!("a backup of {name} is damaged; the next one sends those blocks again"));
+        }
+        if let Some(hold) = stack.data.hold {
+            problems.push(hold.describe(stack));
+        }
+        if is_empty {
+            problems.push(format!("the newest {noun} of {name} has no data"));
+        }
+        if is_lacking {
+            problems.push(match policy.repo {
                 Some(_) => format!(
                     "{name} has no backup yet; `orch snapshot create NAME` and `orch snapshot push NAME` make one now"
                 ),
                 None => format!("{name} has no scheduled snapshot yet"),
-            }),
-            is_late.then(|| match &newest {
+            });
+        }
+        if is_late {
+            problems.push(match &newest {
                 Some(it) => format!("the schedule of {name} is late: its newest {noun} is {} old", age(it, now_ms)),
                 None => format!("the schedule of {name} is late: there is no {noun}"),
-            }),
-        ];
-        let mut problems: Vec<String> = errors.into_iter().flatten().collect();
+            });
+        }
         let error = problems.first().cloned();
         problems.extend(missing.iter().map(|(source, why)| format!("not in the {noun}s of {name}: {source} ({why})")));
         Some(BackupStatus {
@@ -102,7 +122,8 @@ impl State {
             (None, _) => taken,
             (Some(repo), Some(_)) => self.known_backup(&stack.name, repo).cloned(),
             // The last run was one of 0.2.0, which has recorded only its success.
-            (Some(_), None) => taken.filter(|_| stack.data.repository.is_some() && stack.data.snapshot_error.is_none()),
+            (Some(_), None) if stack.data.repository.is_some() && stack.data.snapshot_error.is_none() => taken,
+            (Some(_), None) => None,
         }
     }
 
@@ -127,7 +148,9 @@ impl State {
     pub(super) fn record_damage(&mut self, stack: &str, repo: &str, is_repaired: bool) {
         let damaged = &mut self.stack_backups.entry(stack.to_owned()).or_default().damaged;
         damaged.retain(|its| !same_repo(its, repo));
-        damaged.extend((!is_repaired).then(|| repo.to_owned()));
+        if !is_repaired {
+            damaged.insert(repo.to_owned());
+        }
     }
 
     /// The writable mounts that are neither in a backup nor left out on purpose, each with the reason.
@@ -137,40 +160,55 @@ impl State {
         policy: &Policy,
         newest: Option<&KnownBackup>,
     ) -> BTreeMap<String, &'static str> {
-        let lacks = |name: &str| newest.filter(|it| !it.data.contains_key(name)).map(|_| "the next one will have it");
-        let is_recreated = |volume: &Volume| {
-            let saved = newest.and_then(|it| it.data.get(&volume.name)?.as_deref());
-            saved.zip(volume.origin()).is_some_and(|(saved, present)| saved != present)
-        };
         let mut missing = BTreeMap::new();
         for (_, _, revision) in self.file_services(stack) {
             for mount in revision.spec.volumes.iter().filter(|mount| !mount.read_only) {
                 match &mount.source {
                     MountSource::Bind { path, .. } if may_be_data(path) && !policy.exclude.contains(path) => {
-                        let why = self.folder_with(stack, path).map_or(Some("bind mount"), |folder| lacks(&folder));
-                        missing.extend(why.map(|why| (path.clone(), why)));
+                        let why = match self.folder_with(stack, path) {
+                            Some(folder) => why_not_yet(newest, &folder),
+                            None => Some("bind mount"),
+                        };
+                        if let Some(why) = why {
+                            missing.insert(path.clone(), why);
+                        }
                     }
                     MountSource::Volume { name: Some(key), .. } => {
-                        let Some(volume) = revision.volumes.get(key).and_then(|it| self.volumes.get(it)) else {
-                            continue;
-                        };
-                        let why = match stack.skips(volume) {
-                            _ if volume.driver_opts.get("type").is_some_and(|kind| kind == "tmpfs") => None,
-                            Some(SkipReason::Excluded) => None,
-                            Some(_) => {
-                                self.folder_of(stack, volume).map_or(Some("volume with driver_opts"), |it| lacks(&it))
-                            }
-                            None if is_recreated(volume) => Some("it was recreated; the next one will have it"),
-                            // One that no container has mounted yet has no files.
-                            None => lacks(&volume.name).filter(|_| !volume.nodes.is_empty()),
-                        };
-                        missing.extend(why.map(|why| (volume.name.clone(), why)));
+                        if let Some(volume) = revision.volumes.get(key).and_then(|name| self.volumes.get(name))
+                            && let Some(why) = self.why_volume_is_missing(stack, volume, newest)
+                        {
+                            missing.insert(volume.name.clone(), why);
+                        }
                     }
                     _ => {}
                 }
             }
         }
         missing
+    }
+
+    fn why_volume_is_missing(
+        &self,
+        stack: &Stack,
+        volume: &Volume,
+        newest: Option<&KnownBackup>,
+    ) -> Option<&'static str> {
+        if volume.driver_opts.get("type").is_some_and(|kind| kind == "tmpfs") {
+            return None;
+        }
+        let saved = newest.and_then(|it| it.data.get(&volume.name)?.as_deref());
+        let is_recreated = saved.zip(volume.origin()).is_some_and(|(saved, present)| saved != present);
+        match stack.skips(volume) {
+            Some(SkipReason::Excluded) => None,
+            Some(_) => match self.folder_of(stack, volume) {
+                Some(folder) => why_not_yet(newest, &folder),
+                None => Some("volume with driver_opts"),
+            },
+            None if is_recreated => Some("it was recreated; the next one will have it"),
+            // A volume that no container has mounted yet has no files.
+            None if volume.nodes.is_empty() => None,
+            None => why_not_yet(newest, &volume.name),
+        }
     }
 
     /// Records the newest backup of a stack in a repository.
@@ -180,7 +218,9 @@ impl State {
         known.retain(|its, _| !same_repo(its, repo));
         known.extend(backup.map(|backup| (repo.to_owned(), backup.clone())));
         let oldest = known.iter().filter(|(its, _)| !same_repo(its, &own)).min_by_key(|(_, it)| it.created_at);
-        if let Some(repo) = oldest.map(|(repo, _)| repo.clone()).filter(|_| known.len() > KNOWN_REPOSITORIES) {
+        if known.len() > KNOWN_REPOSITORIES
+            && let Some(repo) = oldest.map(|(repo, _)| repo.clone())
+        {
             known.remove(&repo);
         }
     }
@@ -190,7 +230,7 @@ impl State {
         self.backup_with(&volume.name, volume.origin(), now_ms)
     }
 
-    /// The same for the volume or folder of this name, which has had the data `origin`.
+    /// [`Self::backup_way_out`] for the volume or folder of this name, which has had the data `origin`.
     pub(super) fn backup_with(&self, name: &str, origin: Option<&str>, now_ms: Option<u64>) -> Option<String> {
         let all = self.stack_backups.iter().flat_map(|(stack, record)| record.newest.iter().map(move |it| (stack, it)));
         let (stack, (repo, backup)) = all
@@ -200,7 +240,8 @@ impl State {
         let option =
             if own.is_some_and(|own| same_repo(&own, repo)) { String::new() } else { format!(" --repo {repo}") };
         let age = now_ms.map(|now| format!(", {} ago", age(backup, now))).unwrap_or_default();
-        let (name, time) = (&backup.name, orch_spec::snapshot::time_text(backup.created_at));
+        let name = &backup.name;
+        let time = orch_spec::snapshot::time_text(backup.created_at);
         Some(format!("`orch -p {stack} snapshot restore latest{option}` returns to the backup {name} ({time}{age})"))
     }
 }

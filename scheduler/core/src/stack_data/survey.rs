@@ -1,6 +1,6 @@
 //! Makes the list of snapshots follow the disks, after a restore of the cluster has brought back an older list.
 //!
-//! Each node keeps a label in the folder of a snapshot. It has no specification, which would put secrets on that disk.
+//! Each node keeps a label in the folder of a snapshot. The label has no specification, which would put secrets on that disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,12 +14,10 @@ impl StackSnapshot {
     /// What a node keeps of this record; `None` = nothing.
     pub fn label(&self, node: &NodeId) -> Option<Self> {
         let parts: Vec<_> = self.parts.iter().filter(|part| part.node == *node).cloned().collect();
-        (self.is_listed() && !parts.is_empty()).then(|| Self {
-            parts,
-            content: Arc::default(),
-            restored: None,
-            ..self.clone()
-        })
+        if !self.is_listed() || parts.is_empty() {
+            return None;
+        }
+        Some(Self { parts, content: Arc::default(), restored: None, ..self.clone() })
     }
 }
 
@@ -27,7 +25,9 @@ impl State {
     /// After a restore of this state, any folder may be gone, and one that was being filled may be a complete snapshot.
     pub(crate) fn doubt_snapshots(&mut self) {
         self.snapshots.retain(|_, snapshot| snapshot.phase != SnapshotPhase::Filling);
-        self.snapshots.values_mut().for_each(|snapshot| snapshot.may_be_gone = true);
+        for snapshot in self.snapshots.values_mut() {
+            snapshot.may_be_gone = true;
+        }
     }
 
     /// The snapshots and volume replicas whose records go if this node lacks their folders.
@@ -41,7 +41,9 @@ impl State {
     /// Records what a node has found on its disk.
     pub(super) fn record_survey(&mut self, node: &NodeId, missing: &BTreeSet<String>, found: &[StackSnapshot]) {
         for id in self.doubted_snapshots(node).intersection(missing) {
-            self.volumes.values_mut().for_each(|volume| drop(volume.replica.take_if(|replica| replica.id == *id)));
+            for volume in self.volumes.values_mut() {
+                volume.replica.take_if(|replica| replica.id == *id);
+            }
             if let Some(snapshot) = self.snapshots.get_mut(id).filter(|it| it.is_listed()) {
                 snapshot.parts.retain(|part| part.node != *node);
                 if snapshot.parts.is_empty() {
@@ -74,7 +76,7 @@ impl State {
 
     /// The record for a label, with a free name.
     fn without_parts(&self, label: &StackSnapshot) -> StackSnapshot {
-        // Its index is one of a log that is gone.
+        // The index in the label is one of a log that is gone.
         let earlier =
             self.snapshots.values().filter(|it| it.is_listed() && !it.is_imported && it.created_at <= label.created_at);
         let spec = Arc::new(StackSpec { name: label.taker(), ..StackSpec::default() });

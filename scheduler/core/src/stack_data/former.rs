@@ -1,0 +1,79 @@
+//! Snapshots, backups and volume replicas under former rules.
+
+use crate::rules;
+use crate::state::State;
+
+/// Before [`rules::STACK_DATA`], stacks had no snapshots, times to live or volume replicas.
+pub(super) fn knows_no_snapshots(state: &State) -> bool {
+    !state.follows(rules::STACK_DATA)
+}
+
+/// Before [`rules::BACKUP_RECORDS`], every pulled snapshot was listed, also one without a name.
+pub(super) fn lists_every_import(state: &State) -> bool {
+    !state.follows(rules::BACKUP_RECORDS)
+}
+
+/// Before [`rules::BOUND_REPOSITORIES`], a snapshot did not record that a bound client had pulled it.
+pub(super) fn forgets_who_pulled(state: &State) -> bool {
+    !state.follows(rules::BOUND_REPOSITORIES)
+}
+
+/// Before [`rules::OWN_DATA`], a pull did not replace the same snapshot on a node that is down.
+pub(super) fn keeps_unreachable_snapshots(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// Before [`rules::KEPT_BINDS`], a stack copy could write to the folders of an original that is down.
+pub(super) fn forgets_binds_at_down(state: &State) -> bool {
+    !state.follows(rules::KEPT_BINDS)
+}
+
+/// Before [`rules::BACKUP_RECORDS`], `x-snapshots.include` had no effect.
+pub(super) fn includes_no_folders(state: &State) -> bool {
+    !state.follows(rules::BACKUP_RECORDS)
+}
+
+/// Before [`rules::INHERITED_VOLUMES`], a failover did not wait for the containers that have a volume by `volumes_from`.
+pub(super) fn overlooks_inherited_volumes(state: &State) -> bool {
+    !state.follows(rules::INHERITED_VOLUMES)
+}
+
+/// Before [`rules::OWN_DATA`], a person could not choose the replica from before a restore.
+pub(super) fn offers_only_current_replicas(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// Before [`rules::OWN_DATA`], no volume could be pinned while a restore of it waited for a node that is down.
+pub(super) fn lets_restores_block_failovers(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// Before [`rules::OWN_DATA`], the snapshot of a failover lacked the volumes that the former node had not reported.
+pub(super) fn saves_only_reported_copies(state: &State) -> bool {
+    !state.follows(rules::OWN_DATA)
+}
+
+/// Before [`rules::BACKUP_RECORDS`], the schedule of a stack also ran after its last service was removed.
+pub(super) fn schedules_empty_stacks(state: &State) -> bool {
+    !state.follows(rules::BACKUP_RECORDS)
+}
+
+/// Before [`rules::BACKUP_RECORDS`], the failed runs of a schedule were not counted.
+pub(super) fn counts_no_failures(state: &State) -> bool {
+    !state.follows(rules::BACKUP_RECORDS)
+}
+
+/// Before [`rules::BACKUP_RECORDS`], a schedule that a restore had brought back ran at once.
+pub(super) fn runs_restored_schedules(state: &State) -> bool {
+    !state.follows(rules::BACKUP_RECORDS)
+}
+
+/// Before [`rules::SCHEDULE_CLOCKS`], a schedule began again after `down` and `up`.
+pub(super) fn forgets_clock_at_down(state: &State) -> bool {
+    !state.follows(rules::SCHEDULE_CLOCKS)
+}
+
+/// Before [`rules::LATE_RUNS`], a scheduled snapshot that ended after the `down` of its stack did not advance the clock.
+pub(super) fn ignores_late_runs(state: &State) -> bool {
+    !state.follows(rules::LATE_RUNS)
+}
