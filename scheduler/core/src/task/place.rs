@@ -4,6 +4,7 @@
 //! emptiest branch of the spread preferences, there to the node with the fewest tasks of the service, then to the one with the fewest tasks
 //! at all; a hash of the entry's nonce breaks ties. Nodes are never overcommitted: a placed task counts until it is gone from its node.
 
+mod former;
 mod obstacle;
 mod spread;
 
@@ -18,7 +19,7 @@ pub(crate) use obstacle::{check_constraints, holds};
 use spread::Candidate;
 pub(crate) use spread::domains;
 
-use crate::state::{Availability, Node, NodeState, Revision, State, Task, Usage};
+use crate::state::{Availability, Node, NodeState, Revision, State, Task, Usage, Volume};
 use crate::task::job;
 use crate::volume::home::Home;
 
@@ -36,25 +37,26 @@ pub(crate) fn demand(spec: &ServiceSpec) -> Usage {
 
 /// Full names of the volumes that tie tasks of a specification to one node, because their data is local.
 pub(crate) fn local_volumes<'s>(state: &'s State, revision: &'s Revision) -> impl Iterator<Item = &'s String> {
-    let moves = revision.spec.deploy.mode.is_global();
-    revision.volumes.values().filter(move |name| {
-        !moves
-            && state
-                .volumes
-                .get(*name)
-                .is_some_and(|volume| volume.driver == "local" && !is_remote(&volume.driver_opts))
-    })
+    let is_global = revision.spec.deploy.mode.is_global();
+    let is_local = |volume: &Volume| volume.driver == "local" && !is_remote(&volume.driver_opts);
+    revision.volumes.values().filter(move |name| !is_global && state.volumes.get(*name).is_some_and(is_local))
 }
 
 /// Whether tasks stop when their node no longer suits them, and no other takes them. Users of Swarm remove a node's label to stop its tasks.
 pub(crate) fn stops_on_unsuitable_node(state: &State, spec: &ServiceSpec) -> bool {
-    state.has_versions() && spec.labels.contains_key(orch_spec::swarm::LABEL)
+    if former::keeps_tasks_on_unsuitable_nodes(state) {
+        return false;
+    }
+    state.is_cluster() && spec.labels.contains_key(orch_spec::swarm::LABEL)
 }
 
 impl State {
     /// A service whose mounts a task inherits (`volumes_from`), and that has replicas, but none on this node.
     pub(crate) fn missing_source<'s>(&self, stack: &str, spec: &'s ServiceSpec, node: &NodeId) -> Option<&'s String> {
-        let sources = spec.volumes_from.iter().filter(|from| !from.container && self.follows_stamps());
+        if former::ignores_sources_of_mounts(self) {
+            return None;
+        }
+        let sources = spec.volumes_from.iter().filter(|from| !from.container);
         sources.map(|from| &from.source).find(|source| {
             let mut replicas = self.service_tasks(stack, source).filter(|task| task.is_replica()).peekable();
             replicas.peek().is_some() && !replicas.any(|task| task.node.as_ref() == Some(node) && !task.cleared)
@@ -79,7 +81,7 @@ fn is_remote(options: &BTreeMap<String, String>) -> bool {
 pub(crate) struct MountedFolder<'s> {
     pub(crate) path: String,
     pub(crate) is_written: bool,
-    /// `None` = no task has written to it. It has several if tasks wrote to it on several nodes before it was included.
+    /// `None` = no task has written to the folder. A folder has several homes if tasks wrote to it on several nodes before it was included.
     pub(crate) homes: Option<&'s BTreeSet<NodeId>>,
 }
 
@@ -150,7 +152,7 @@ impl<'s> NodeCheck<'s> {
         }
     }
 
-    /// The same check as if the volumes were on every node.
+    /// This check, as if the volumes were on every node.
     pub(crate) fn without_volumes(self) -> Self {
         Self { first_volume: None, moving_volume: None, unreported_volume: None, needs_sources: false, ..self }
     }
@@ -188,8 +190,8 @@ impl<'s> NodeCheck<'s> {
         if let Some(volume) = self.unreported_volume {
             return Some(Obstacle::Unreported(volume.clone()));
         }
-        if let Some(source) =
-            self.state.missing_source(self.stack, &self.revision.spec, id).filter(|_| self.needs_sources)
+        if self.needs_sources
+            && let Some(source) = self.state.missing_source(self.stack, &self.revision.spec, id)
         {
             return Some(Obstacle::Source(source.clone()));
         }
@@ -200,40 +202,15 @@ impl<'s> NodeCheck<'s> {
         if let Some(unmet) = placement.constraints.iter().find(|constraint| !obstacle::holds(constraint, id, node)) {
             return Some(Obstacle::Constraint(unmet.to_string()));
         }
-        if self.state.is_cut_off(node) {
-            return Some(Obstacle::Version("encryption"));
-        }
-        if self.revision.needs_devices && self.revision.spec.cdi_devices(&node.facts.cdi_devices()).is_err() {
-            return Some(Obstacle::Devices);
-        }
-        let keys = [
-            (orch_spec::egress::KEY, self.revision.limits_egress),
-            (orch_spec::log_driver::ABILITY, self.revision.sends_logs),
-            (orch_spec::ingress::KEY, !self.revision.routes.is_empty()),
-            (orch_assignment::NodeFacts::ROUTE_KEYS, self.revision.is_on_host() && !self.revision.routes.is_empty()),
-            (
-                orch_assignment::NodeFacts::KEEP_ID,
-                self.revision.spec.userns_mode == orch_spec::model::NamespaceMode::KeepId,
-            ),
-            (orch_spec::idle::KEY, self.revision.idle_ms.is_some()),
-        ];
-        if let Some((key, _)) = keys.into_iter().find(|(key, is_used)| *is_used && !node.has_ability(key)) {
-            return Some(Obstacle::Version(key));
-        }
-        if let Some(controller) = obstacle::missing_controller(self.state, &self.revision.spec, node) {
-            return Some(Obstacle::Controller(controller));
-        }
-        let runs = |platform: &str| obstacle::runs_for(self.state, &self.revision.spec, platform, node);
-        if let Some(wanted) = self.revision.spec.platform.as_deref().filter(|wanted| !runs(wanted)) {
-            return Some(Obstacle::Platform(wanted.to_owned()));
-        }
-        if let Some(image_platform) = self.image_platform.filter(|platform| !runs(platform)) {
-            return Some(Obstacle::Image(image_platform.clone()));
+        if let Some(obstacle) = self.missing_ability(node) {
+            return Some(obstacle);
         }
         if let Some(folder) = self.folders.iter().find(|it| it.homes.is_some_and(|homes| !homes.contains(id))) {
             return Some(Obstacle::Folder(folder.path.clone()));
         }
-        if let Some(port) = self.ports.first().filter(|_| self.reserved.contains_key(id)) {
+        if let Some(port) = self.ports.first()
+            && self.reserved.contains_key(id)
+        {
             // Another task of this pass uses a port of this node. Which one is known only after the assignment.
             return Some(Obstacle::Port(port.host_ports.0));
         }
@@ -244,10 +221,44 @@ impl<'s> NodeCheck<'s> {
         if most > 0 && self.present.get(id).copied().unwrap_or(0) >= most {
             return Some(Obstacle::MaxReplicas(most));
         }
-        if let Some(volume) =
-            self.first_volume.filter(|_| self.volume_nodes.len() > 1 || !self.volume_nodes.contains(&Some(id)))
+        if let Some(volume) = self.first_volume
+            && (self.volume_nodes.len() > 1 || !self.volume_nodes.contains(&Some(id)))
         {
             return Some(Obstacle::Volume(volume.clone()));
+        }
+        None
+    }
+
+    /// What the version, the hardware or the kernel of a node lacks for the task.
+    fn missing_ability(&self, node: &Node) -> Option<Obstacle> {
+        let revision = self.revision;
+        let spec = &revision.spec;
+        if self.state.is_cut_off(node) {
+            return Some(Obstacle::Version("encryption"));
+        }
+        if revision.needs_devices && spec.cdi_devices(&node.facts.cdi_devices()).is_err() {
+            return Some(Obstacle::Devices);
+        }
+        let keys = [
+            (orch_spec::egress::KEY, revision.limits_egress),
+            (orch_spec::log_driver::ABILITY, revision.sends_logs),
+            (orch_spec::ingress::KEY, !revision.routes.is_empty()),
+            (orch_assignment::NodeFacts::ROUTE_KEYS, revision.is_on_host() && !revision.routes.is_empty()),
+            (orch_assignment::NodeFacts::KEEP_ID, spec.userns_mode == orch_spec::model::NamespaceMode::KeepId),
+            (orch_spec::idle::KEY, revision.idle_ms.is_some()),
+        ];
+        if let Some((key, _)) = keys.into_iter().find(|(key, is_used)| *is_used && !node.has_ability(key)) {
+            return Some(Obstacle::Version(key));
+        }
+        if let Some(controller) = obstacle::missing_controller(self.state, spec, node) {
+            return Some(Obstacle::Controller(controller));
+        }
+        let runs = |platform: &str| obstacle::runs_for(self.state, spec, platform, node);
+        if let Some(wanted) = spec.platform.as_deref().filter(|wanted| !runs(wanted)) {
+            return Some(Obstacle::Platform(wanted.to_owned()));
+        }
+        if let Some(image_platform) = self.image_platform.filter(|platform| !runs(platform)) {
+            return Some(Obstacle::Image(image_platform.clone()));
         }
         None
     }
@@ -266,7 +277,8 @@ impl<'s> NodeCheck<'s> {
 
     /// The resource that the node does not have enough of.
     fn missing_resource(&self, id: &NodeId, node: &Node, replaced: Option<&Task>) -> Option<&'static str> {
-        let (used, capacity) = (self.used(id, node, replaced), node.capacity());
+        let used = self.used(id, node, replaced);
+        let capacity = node.capacity();
         let short = |wanted: u64, used: u64, has: u64| wanted > 0 && has > 0 && used.saturating_add(wanted) > has;
         if short(self.demand.cpus, used.cpus, capacity.cpus) {
             return Some("CPU time");
@@ -279,7 +291,10 @@ impl<'s> NodeCheck<'s> {
         }
         let of = |amounts: &Usage, kind: &String| amounts.generic.get(kind).copied().unwrap_or(0);
         let missing = |(kind, wanted): (&String, &u64)| of(&used, kind).saturating_add(*wanted) > of(&capacity, kind);
-        self.demand.generic.iter().any(missing).then_some("generic resources")
+        if self.demand.generic.iter().any(missing) {
+            return Some("generic resources");
+        }
+        None
     }
 
     /// How many tasks a suitable node can take, at most `wanted`.
@@ -287,7 +302,8 @@ impl<'s> NodeCheck<'s> {
         if !self.state.places_tasks() {
             return wanted;
         }
-        let (used, capacity) = (self.used(id, node, None), node.capacity());
+        let used = self.used(id, node, None);
+        let capacity = node.capacity();
         let mut room = wanted;
         let mut bound = |wanted: u64, used: u64, has: u64| {
             if wanted > 0 && has > 0 {
@@ -363,10 +379,11 @@ pub(crate) fn meets(state: &State, spec: &ServiceSpec, id: &NodeId, node: &Node)
 
 /// The first constraint, or the platform, that a node does not meet.
 pub(crate) fn unmet(state: &State, spec: &ServiceSpec, id: &NodeId, node: &Node) -> Option<Obstacle> {
-    let constraint = spec.deploy.placement.constraints.iter().find(|constraint| !obstacle::holds(constraint, id, node));
-    let platform = || spec.platform.as_deref().filter(|wanted| !obstacle::runs_for(state, spec, wanted, node));
-    let constraint = constraint.map(|constraint| Obstacle::Constraint(constraint.to_string()));
-    constraint.or_else(|| platform().map(|wanted| Obstacle::Platform(wanted.to_owned())))
+    if let Some(constraint) = spec.deploy.placement.constraints.iter().find(|it| !obstacle::holds(it, id, node)) {
+        return Some(Obstacle::Constraint(constraint.to_string()));
+    }
+    let platform = spec.platform.as_deref().filter(|wanted| !obstacle::runs_for(state, spec, wanted, node))?;
+    Some(Obstacle::Platform(platform.to_owned()))
 }
 
 /// The nodes that run a task of a global service.
@@ -381,7 +398,8 @@ fn groups(state: &State) -> Vec<Vec<TaskId>> {
     for task in state.unplaced.iter().filter_map(|id| state.tasks.get(id)).filter(|task| !task.is_retiring()) {
         // A joined container is placed after its network owner, which is always older.
         // So is one that inherits mounts after its source.
-        let inherits = !state.revision(task.revision).spec.volumes_from.is_empty() && state.follows_stamps();
+        let inherits =
+            !state.revision(task.revision).spec.volumes_from.is_empty() && !former::ignores_sources_of_mounts(state);
         // And one that reads an included folder after the writer that decides where that is.
         let reads = state.folders_of(task).iter().any(|it| !it.is_written && it.homes.is_none());
         let joined = if task.namespace_parents().next().is_some() || inherits || reads { task.sequence } else { 0 };
@@ -430,7 +448,10 @@ pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
 
 /// Why a task has no node. A single host needs no explanation: it has no node, or the node accepts no tasks.
 fn unplaced_reason(state: &State, id: &TaskId) -> String {
-    let Some(task) = state.tasks.get(id).filter(|_| state.places_tasks()) else { return String::new() };
+    if !state.places_tasks() {
+        return String::new();
+    }
+    let Some(task) = state.tasks.get(id) else { return String::new() };
     let volumes = || local_volumes(state, state.revision(task.revision)).filter_map(|name| state.volumes.get(name));
     if let Some(problem) =
         volumes().find_map(|it| state.volume_trouble(it, None)).or_else(|| state.folder_trouble(task))
@@ -444,10 +465,10 @@ fn unplaced_reason(state: &State, id: &TaskId) -> String {
     if let Some((one, here)) = homes.next()
         && let Some((other, there)) = homes.find(|(_, there)| *there != here)
     {
-        let way_out = if state.tracks_requests() {
-            "`orch volume mv` moves one"
-        } else {
+        let way_out = if former::moves_volumes_only_together(state) {
             "take one out of the service, and `orch volume mv` it"
+        } else {
+            "`orch volume mv` moves one"
         };
         return format!("volume {one} is on {here} and volume {other} on {there}: {way_out} to the other's node");
     }
@@ -467,9 +488,13 @@ fn unplaced_reason(state: &State, id: &TaskId) -> String {
     }
 }
 
-/// The node of a replica with anonymous volumes whose next version shares a new volume with this task. It would have to leave them.
+/// The node of a replica with anonymous volumes whose next version shares a new volume with this task. If that volume were
+/// elsewhere, the replica would have to leave them.
 fn node_of_later_user<'s>(state: &'s State, task: &Task) -> Option<&'s NodeId> {
-    let stack = state.stacks.get(&task.stack).filter(|_| state.follows(crate::rules::ANONYMOUS_VOLUMES))?;
+    if former::ignores_anonymous_volumes_of_others(state) {
+        return None;
+    }
+    let stack = state.stacks.get(&task.stack)?;
     let own: BTreeSet<&String> = local_volumes(state, state.revision(task.revision)).collect();
     let sharing = stack.services.iter().filter(|(name, service)| {
         **name != task.service && local_volumes(state, state.revision(service.revision)).any(|it| own.contains(it))
@@ -492,17 +517,15 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
         || check.folders.iter().any(|it| it.is_written && it.homes.is_none());
     let kept =
         if together && records.len() > 1 { BTreeMap::new() } else { state.slot_homes(&first.stack, &first.service) };
-    let shared = together.then(|| node_of_later_user(state, first)).flatten();
+    let shared = if together { node_of_later_user(state, first) } else { None };
     // The node of the replaced task already has its image and anonymous volumes. So has that of the slot's last task before a `down`.
     let mut rest = Vec::new();
     for task in records {
         let replaced = replaced(state, task);
         let home = kept.get(&task.slot).copied().filter(|id| !state.is_faulty_for(id, task));
-        let former = || home.filter(|_| !task.renew_anonymous_volumes).or(shared);
-        let place = replaced
-            .and_then(|replaced| replaced.node.as_ref())
-            .or_else(former)
-            .and_then(|id| state.nodes.get_key_value(id));
+        let home = if task.renew_anonymous_volumes { None } else { home };
+        let place = replaced.and_then(|replaced| replaced.node.as_ref()).or(home).or(shared);
+        let place = place.and_then(|id| state.nodes.get_key_value(id));
         match place.filter(|(id, node)| check.obstacle(id, node, replaced).is_none()) {
             Some((id, _)) => {
                 check.reserve(id, replaced);
@@ -511,14 +534,26 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
             None => rest.push(task),
         }
     }
-    if rest.is_empty() {
-        return chosen;
+    if !rest.is_empty() {
+        chosen.extend(distribute(&check, first, &rest, together, nonce));
     }
+    chosen
+}
+
+/// Spreads tasks of the group of `first` over the nodes that fit. `together`: all go to the node of the first one.
+fn distribute(
+    check: &NodeCheck<'_>,
+    first: &Task,
+    tasks: &[&Task],
+    together: bool,
+    nonce: u64,
+) -> Vec<(TaskId, NodeId)> {
+    let state = check.state;
     let spread = &check.revision.spec.deploy.placement.spread;
     let fitting = state.nodes.iter().filter(|(id, node)| check.obstacle(id, node, None).is_none());
     let candidates = fitting.map(|(id, node)| Candidate {
         id,
-        room: check.room(id, node, rest.len()),
+        room: check.room(id, node, tasks.len()),
         present: check.present.get(id).copied().unwrap_or(0) as usize,
         tasks: node.tasks.len(),
         tie: hash_bits(nonce ^ u64::from(node.number)),
@@ -530,16 +565,18 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
         |id: &NodeId| platform.zip(state.nodes.get(id)).is_some_and(|(wanted, node)| !obstacle::runs_on(wanted, node));
     let (avoided, others) =
         candidates.partition(|candidate| state.is_faulty_for(candidate.id, first) || emulates(candidate.id));
-    let (mut preferred, mut least_preferred) = (spread::Distribution::new(others), spread::Distribution::new(avoided));
+    let mut preferred = spread::Distribution::new(others);
+    let mut least_preferred = spread::Distribution::new(avoided);
     let mut home = None;
-    for task in &rest {
-        let node = match home.filter(|_| together) {
-            Some(home) => preferred.take(home).or_else(|| least_preferred.take(home)),
-            None => preferred.next().or_else(|| least_preferred.next()),
+    let mut chosen = Vec::new();
+    for task in tasks {
+        let node = match home {
+            Some(home) if together => preferred.take(home).or_else(|| least_preferred.take(home)),
+            _ => preferred.next().or_else(|| least_preferred.next()),
         };
         let Some(node) = node else { break };
         home = Some(node);
-        chosen.insert(task.id.clone(), node.clone());
+        chosen.push((task.id.clone(), node.clone()));
     }
     chosen
 }
@@ -548,11 +585,15 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
 fn beside_network_owner(state: &State, task: &Task, check: &NodeCheck<'_>) -> BTreeMap<TaskId, NodeId> {
     let parents = task.namespace_parents().filter_map(|id| state.tasks.get(id));
     let homes: BTreeSet<Option<&NodeId>> = parents.map(|parent| parent.node.as_ref()).collect();
-    let home = homes.first().copied().flatten().filter(|_| homes.len() == 1);
-    let fits = |home: &&NodeId| {
-        state.nodes.get(*home).is_some_and(|node| check.obstacle(home, node, replaced(state, task)).is_none())
-    };
-    home.filter(fits).map(|home| (task.id.clone(), home.clone())).into_iter().collect()
+    let mut chosen = BTreeMap::new();
+    if homes.len() == 1
+        && let Some(Some(home)) = homes.first().copied()
+        && let Some(node) = state.nodes.get(home)
+        && check.obstacle(home, node, replaced(state, task)).is_none()
+    {
+        chosen.insert(task.id.clone(), home.clone());
+    }
+    chosen
 }
 
 /// Mixes the bits of a number (the finaliser of splitmix64), so that ties are not always broken alike.
@@ -568,7 +609,8 @@ impl State {
     pub(crate) fn assign(&mut self, chosen: &BTreeMap<TaskId, NodeId>, nonce: u64) {
         let index = self.index;
         let Some(first) = chosen.keys().find_map(|id| self.tasks.get(id)) else { return };
-        let (stack, record) = (first.stack.clone(), self.revision(first.revision).clone());
+        let stack = first.stack.clone();
+        let record = self.revision(first.revision).clone();
         let own = demand(&record.spec);
         let pinned: Vec<String> = local_volumes(self, &record).cloned().collect();
         for (id, home) in chosen {
@@ -584,7 +626,9 @@ impl State {
             {
                 node.usage.add(&own);
             }
-            pinned.iter().for_each(|name| self.pin_first(name, home, nonce));
+            for name in &pinned {
+                self.pin_first(name, home, nonce);
+            }
         }
         self.pin_folders(&stack);
     }
@@ -609,8 +653,10 @@ impl State {
         self.unplaced.remove(&task.id);
         let Some(id) = &task.node else { return };
         if job::has_ended(self, task) {
-            // Its resources are free already.
-            self.nodes.get_mut(id).map(|node| node.tasks.remove(&task.id));
+            // The resources of an ended job are free already.
+            if let Some(node) = self.nodes.get_mut(id) {
+                node.tasks.remove(&task.id);
+            }
             return;
         }
         let own = demand(&self.revision(task.revision).spec);

@@ -7,36 +7,35 @@ use orch_assignment::NodeFacts;
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{Constraint, ConstraintOperator, ServiceSpec};
 
-use super::{NodeCheck, replaced};
+use super::{NodeCheck, former, replaced};
 use crate::error::node_property::{LABELS, PROPERTIES};
 use crate::error::{Refusal, SpecFault};
-use crate::rules;
 use crate::state::{Availability, Node, NodeState, State};
 
 /// Why a node cannot run a task.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
-    /// It is not ready.
+    /// The node is not ready.
     State(NodeState),
-    /// It does not accept tasks.
+    /// The node does not accept tasks.
     Availability(Availability),
-    /// It does not have enough of a resource.
+    /// The node does not have enough of a resource.
     Resource(&'static str),
-    /// It does not meet a constraint.
+    /// The node does not meet a constraint.
     Constraint(String),
-    /// It does not have the requested GPU or CDI device.
+    /// The node does not have the requested GPU or CDI device.
     Devices,
-    /// It has another platform.
+    /// The node has another platform.
     Platform(String),
-    /// It lacks this cgroup controller, which a limit needs.
+    /// The node lacks this cgroup controller, which a limit needs.
     Controller(&'static str),
-    /// Its orch does not know this key.
+    /// The node's orch does not know this key.
     Version(&'static str),
     /// The image is for another platform.
     Image(String),
     /// Another task publishes the port there.
     Port(u16),
-    /// It has the maximum number of replicas of the service.
+    /// The node has the maximum number of replicas of the service.
     MaxReplicas(u32),
     /// The volume's data is on another node.
     Volume(String),
@@ -46,7 +45,7 @@ pub enum Obstacle {
     Moving(String),
     /// After a restore, not all nodes have reported whether they have the volume.
     Unreported(String),
-    /// It has no container of this service, whose mounts the task inherits.
+    /// The node has no container of this service, whose mounts the task inherits.
     Source(String),
     /// The task is bound to another node.
     OtherNode,
@@ -65,7 +64,7 @@ impl Ord for Availability {
 }
 
 impl Obstacle {
-    /// Its code for programs.
+    /// The code for programs.
     pub fn word(&self) -> &'static str {
         match self {
             Self::State(_) => "state",
@@ -81,7 +80,7 @@ impl Obstacle {
         }
     }
 
-    /// Its description, for one node.
+    /// The description, for one node.
     pub fn on_one(&self) -> String {
         self.of(1)
     }
@@ -232,15 +231,18 @@ pub(super) fn runs_for(state: &State, spec: &ServiceSpec, wanted: &str, node: &N
         let wanted = wanted.strip_prefix("linux/").and_then(|rest| rest.split('/').next());
         wanted.is_some_and(|wanted| node.facts.lists(NodeFacts::EMULATED, architecture(wanted)))
     };
-    runs_on(wanted, node) || spec.platform.is_some() && state.follows(rules::NODE_ABILITIES) && is_emulated()
+    runs_on(wanted, node) || spec.platform.is_some() && !former::ignores_emulators(state) && is_emulated()
 }
 
 /// A controller that the limits of a service need and a node lacks. A single host runs the service without those limits.
 pub(super) fn missing_controller(state: &State, spec: &ServiceSpec, node: &Node) -> Option<&'static str> {
-    let applies = node.facts.labels.contains_key(NodeFacts::MISSING_CONTROLLERS)
-        && state.places_tasks()
-        && state.follows(rules::NODE_ABILITIES);
-    applies.then(|| spec.controllers().find(|name| node.facts.lists(NodeFacts::MISSING_CONTROLLERS, name))).flatten()
+    if former::ignores_controllers(state) {
+        return None;
+    }
+    if !state.places_tasks() || !node.facts.labels.contains_key(NodeFacts::MISSING_CONTROLLERS) {
+        return None;
+    }
+    spec.controllers().find(|name| node.facts.lists(NodeFacts::MISSING_CONTROLLERS, name))
 }
 
 /// Maximum number of images with a recorded platform; beyond it, those without a task are dropped.
@@ -276,7 +278,8 @@ pub(crate) fn check_constraints(service: &str, spec: &ServiceSpec) -> Result<(),
     match keys.chain(placement.spread.iter().map(String::as_str)).find(|key| !known(key)) {
         None => Ok(()),
         Some(key) => {
-            let (service, key) = (service.to_owned(), key.to_owned());
+            let service = service.to_owned();
+            let key = key.to_owned();
             Err(SpecFault::Property { service, key }.into())
         }
     }

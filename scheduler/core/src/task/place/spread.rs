@@ -18,7 +18,7 @@ pub(super) struct Candidate<'n> {
     pub(super) tasks: usize,
     /// Breaks ties.
     pub(super) tie: u64,
-    /// Its value of each spread preference.
+    /// The node's value of each spread preference.
     pub(super) domains: Vec<String>,
 }
 

@@ -1,0 +1,34 @@
+//! Placement under former rules.
+
+use crate::rules;
+use crate::state::State;
+
+/// Before [`rules::VOLUME_STAMPS`], a task with `volumes_from` was placed without regard to the services that it names.
+pub(super) fn ignores_sources_of_mounts(state: &State) -> bool {
+    !state.follows(rules::VOLUME_STAMPS)
+}
+
+/// Before [`rules::NODE_ABILITIES`], a node ran only the platform of its CPU.
+pub(super) fn ignores_emulators(state: &State) -> bool {
+    !state.follows(rules::NODE_ABILITIES)
+}
+
+/// Before [`rules::NODE_ABILITIES`], a task was also placed on a node that cannot enforce its limits.
+pub(super) fn ignores_controllers(state: &State) -> bool {
+    !state.follows(rules::NODE_ABILITIES)
+}
+
+/// Before [`rules::ANONYMOUS_VOLUMES`], a new volume was placed without regard to the anonymous volumes of its other users.
+pub(super) fn ignores_anonymous_volumes_of_others(state: &State) -> bool {
+    !state.follows(rules::ANONYMOUS_VOLUMES)
+}
+
+/// Before [`rules::REQUEST_RESULTS`], `volume mv` could not move one volume of a service whose volumes are on several nodes.
+pub(super) fn moves_volumes_only_together(state: &State) -> bool {
+    !state.follows(rules::REQUEST_RESULTS)
+}
+
+/// Before [`rules::SWARM_WRITES`], the tasks of a service of Swarm also stayed on a node that no longer suited them.
+pub(super) fn keeps_tasks_on_unsuitable_nodes(state: &State) -> bool {
+    !state.follows(rules::SWARM_WRITES)
+}
