@@ -10,7 +10,7 @@ use orch_assignment::NodeFacts;
 use orch_spec::Holder;
 use orch_spec::id::{NodeId, TaskId};
 
-use crate::rules;
+use super::former;
 use crate::state::{
     AnonymousVolume, Exchange, Former, HandOver, Network, NodeState, Revision, Service, SnapshotPhase, Stack, State,
     Task, Volume,
@@ -37,21 +37,27 @@ impl State {
         let mut own: Vec<_> =
             self.anonymous_volumes(stack).filter(|(.., it)| it.service == service && !it.removing).collect();
         own.sort_by_key(|(.., it)| it.left_at);
+        let mut homes: BTreeMap<_, _> = own.into_iter().map(|(node, _, it)| (it.slot, node)).collect();
+        if former::ignores_anonymous_volumes(self) {
+            return homes;
+        }
         // A volume gets its record only when its container is gone.
         let has_volumes = |task: &&Task| {
             !(task.one_off || task.remove_volumes || task.is_passed_over || task.status.anonymous_volumes.is_empty())
         };
         let mounting = self.service_tasks(stack, service).filter(has_volumes);
-        let mounting = mounting.filter(|_| self.follows(rules::ANONYMOUS_VOLUMES));
-        let mounted = mounting.filter_map(|task| Some((task.slot, task.node.as_ref()?)));
-        own.into_iter().map(|(node, _, it)| (it.slot, node)).chain(mounted).collect()
+        homes.extend(mounting.filter_map(|task| Some((task.slot, task.node.as_ref()?))));
+        homes
     }
 
     /// The former task of a slot that still serves, because this one was started beside it and is not ready.
     pub(crate) fn serving_predecessor(&self, task: &Task) -> Option<&Task> {
+        if task.one_off || task.is_ready() || former::ignores_anonymous_volumes(self) {
+            return None;
+        }
         let serves = |it: &&Task| it.hand_over == Some(HandOver::Ready) && !it.lost && it.has_process();
         let mut older = self.slot_tasks(&task.stack, &task.service, task.slot).filter(|it| it.sequence < task.sequence);
-        older.find(serves).filter(|_| !task.one_off && !task.is_ready() && self.follows(rules::ANONYMOUS_VOLUMES))
+        older.find(serves)
     }
 
     /// Whether a task that is removed without a replacement has anonymous volumes other than its slot's. They then take the place of those.
@@ -65,8 +71,10 @@ impl State {
 
     /// The records of a node's anonymous volumes. Only a node that reports when one is gone has them.
     fn volume_records(&mut self, node: &NodeId) -> Option<&mut BTreeMap<String, AnonymousVolume>> {
-        let has_records = self.follows(rules::ANONYMOUS_VOLUMES);
-        let node = self.nodes.get_mut(node).filter(|it| has_records && it.has_ability(NodeFacts::ANONYMOUS_VOLUMES))?;
+        if former::ignores_anonymous_volumes(self) {
+            return None;
+        }
+        let node = self.nodes.get_mut(node).filter(|it| it.has_ability(NodeFacts::ANONYMOUS_VOLUMES))?;
         Some(&mut node.anonymous_volumes)
     }
 
@@ -83,10 +91,15 @@ impl State {
             let is_bequeathed = !task.remove_volumes && self.bequeaths_volumes(task);
             (if is_bequeathed { record.name_of_slot() } else { task.anonymous_volume(path) }, record)
         };
-        let (left, is_kept): (Vec<_>, _) = (paths.iter().map(record).collect(), !task.remove_volumes);
+        let left: Vec<_> = paths.iter().map(record).collect();
+        let is_kept = !task.remove_volumes;
         let Some(records) = task.node.clone().and_then(|node| self.volume_records(&node)) else { return };
         for (name, record) in left {
-            drop(if is_kept { records.insert(name, record) } else { records.remove(&name) });
+            if is_kept {
+                records.insert(name, record);
+            } else {
+                records.remove(&name);
+            }
         }
     }
 
@@ -100,13 +113,15 @@ impl State {
             (task.anonymous_volume(path), record)
         };
         let left = Vec::from_iter(task.status.anonymous_volumes.iter().map(record));
-        let node = task.node.clone().filter(|_| !left.is_empty());
-        let Some(records) = node.and_then(|node| self.volume_records(&node)) else { return false };
+        if left.is_empty() {
+            return false;
+        }
+        let Some(records) = task.node.clone().and_then(|node| self.volume_records(&node)) else { return false };
         records.extend(left);
         true
     }
 
-    /// Records an anonymous volume that a restore has filled. It has no container yet. A pending removal was meant for its former files.
+    /// Records an anonymous volume that a restore has filled, and that has no container yet. A pending removal was meant for its former files.
     pub(crate) fn record_restored_volume(&mut self, stack: &str, exchange: &Exchange) {
         let Some(record) = exchange.anonymous().map(|place| self.new_volume_record(stack, place)) else { return };
         if let Some(records) = self.volume_records(&exchange.node) {
@@ -121,15 +136,18 @@ impl State {
     /// Marks the anonymous volumes that a plan of a stack removes. A new task ends an earlier removal in its slot that is still pending: its
     /// container may write to the volume. Returns whether anything has changed.
     pub(crate) fn mark_anonymous_volumes(&mut self, stack: &str, removed: &BTreeSet<(NodeId, String)>) -> bool {
-        let changed = self.anonymous_volumes(stack).filter_map(|(node, name, it)| {
+        let mut changed = Vec::new();
+        for (node, name, volume) in self.anonymous_volumes(stack) {
             let key = (node.clone(), name.clone());
-            let removing = removed.contains(&key) || it.removing && !self.has_replica_for(it);
-            (removing != it.removing).then_some((key, removing))
-        });
-        let changed: Vec<_> = changed.collect();
+            let removing = removed.contains(&key) || volume.removing && !self.has_replica_for(volume);
+            if removing != volume.removing {
+                changed.push((key, removing));
+            }
+        }
         for ((node, name), removing) in &changed {
-            let volume = self.nodes.get_mut(node).and_then(|node| node.anonymous_volumes.get_mut(name));
-            volume.into_iter().for_each(|volume| volume.removing = *removing);
+            if let Some(volume) = self.nodes.get_mut(node).and_then(|node| node.anonymous_volumes.get_mut(name)) {
+                volume.removing = *removing;
+            }
         }
         !changed.is_empty()
     }
@@ -153,17 +171,16 @@ impl State {
     pub fn needed_images(&self) -> Vec<(String, Holder)> {
         let mut needed = Vec::new();
         for (name, service) in self.named_services() {
-            let former = service.history.last().map(|it| (it.revision, &it.image_id, Holder::Rollback(name.clone())));
-            for (revision, image, holder) in
-                [(service.revision, &service.image_id, Holder::Service(name))].into_iter().chain(former)
-            {
+            let present = (service.revision, &service.image_id, Holder::Service(name.clone()));
+            let previous = service.history.last().map(|it| (it.revision, &it.image_id, Holder::Rollback(name)));
+            for (revision, image, holder) in [present].into_iter().chain(previous) {
                 let images = self.revision(revision).spec.further_images().chain([image]);
                 needed.extend(images.map(|image| (image.clone(), holder.clone())));
             }
         }
         for (stack, releases) in self.releases.iter().filter(|(stack, _)| self.stacks.contains_key(*stack)) {
             let ready = releases.kept.iter().rev().filter(|it| it.is_ready()).take(RELEASES_WITH_IMAGES);
-            // Those of a service that is gone go with `down --rmi`.
+            // The images of a service that is gone go with `down --rmi`.
             let is_deployed = |(name, _): &(&String, &Former)| self.stacks[stack].services.contains_key(*name);
             for (name, version) in ready.flat_map(|it| &it.services).filter(is_deployed) {
                 let images = self.revision(version.revision).spec.further_images().chain([&version.image_id]);
@@ -184,15 +201,27 @@ impl State {
     ///
     /// These are built ones and sent files; and all images of services where the managers can lose any one node.
     pub fn spare_images(&self) -> BTreeMap<String, Option<String>> {
-        let (mut images, keeps_all) = (BTreeMap::new(), self.members.managers.len() >= 3);
-        for service in self.stacks.values().filter(|_| self.has_several_nodes()).flat_map(|it| it.services.values()) {
+        let mut images = BTreeMap::new();
+        if !self.has_several_nodes() {
+            return images;
+        }
+        let keeps_all = self.members.managers.len() >= 3;
+        for service in self.stacks.values().flat_map(|it| it.services.values()) {
             let spec = &self.revision(service.revision).spec;
             for name in spec.further_images() {
-                let is_sent = orch_spec::sent_files::is_image(name);
-                images.extend((is_sent || keeps_all).then(|| (name.clone(), (!is_sent).then(|| name.clone()))));
+                if orch_spec::sent_files::is_image(name) {
+                    images.insert(name.clone(), None);
+                } else if keeps_all {
+                    images.insert(name.clone(), Some(name.clone()));
+                }
             }
-            if !service.image_id.is_empty() && (keeps_all || spec.build.is_some()) {
-                images.insert(service.image_id.clone(), spec.build.is_none().then(|| spec.image.clone()));
+            if service.image_id.is_empty() {
+                continue;
+            }
+            if spec.build.is_some() {
+                images.insert(service.image_id.clone(), None);
+            } else if keeps_all {
+                images.insert(service.image_id.clone(), Some(spec.image.clone()));
             }
         }
         images
@@ -229,7 +258,8 @@ impl State {
         &'s self,
         but_stack: &'s str,
     ) -> impl Iterator<Item = (&'s Stack, &'s String, &'s Revision)> {
-        let stays = move |it: &&Stack| it.name != but_stack && it.removing.is_none() && self.follows(rules::ADMISSION);
+        let services_hold = !former::lets_only_tasks_hold(self);
+        let stays = move |it: &&Stack| services_hold && it.name != but_stack && it.removing.is_none();
         let stacks = self.stacks.values().filter(stays);
         stacks.flat_map(move |stack| {
             stack.services.iter().map(move |(name, it)| (stack, name, &**self.revision(it.revision)))
@@ -270,11 +300,16 @@ impl State {
         let mut holders = self.declared_volumes().remove(name).unwrap_or_default();
         let users = volume.users.iter().filter_map(|id| self.tasks.get(id));
         holders.extend(users.map(|task| Holder::Container(task.container_name.clone())));
-        holders.extend(volume.moving.as_ref().map(|_| Holder::Move));
+        if volume.moving.is_some() {
+            holders.push(Holder::Move);
+        }
         let home = volume.pinned.as_ref();
         // Beside the data, other copies are outdated. Without it, one of them may be the last.
         let has_data = home == Some(node) && self.stamps(name).any(|(id, stamp)| id == node && stamp.is_live());
-        for (id, other) in self.nodes.iter().filter(|(id, _)| *id != node && !has_data) {
+        if has_data {
+            return holders;
+        }
+        for (id, other) in self.nodes.iter().filter(|(id, _)| *id != node) {
             if home == Some(id) || self.local_copy(id, name).is_some_and(|copy| copy.stamp().is_some()) {
                 holders.push(Holder::Node(other.facts.hostname.clone()));
             } else if home.is_none() && (other.state != NodeState::Ready || other.owes_volumes) {
@@ -307,7 +342,9 @@ impl State {
     pub(crate) fn held_volumes(&self, node: &NodeId, leaving: &[&TaskId]) -> BTreeMap<String, Holder> {
         let mut held = BTreeMap::new();
         let mut hold = |name: &str, slot, path| {
-            held.extend(self.next_user(node, name, slot, path).map(|it| (name.to_owned(), it)))
+            if let Some(holder) = self.next_user(node, name, slot, path) {
+                held.insert(name.to_owned(), holder);
+            }
         };
         for (name, volume) in self.nodes.get(node).into_iter().flat_map(|node| &node.anonymous_volumes) {
             hold(name, (&volume.stack, &volume.service, volume.slot), &volume.path);
@@ -342,7 +379,7 @@ mod tests {
     #[test]
     fn restore_ends_the_pending_removal_of_an_anonymous_volume() {
         let (mut state, mut node, id) = (State::default(), Node::default(), NodeId::from("n"));
-        state.members.rules = rules::ANONYMOUS_VOLUMES;
+        state.members.rules = crate::rules::ANONYMOUS_VOLUMES;
         node.facts.labels.insert(NodeFacts::ABILITIES.to_owned(), NodeFacts::ANONYMOUS_VOLUMES.to_owned());
         let record = AnonymousVolume { removing: true, ..state.new_volume_record("shop", ("db", 1, "/data")) };
         let volume = record.name_of_slot();

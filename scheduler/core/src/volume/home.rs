@@ -9,8 +9,8 @@ use orch_spec::id::NodeId;
 use orch_spec::task::DesiredTask;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase, Stamp};
 
+use super::former;
 use crate::operation::{Changes, Moment};
-use crate::rules;
 use crate::state::{NodeState, State, Volume};
 
 /// After this time a node has created an assigned volume, milliseconds.
@@ -19,7 +19,7 @@ const CREATION_LIMIT_MS: u64 = 60_000;
 /// Where the tasks of a volume can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Home<'s> {
-    /// It has no data yet.
+    /// The volume has no data yet.
     Anywhere,
     /// On the node with its data.
     Node(&'s NodeId),
@@ -75,10 +75,14 @@ impl State {
         if !volume.has_own_files() {
             return Home::Anywhere;
         }
+        if volume.data.is_some() {
+            return Home::Undecided;
+        }
+        if self.nodes.values().any(|node| node.owes_volumes && node.state != NodeState::Down) {
+            return Home::Unreported;
+        }
         let live: Vec<&NodeId> = self.stamps(&volume.name).filter(|(_, it)| it.is_live()).map(|(id, _)| id).collect();
         match live.as_slice() {
-            _ if volume.data.is_some() => Home::Undecided,
-            _ if self.nodes.values().any(|node| node.owes_volumes && node.state != NodeState::Down) => Home::Unreported,
             [node] => Home::Node(node),
             [] if self.stamps(&volume.name).next().is_none() => Home::Anywhere,
             _ => Home::Undecided,
@@ -89,7 +93,7 @@ impl State {
     pub(crate) fn new_data(&self, volume: &Volume, node: &NodeId, claim: Claim, nonce: u64) -> Option<Expected> {
         // After a restore a node may not have reported yet.
         let stamps = self.local_copy(node, &volume.name).is_some() || volume.data.is_some();
-        (volume.has_own_files() && stamps).then(|| Expected::new(new_id(nonce), claim))
+        if volume.has_own_files() && stamps { Some(Expected::new(new_id(nonce), claim)) } else { None }
     }
 
     /// Ties a volume to the node of its first task.
@@ -97,7 +101,8 @@ impl State {
         let Some(volume) = self.volumes.get(name).filter(|volume| volume.pinned.is_none()) else { return };
         let data = volume.data.clone().or_else(|| self.new_data(volume, node, Claim::First, nonce));
         if let Some(volume) = self.volumes.get_mut(name) {
-            (volume.pinned, volume.data) = (Some(node.clone()), data);
+            volume.pinned = Some(node.clone());
+            volume.data = data;
         }
     }
 
@@ -110,8 +115,10 @@ impl State {
         copies: &BTreeMap<String, LocalCopy>,
         changes: &mut Changes,
     ) {
-        let follows = self.follows(rules::VOLUME_STAMPS);
-        let Some(node) = self.nodes.get_mut(id).filter(|_| follows) else { return };
+        if former::ignores_stamps(self) {
+            return;
+        }
+        let Some(node) = self.nodes.get_mut(id) else { return };
         let is_first = node.volumes.is_none();
         if is_first && !all {
             return;
@@ -145,7 +152,9 @@ impl State {
         for name in names {
             let Some(former) = self.volumes.get(name) else { continue };
             let volume = Volume { changed: self.index, ..self.followed(former, moment.nonce) };
-            if let Some(node) = volume.pinned.as_ref().filter(|_| volume.pinned != former.pinned && self.places_tasks())
+            if let Some(node) = &volume.pinned
+                && volume.pinned != former.pinned
+                && self.places_tasks()
             {
                 let attributes = [("node", node.0.clone())];
                 self.event(moment, "volume", "pin", name, name, "", &attributes);
@@ -182,7 +191,8 @@ impl State {
         let live = own.and_then(LocalCopy::live);
         if let Some((node, stamp)) = self.successor(former, &data) {
             volume.set_aside_for(node);
-            (data, volume.replica) = (Expected::confirmed(stamp), None);
+            data = Expected::confirmed(stamp);
+            volume.replica = None;
         } else if let Some(stamp) = live.filter(|stamp| data.is_reached_by(stamp)) {
             data = Expected::confirmed(stamp);
         } else if data.claim == Claim::Confirmed || former.pinned.is_none() {
@@ -192,7 +202,8 @@ impl State {
                 data = found;
             } else if let Some(stamp) = live.filter(|stamp| stamp.id != data.id) {
                 // A person has imported or chosen it since this record was written.
-                (data, volume.moving) = (Expected::confirmed(stamp), None);
+                data = Expected::confirmed(stamp);
+                volume.moving = None;
             }
         }
         Volume { data: Some(data), ..volume }
@@ -200,11 +211,14 @@ impl State {
 
     /// The copy that a restore or a failover has put in the place of this data, if the record is older than that.
     fn successor<'s>(&'s self, volume: &'s Volume, data: &Expected) -> Option<(&'s NodeId, &'s Stamp)> {
+        if data.claim != Claim::Confirmed {
+            return None;
+        }
         let (first, time) = lineage(&data.id);
         let live =
             self.stamps(&volume.name).filter(|(node, stamp)| stamp.is_live() && !volume.retired.contains_key(*node));
         let later = live.filter(|(_, stamp)| matches!(lineage(&stamp.id), (its, at) if its == first && at > time));
-        later.max_by_key(|(_, stamp)| lineage(&stamp.id)).filter(|_| data.claim == Claim::Confirmed)
+        later.max_by_key(|(_, stamp)| lineage(&stamp.id))
     }
 
     /// The data of a volume that was pinned before its node reported copies.
@@ -275,7 +289,8 @@ impl State {
             (Some(node), Some(Expected { claim: Claim::Handover, .. })) => {
                 let awaited = volume.retired.iter().filter(|(_, phase)| **phase != Phase::Aside);
                 let former = awaited.map(|(id, _)| id).find(|id| self.node_state(id) != NodeState::Ready)?;
-                let (former, node) = (host(former), host(node));
+                let former = host(former);
+                let node = host(node);
                 return Some(format!(
                     "volume {name} waits until {former} confirms the move; `orch volume pin {name} {node}` ends the wait"
                 ));
@@ -296,59 +311,78 @@ impl State {
                 (format!("{} {has}", host(node)), host(node))
             }
         };
-        let uses = |(node, _): (&NodeId, _)| format!("`orch volume pin {name} {0}` uses the copy on {0}", host(node));
-        let mut ways: Vec<String> =
-            self.replica_way_out(volume).into_iter().chain(self.stamps(name).map(uses)).collect();
+        let ways = self.ways_out(volume, &place, now_ms);
+        Some(format!("volume {name} has had data, but {what}: bring the data back, or {}", ways.join(", or ")))
+    }
+
+    /// The commands that give data to a volume which has lost its own. `place`: the node to name for an empty start.
+    fn ways_out(&self, volume: &Volume, place: &str, now_ms: Option<u64>) -> Vec<String> {
+        let name = &volume.name;
+        let mut ways = Vec::from_iter(self.replica_way_out(volume));
+        for (node, _) in self.stamps(name) {
+            let host = self.hostname(node);
+            ways.push(format!("`orch volume pin {name} {host}` uses the copy on {host}"));
+        }
         ways.extend(self.backup_way_out(volume, now_ms));
         ways.push(format!("`orch volume import {name} FILE` fills it from an archive"));
         let is_taken = volume.pinned.as_ref().is_some_and(|own| self.stamps(name).any(|(node, _)| node == own));
-        let place = if is_taken { "NODE" } else { &place };
+        let place = if is_taken { "NODE" } else { place };
         ways.push(format!("`orch volume pin --empty {name} {place}` starts with an empty one"));
-        Some(format!("volume {name} has had data, but {what}: bring the data back, or {}", ways.join(", or ")))
+        ways
     }
 
     /// Why the tasks of a volume wait for its node, with the ways out; `None` = they do not.
     fn volume_absence(&self, volume: &Volume, now_ms: Option<u64>) -> Option<String> {
+        if volume.users.is_empty() || volume.removing {
+            return None;
+        }
         let node = volume.pinned.as_ref().filter(|node| self.node_state(node) == NodeState::Down)?;
-        let (name, node) = (&volume.name, self.hostname(node));
+        let name = &volume.name;
+        let node = self.hostname(node);
         let ways = self.replica_way_out(volume).into_iter().chain(self.backup_way_out(volume, now_ms));
         let ways: String = ways.map(|way| format!("or {way}, ")).collect();
-        (!volume.users.is_empty() && !volume.removing).then(|| {
-            format!(
-                "volume {name} is on {node}, which is down: bring it back, {ways}or `orch volume import --node NODE {name} FILE` \
-                 and `orch volume pin {name} NODE` use an archive, or `orch volume pin --empty {name} NODE` starts with an empty one"
-            )
-        })
+        Some(format!(
+            "volume {name} is on {node}, which is down: bring it back, {ways}or `orch volume import --node NODE {name} FILE` \
+             and `orch volume pin {name} NODE` use an archive, or `orch volume pin --empty {name} NODE` starts with an empty one"
+        ))
     }
 
-    /// Begins the removal of a volume that a person has asked for. It includes the copies of its moves.
+    /// Begins the removal of a volume that a person has asked for, with the copies of its moves.
     pub(crate) fn begin_volume_removal(&mut self, name: &str) {
         let Some(volume) = self.volumes.get(name) else { return };
-        let others = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp)).map(|(node, _)| node.clone());
+        let of_moves = self.stamps(name).filter(|(_, stamp)| volume.includes(stamp));
+        let mut others = Vec::from_iter(of_moves.map(|(node, _)| node.clone()));
         // `--all-resources` creates a volume on a single host that no task brings there.
-        let has_unused = |node: &&NodeId| self.local_copy(node, name).is_some_and(|copy| copy.stamp().is_none());
-        let is_alone = !self.places_tasks() && self.tracks_requests() && !volume.stack.is_empty();
-        let unused = self.nodes.keys().filter(|_| is_alone).filter(has_unused).cloned();
-        let (others, index): (Vec<NodeId>, _) = (others.chain(unused).collect(), self.index);
+        if !self.places_tasks() && !volume.stack.is_empty() && !former::leaves_unused_copies(self) {
+            let has_unused = |node: &&NodeId| self.local_copy(node, name).is_some_and(|copy| copy.stamp().is_none());
+            others.extend(self.nodes.keys().filter(has_unused).cloned());
+        }
+        let index = self.index;
         if let Some(volume) = self.volumes.get_mut(name) {
             volume.nodes.extend(others);
-            (volume.removing, volume.changed) = (true, index);
+            volume.removing = true;
+            volume.changed = index;
         }
     }
 
     /// Warnings about what the removal of a volume leaves.
     pub(crate) fn volume_leftovers(&self, name: &str) -> Vec<String> {
         let Some(volume) = self.volumes.get(name) else { return Vec::new() };
-        let down = volume.nodes.iter().filter(|node| self.node_state(node) == NodeState::Down).map(|node| {
+        let mut warnings = Vec::new();
+        for node in volume.nodes.iter().filter(|node| self.node_state(node) == NodeState::Down) {
             let host = self.hostname(node);
-            format!("volume {name} is not removed until {host} is back; an `up` before that keeps its data")
-        });
-        let others = self.stamps(name).filter(|(node, stamp)| !volume.nodes.contains(*node) && !volume.includes(stamp));
-        let others = others.map(|(node, _)| {
-            let host = self.hostname(node);
-            format!("{host} keeps another copy of volume {name}; `orch volume rm --node {host} {name}` removes it")
-        });
-        down.chain(others).collect()
+            warnings
+                .push(format!("volume {name} is not removed until {host} is back; an `up` before that keeps its data"));
+        }
+        for (node, stamp) in self.stamps(name) {
+            if !volume.nodes.contains(node) && !volume.includes(stamp) {
+                let host = self.hostname(node);
+                warnings.push(format!(
+                    "{host} keeps another copy of volume {name}; `orch volume rm --node {host} {name}` removes it"
+                ));
+            }
+        }
+        warnings
     }
 
     pub(crate) fn hostname<'s>(&'s self, node: &'s NodeId) -> &'s str {
@@ -359,14 +393,18 @@ impl State {
     /// copy ends, and the nodes report again.
     pub fn end_volume_work(&mut self) {
         self.doubt_snapshots();
-        // Their clients are gone, and the log may give their indexes to others.
+        // The clients of tracked requests are gone, and the log may give their indexes to others.
         self.tracked.clear();
         for node in self.nodes.values_mut() {
             node.owes_volumes |= node.volumes.take().is_some();
-            node.anonymous_volumes.values_mut().for_each(|volume| volume.removing = false);
+            for volume in node.anonymous_volumes.values_mut() {
+                volume.removing = false;
+            }
         }
         for volume in self.volumes.values_mut() {
-            (volume.moving, volume.moved_from, volume.removing) = (None, None, false);
+            volume.moving = None;
+            volume.moved_from = None;
+            volume.removing = false;
             volume.retired.clear();
             if let Some(data) = &mut volume.data {
                 if matches!(data.claim, Claim::Handover | Claim::Arrived) {
@@ -375,7 +413,9 @@ impl State {
                 data.claim = Claim::Confirmed;
             }
         }
-        self.stacks.values_mut().for_each(|stack| stack.data.expires_at = None);
+        for stack in self.stacks.values_mut() {
+            stack.data.expires_at = None;
+        }
         for removing in self.stacks.values_mut().filter_map(|stack| stack.removing.as_mut()) {
             removing.volumes = false;
         }
@@ -389,8 +429,10 @@ impl State {
 
     /// For a restore on a host that the backup does not know: ties the volumes to it of which it has data, and returns them.
     pub fn take_volumes(&mut self, own: &NodeId, here: &BTreeSet<&str>) -> Vec<String> {
-        let is_new = !self.nodes.contains_key(own);
-        let pinned = self.volumes.values_mut().filter(|volume| is_new && volume.pinned.is_some());
+        if self.nodes.contains_key(own) {
+            return Vec::new();
+        }
+        let pinned = self.volumes.values_mut().filter(|volume| volume.pinned.is_some());
         let mut found = Vec::new();
         for volume in pinned.filter(|volume| here.contains(volume.name.as_str())) {
             volume.pinned = Some(own.clone());

@@ -8,6 +8,7 @@ use orch_spec::id::NodeId;
 use orch_spec::task::DesiredTask;
 use orch_stamp::{Claim, Expected, Phase};
 
+use super::former;
 use crate::log::command::{PlaceVolume, VolumeStep};
 use crate::operation::{Changes, Moment};
 use crate::state::{State, Volume, VolumeMoveEnd};
@@ -24,14 +25,12 @@ pub enum Due {
         from: Option<NodeId>,
         /// The node that gets it.
         to: NodeId,
-        /// Its volumes.
         volumes: BTreeSet<String>,
         /// A client of an older version has begun it, and may still be copying.
         by_client: bool,
     },
     /// The service runs on the new node: remove the former copy, and then [`VolumeStep::Forget`].
     Remove {
-        /// The volume.
         volume: String,
         /// The node that still has a copy.
         from: NodeId,
@@ -41,7 +40,7 @@ pub enum Due {
 }
 
 impl Volume {
-    /// Its files have been copied to another node. That node's copy becomes live when the former one is no longer.
+    /// Records that the files have been copied to another node. That node's copy becomes live when the former one is no longer.
     fn hand_over(&mut self, to: &NodeId, is_stamped_there: bool, nonce: u64) {
         let confirmed = self.data.take().filter(|data| data.claim == Claim::Confirmed && is_stamped_there);
         let phase = if confirmed.is_some() { Phase::HandedOver { to: to.0.clone() } } else { Phase::Aside };
@@ -50,7 +49,8 @@ impl Volume {
         self.data = match confirmed {
             Some(data) => Some(Expected { generation: data.generation + 1, claim: Claim::Handover, ..data }),
             // One of the two nodes runs a version without stamps.
-            None => is_stamped_there.then(|| Expected::new(new_id(nonce), Claim::Chosen)),
+            None if is_stamped_there => Some(Expected::new(new_id(nonce), Claim::Chosen)),
+            None => None,
         };
     }
 }
@@ -63,7 +63,7 @@ impl State {
 
     /// The steps of moves that are due.
     pub fn due_volume_steps(&self) -> BTreeSet<Due> {
-        if !self.follows_stamps() {
+        if former::ignores_stamps(self) {
             return BTreeSet::new();
         }
         let mut copies: BTreeMap<(u64, &NodeId), Vec<&Volume>> = BTreeMap::new();
@@ -102,7 +102,10 @@ impl State {
     pub(crate) fn give_up_moves(&mut self, moment: Moment, node: &NodeId, hostname: &str, changes: &mut Changes) {
         for due in self.due_volume_steps() {
             let Due::Copy { since, from, to, volumes, .. } = due else { continue };
-            let Some(volume) = volumes.first().filter(|_| to == *node || from.as_ref() == Some(node)) else { continue };
+            if to != *node && from.as_ref() != Some(node) {
+                continue;
+            }
+            let Some(volume) = volumes.first() else { continue };
             let step = VolumeStep::GiveUp { since, why: format!("node {hostname} is down") };
             self.continue_move(moment, &PlaceVolume { volume: volume.clone(), step }, &volumes, changes);
         }
@@ -117,7 +120,8 @@ impl State {
         changes: &mut Changes,
     ) {
         let index = self.index;
-        let (mut attributes, stamps) = (Vec::new(), self.follows_stamps());
+        let follows_stamps = !former::ignores_stamps(self);
+        let mut attributes = Vec::new();
         let reporting = self.nodes.iter().filter(|(_, node)| node.volumes.is_some());
         let reporting: BTreeSet<NodeId> = reporting.map(|(id, _)| id.clone()).collect();
         for volume in self.volumes.values_mut() {
@@ -125,14 +129,14 @@ impl State {
             match &request.step {
                 VolumeStep::Arrive { since, copies } if is_of(since) => {
                     let Some(moving) = volume.moving.take() else { continue };
-                    if stamps && volume.has_own_files() {
+                    if follows_stamps && volume.has_own_files() {
                         volume.hand_over(&moving.to, reporting.contains(&moving.to), moment.nonce);
                     }
                     volume.pin(&moving.to, true);
                     let is_wanted = |id| {
                         self.tasks.get(id).is_some_and(|task| task.desired == DesiredTask::Running && !task.cleared)
                     };
-                    volume.awaits_service = stamps && volume.users.iter().any(is_wanted);
+                    volume.awaits_service = follows_stamps && volume.users.iter().any(is_wanted);
                     let copied = copies.get(&volume.name).copied().unwrap_or_default();
                     volume.last_move = Some(VolumeMoveEnd { since: *since, result: Ok(copied) });
                     attributes = vec![("node", moving.to.0)];
