@@ -32,10 +32,10 @@ pub enum Refusal {
     /// The request is invalid.
     #[error(transparent)]
     Spec(#[from] SpecFault),
-    /// It refers to something that does not exist.
+    /// The request refers to something that does not exist.
     #[error(transparent)]
     Missing(#[from] Missing),
-    /// It conflicts with something that exists.
+    /// The request conflicts with something that exists.
     #[error(transparent)]
     Clash(#[from] Clash),
     /// The change of managers is not possible.
@@ -67,24 +67,19 @@ pub enum Refusal {
     Unmet(#[from] Unmet),
     /// The stack is being removed.
     #[error("stack {stack} is being removed")]
-    Busy {
-        /// The stack.
-        stack: String,
-    },
+    Busy { stack: String },
     /// The node holds the only copy of volumes that are in use.
     #[error("node {node} holds the only copy of volume {}", list(volumes))]
     OnlyCopy {
         /// The node's host name.
         node: String,
-        /// The volumes.
         volumes: Vec<String>,
     },
-    /// The same for a node that is down, from which nothing can be moved.
+    /// The node holds the only copy of volumes, and is down, so nothing can be moved from it.
     #[error("node {node} holds the only copy of volume {}, and is down", list(volumes))]
     LostCopy {
         /// The node as the user has named it.
         node: String,
-        /// The volumes.
         volumes: Vec<String>,
     },
     /// Only nodes that are down can be removed without `force`.
@@ -98,13 +93,11 @@ pub enum Refusal {
     MayRun {
         /// The node's host name.
         node: String,
-        /// The container.
         container: String,
     },
     /// The node has already sent a newer report.
     #[error("node {node} has already sent a newer report")]
     Superseded {
-        /// The node.
         node: String,
         /// The session of that report.
         session: u64,
@@ -114,7 +107,6 @@ pub enum Refusal {
     InUse {
         /// `network` or `volume`.
         kind: &'static str,
-        /// Its name.
         name: String,
         /// Containers or stacks that use it.
         users: Vec<String>,
@@ -127,10 +119,9 @@ pub enum VolumeFault {
     /// No node has its data, or all may have.
     #[error("volume {0} has no node of its own")]
     Unpinned(String),
-    /// It is there already.
+    /// The volume is there already.
     #[error("volume {name} is already on {node}")]
     There {
-        /// Its name.
         name: String,
         /// The node's host name.
         node: String,
@@ -140,7 +131,6 @@ pub enum VolumeFault {
         "the last move of volume {name} has not ended: {node} keeps its copy until the service runs on the new node"
     )]
     Unfinished {
-        /// Its name.
         name: String,
         /// Host name of the node with the former copy.
         node: String,
@@ -148,26 +138,23 @@ pub enum VolumeFault {
     /// One of the two nodes is down.
     #[error("volume {name} cannot be moved while node {node} is down")]
     Down {
-        /// Its name.
         name: String,
         /// The node's host name.
         node: String,
     },
-    /// Its tasks wait for a person.
+    /// The tasks of the volume wait for a person.
     #[error("{0}")]
     Problem(String),
-    /// Its files are not orch's to copy.
+    /// The volume's files are not orch's to copy.
     #[error("volume {name} cannot be moved: its files are at {device}, as its driver options say")]
     Foreign {
-        /// Its name.
         name: String,
         /// The option `device`.
         device: String,
     },
-    /// It cannot start empty where it has files.
+    /// The volume cannot start empty where it has files.
     #[error("{node} has a copy of volume {name}")]
     NotEmpty {
-        /// Its name.
         name: String,
         /// The node's host name.
         node: String,
@@ -179,7 +166,6 @@ pub enum VolumeFault {
         name: String,
         /// The node's host name.
         node: String,
-        /// The service.
         service: String,
         /// The obstacle.
         why: String,
@@ -194,7 +180,6 @@ pub enum SpecFault {
     Name {
         /// The kind of the named resource.
         kind: &'static str,
-        /// The name.
         name: String,
     },
     /// A reference to an undefined key.
@@ -204,7 +189,6 @@ pub enum SpecFault {
         service: String,
         /// `network`, `volume`, `secret`, `config`, `service`.
         kind: &'static str,
-        /// The key.
         key: String,
     },
     /// A dependency cycle.
@@ -216,7 +200,6 @@ pub enum SpecFault {
     /// Too many replicas.
     #[error("service {service} has {wanted} replicas; the limit is {limit}")]
     TooMany {
-        /// The service.
         service: String,
         /// The requested number.
         wanted: u64,
@@ -225,36 +208,18 @@ pub enum SpecFault {
     },
     /// A fixed container name with several replicas.
     #[error("service {service} has {replicas} replicas, but container_name {name} allows only one")]
-    NamedReplicas {
-        /// The service.
-        service: String,
-        /// The name.
-        name: String,
-        /// The replicas.
-        replicas: u32,
-    },
+    NamedReplicas { service: String, name: String, replicas: u32 },
     /// A fixed address with several replicas.
     #[error(
         "service {service} has {replicas} replicas, but its fixed address {address} on network {network} allows only one"
     )]
-    AddressedReplicas {
-        /// The service.
-        service: String,
-        /// The network.
-        network: NetworkName,
-        /// The address.
-        address: IpAddr,
-        /// The replicas.
-        replicas: u32,
-    },
+    AddressedReplicas { service: String, network: NetworkName, address: IpAddr, replicas: u32 },
     /// A secret or config without content.
     #[error("service {service}: {kind} {key} has no content ({why})")]
     NoContent {
-        /// The service.
         service: String,
         /// `secret` or `config`.
         kind: &'static str,
-        /// The key.
         key: String,
         /// Why there is none.
         why: &'static str,
@@ -262,7 +227,6 @@ pub enum SpecFault {
     /// An invalid network definition or address.
     #[error("network {network}: {problem}")]
     Network {
-        /// The network.
         network: NetworkName,
         /// What is wrong with it.
         problem: String,
@@ -270,7 +234,6 @@ pub enum SpecFault {
     /// An unknown property in a placement constraint or preference.
     #[error("service {service}: placement uses the unknown node property `{key}`")]
     Property {
-        /// The service.
         service: String,
         /// The property.
         key: String,
@@ -302,9 +265,7 @@ pub enum Missing {
     /// No such service in the stack.
     #[error("no such service: {service} (stack {stack} has {})", list(has))]
     Service {
-        /// The stack.
         stack: String,
-        /// The service.
         service: String,
         /// The services of the stack.
         has: Vec<String>,
@@ -323,7 +284,6 @@ pub enum Missing {
     RemovedVolume {
         /// The volume.
         name: String,
-        /// The service.
         service: String,
     },
     /// No such node.
@@ -331,18 +291,12 @@ pub enum Missing {
     Node(String),
     /// No previous version for a rollback.
     #[error("service {service} of stack {stack} has no previous version to roll back to")]
-    Version {
-        /// The stack.
-        stack: String,
-        /// The service.
-        service: String,
-    },
+    Version { stack: String, service: String },
     /// A secret or config.
     #[error("no such {kind}: {name}")]
     Object {
         /// `secret` or `config`.
         kind: &'static str,
-        /// Its name.
         name: String,
     },
     /// An external network, volume, secret or config, which must be created first.
@@ -350,17 +304,14 @@ pub enum Missing {
     External {
         /// `network` or `volume`.
         kind: &'static str,
-        /// Its name.
         name: String,
         /// The key in the file.
         key: String,
-        /// The stack.
         stack: String,
     },
     /// A container whose namespace another one joins.
     #[error("service {service} joins the {namespace} namespace of {with}, which has no container")]
     Namespace {
-        /// The service.
         service: String,
         /// `network`, `pid`, `ipc`.
         namespace: &'static str,
@@ -384,9 +335,7 @@ pub enum Clash {
     /// A port that is already published on the host.
     #[error("port {port}/{protocol} of {wants} is already published by {has}")]
     Port {
-        /// The port.
         port: u16,
-        /// Its protocol.
         protocol: String,
         /// The container that requests it.
         wants: String,
@@ -400,7 +349,6 @@ pub enum Clash {
         first: u16,
         /// Last port.
         last: u16,
-        /// The protocol.
         protocol: String,
         /// The container that requests one.
         wants: String,
@@ -408,7 +356,6 @@ pub enum Clash {
     /// A container name that is in use.
     #[error("container name {name} of {wants} is already used by {has}")]
     ContainerName {
-        /// The name.
         name: String,
         /// The service that requests it.
         wants: String,
@@ -418,9 +365,7 @@ pub enum Clash {
     /// An address that is in use.
     #[error("address {address} of {wants} on network {network} is already used by {has}")]
     Address {
-        /// The address.
         address: IpAddr,
-        /// The network.
         network: NetworkName,
         /// The holder that requests it.
         wants: String,
@@ -430,9 +375,7 @@ pub enum Clash {
     /// A network without a free address.
     #[error("network {network} ({subnet}) has no free address for {wants}")]
     Exhausted {
-        /// The network.
         network: NetworkName,
-        /// Its subnet.
         subnet: String,
         /// The holder that requests one.
         wants: String,
@@ -440,9 +383,7 @@ pub enum Clash {
     /// A subnet that overlaps with another one.
     #[error("subnet {subnet} of network {network} overlaps with {other}")]
     Subnet {
-        /// The network.
         network: NetworkName,
-        /// Its subnet.
         subnet: String,
         /// `network x (10.0.0.0/24)` or `the host's route 10.0.0.0/8`.
         other: String,
@@ -450,7 +391,6 @@ pub enum Clash {
     /// No free subnet.
     #[error("no free subnet for network {network}: all of {pools} overlap with other networks or host routes")]
     NoSubnet {
-        /// The network.
         network: NetworkName,
         /// The pools that were tried.
         pools: String,
@@ -460,7 +400,6 @@ pub enum Clash {
     Owner {
         /// `network` or `volume`.
         kind: &'static str,
-        /// Its name.
         name: String,
         /// `stack x` or `no stack (it was created manually)`.
         owner: String,
@@ -470,27 +409,19 @@ pub enum Clash {
     /// A network that must be recreated but has users outside of the stack.
     #[error("network {name} must be recreated ({change}) but is also used by {}", list(users))]
     NetworkShared {
-        /// Its name.
         name: String,
-        /// The change.
         change: String,
         /// The other users.
         users: Vec<String>,
     },
     /// An existing volume with a different definition; recreating it would delete its data.
     #[error("volume {name} already exists with a different definition ({change})")]
-    VolumeChanged {
-        /// Its name.
-        name: String,
-        /// The change.
-        change: String,
-    },
+    VolumeChanged { name: String, change: String },
     /// The name is already in use.
     #[error("{kind} {name} already exists")]
     Exists {
         /// `network`, `volume` or `container`.
         kind: &'static str,
-        /// Its name.
         name: String,
     },
 }
@@ -500,12 +431,7 @@ pub enum Clash {
 pub enum Forbidden {
     /// Another stack, or something that belongs to none.
     #[error("client {client} may only change the stacks {}", stacks.join(", "))]
-    Stack {
-        /// The client.
-        client: String,
-        /// Its stacks.
-        stacks: Vec<String>,
-    },
+    Stack { client: String, stacks: Vec<String> },
     /// A setting that reaches beyond the stack.
     #[error("{of}: `{setting}` is not allowed for client {client}")]
     Setting {
@@ -513,7 +439,6 @@ pub enum Forbidden {
         of: String,
         /// The setting, as in the stack file.
         setting: String,
-        /// The client.
         client: String,
     },
     /// A network, volume, secret or config of others.
@@ -521,9 +446,7 @@ pub enum Forbidden {
     Object {
         /// `network`, `volume`, `secret` or `config`.
         kind: &'static str,
-        /// Its name.
         name: String,
-        /// The client.
         client: String,
     },
     /// A name for an image that others may run.
@@ -531,14 +454,7 @@ pub enum Forbidden {
         "client {client} may not name an image {name}: the name must begin with {}-, and no other stack or privileged service may run it",
         stacks.join("- or ")
     )]
-    Image {
-        /// The name.
-        name: String,
-        /// The client.
-        client: String,
-        /// Its stacks.
-        stacks: Vec<String>,
-    },
+    Image { name: String, client: String, stacks: Vec<String> },
 }
 
 impl Hint for Refusal {

@@ -18,22 +18,17 @@ pub enum Verb {
     Recreate,
     /// Start an existing container.
     Start,
-    /// Stop.
     Stop,
     /// Stop and start.
     Restart,
-    /// Pause.
     Pause,
-    /// Unpause.
     Unpause,
     /// Kill at once.
     Kill,
-    /// Remove.
     Remove,
 }
 
 impl Verb {
-    /// Its name in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Create => "create",
@@ -61,7 +56,6 @@ pub enum ResourceKind {
 }
 
 impl ResourceKind {
-    /// Its name in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Network => "network",
@@ -78,7 +72,6 @@ pub struct Operation {
     pub verb: Verb,
     /// The kind of the resource.
     pub kind: ResourceKind,
-    /// Its name.
     pub name: String,
     /// Why; empty when the verb is explanation enough.
     pub cause: String,
@@ -117,7 +110,7 @@ impl Plan {
         self.len() == 0
     }
 
-    /// Its operations, in no order.
+    /// The operations, in no order.
     pub fn unordered(&self) -> impl Iterator<Item = &Operation> {
         self.graph.node_weights()
     }
@@ -138,7 +131,9 @@ impl Plan {
     pub(crate) fn break_circles(&mut self) {
         let mut circle_of = vec![usize::MAX; self.len()];
         for (number, circle) in petgraph::algo::tarjan_scc(&self.graph).into_iter().enumerate() {
-            circle.into_iter().for_each(|node| circle_of[node.index()] = number);
+            for node in circle {
+                circle_of[node.index()] = number;
+            }
         }
         self.graph.retain_edges(|graph, edge| {
             graph.edge_endpoints(edge).is_none_or(|(from, to)| circle_of[from.index()] != circle_of[to.index()])
@@ -216,7 +211,7 @@ pub struct Answer {
     pub targets: Option<Targets>,
     /// The ID of its record, if it has a goal.
     pub tracked: Option<u64>,
-    /// Its selection has left no service out.
+    /// The request's selection has left no service out.
     pub is_whole: bool,
     /// The images that `down` was asked to name.
     pub images: BTreeSet<String>,
@@ -228,11 +223,10 @@ pub struct Answer {
     pub addresses: (Option<Ipv4Addr>, Option<Ipv6Addr>),
 }
 
-/// What a request acts on. Its plan says so.
+/// What a request acts on, according to its plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Targets {
-    /// The stack.
     pub stack: String,
     /// Services with all their replicas, also later ones.
     pub services: BTreeSet<String>,
@@ -242,9 +236,9 @@ pub struct Targets {
     pub removals: BTreeSet<TaskId>,
     /// The volumes that it removes.
     pub volumes: BTreeSet<String>,
-    /// It removes the stack itself.
+    /// The request removes the stack itself.
     pub removes_stack: bool,
-    /// It states the specifications of its services, so that a later change of them supersedes it.
+    /// The request states the specifications of its services, so that a later change of them supersedes it.
     pub sets_versions: bool,
     /// The log index from which on updates of its services are its own; `None` = its own index.
     pub since: Option<u64>,
@@ -256,7 +250,7 @@ impl Targets {
         Self { stack: stack.to_owned(), services: services.into_iter().collect(), ..Self::default() }
     }
 
-    /// The same for a request that states their specifications.
+    /// Whole services, for a request that states their specifications.
     pub(crate) fn of_versions(stack: &str, services: impl IntoIterator<Item = String>) -> Self {
         Self { sets_versions: true, ..Self::of_services(stack, services) }
     }

@@ -117,7 +117,6 @@ pub struct State {
     /// Platforms of images, by image id, for placement. An image that is not listed may run anywhere.
     #[serde(default)]
     pub platforms: BTreeMap<String, String>,
-    /// Nodes.
     pub nodes: IdMap<NodeId, Node>,
     /// Managers and their raft ids.
     #[serde(default)]
@@ -273,7 +272,9 @@ impl State {
             }
         }
         let stacks: Vec<String> = self.stacks.keys().cloned().collect();
-        stacks.iter().for_each(|stack| self.rebuild_needs(stack));
+        for stack in &stacks {
+            self.rebuild_needs(stack);
+        }
     }
 
     /// Marks a changed task, so that the gate evaluates it again with its service.

@@ -2,7 +2,7 @@
 
 use super::Hint;
 
-/// See the module.
+/// Why a command on the data of a stack is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DataFault {
     #[error("stack {stack} has no snapshot {name}")]

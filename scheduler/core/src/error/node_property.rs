@@ -9,7 +9,9 @@ pub(crate) const LABELS: [&str; 2] = ["node.labels.", "engine.labels."];
 /// Suggests the closest known property: "did you mean `node.hostname`?".
 pub(crate) fn node_property(key: &str) -> Option<String> {
     let label = key.splitn(3, '.').nth(2).unwrap_or_default();
-    let labels: Vec<String> = LABELS.iter().map(|prefix| format!("{prefix}{label}")).collect();
-    let labels = labels.iter().map(String::as_str).filter(|_| !label.is_empty());
-    orch_spec::suggest(key, PROPERTIES.iter().copied().chain(labels))
+    let mut labels = Vec::new();
+    if !label.is_empty() {
+        labels.extend(LABELS.iter().map(|prefix| format!("{prefix}{label}")));
+    }
+    orch_spec::suggest(key, PROPERTIES.iter().copied().chain(labels.iter().map(String::as_str)))
 }

@@ -5,7 +5,7 @@ use orch_spec::model::UnknownRuntime;
 
 use super::Hint;
 
-/// See the module.
+/// Why traffic or a container would lack its protection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtectionFault {
     #[error("this host is in no cluster")]

@@ -2,7 +2,7 @@
 
 use super::Hint;
 
-/// See the module.
+/// Why `rollback` or `undo` has no way back.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReleaseFault {
     #[error("stack {stack} has no release {number}")]

@@ -15,13 +15,13 @@ pub enum Unmet {
     /// Only stopped containers are removed without force.
     #[error("container {0} is running")]
     Running(String),
-    /// It has no process to pause or kill.
+    /// The container has no process to pause or kill.
     #[error("container {0} is not running")]
     NotRunning(String),
-    /// It cannot be paused twice.
+    /// A container cannot be paused twice.
     #[error("container {0} is already paused")]
     Paused(String),
-    /// It serves until its replacement takes over, and cannot be paused.
+    /// The container serves until its replacement takes over, and cannot be paused.
     #[error("container {0} is being replaced")]
     Replaced(String),
 }

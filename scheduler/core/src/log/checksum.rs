@@ -159,7 +159,9 @@ impl State {
         let summed = |event: &&Event| {
             event.index + CHECKSUM_INTERVAL > *index || event.index / CHECKSUM_INTERVAL % LIST_PIECES == piece
         };
-        events.since(0).filter(summed).for_each(|event| sum.add(event));
+        for event in events.since(0).filter(summed) {
+            sum.add(event);
+        }
         Some(sum.sum)
     }
 }

@@ -41,7 +41,6 @@ pub struct Entry {
     /// What its client waits for; with it, the request gets a record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<Goal>,
-    /// The command.
     pub command: Command,
 }
 
@@ -58,12 +57,7 @@ pub enum Command {
     /// Apply a stack file.
     ApplyStack(ApplyStack),
     /// Remove, start, stop, … what a user has selected.
-    Change {
-        /// The stack.
-        stack: String,
-        /// The change.
-        change: Box<Change>,
-    },
+    Change { stack: String, change: Box<Change> },
     /// Remove a stack, or services that are named already.
     RemoveStack(Down),
     /// Start, stop, restart, … containers of services that are named already.
@@ -76,12 +70,10 @@ pub enum Command {
     SetTaskDesired(SetTaskDesired),
     /// A report of a node. Repeating it changes nothing.
     Report {
-        /// The node.
         node: NodeId,
-        /// Its place in the order of the node's reports.
+        /// The report's place in the order of the node's reports.
         #[serde(default)]
         turn: ReportOrder,
-        /// The report.
         report: NodeReport,
     },
     /// Reports of several nodes, whose effects are settled once. They are refused together if one is outdated.
@@ -90,14 +82,14 @@ pub enum Command {
     CreateNetwork(NewNetwork),
     /// Remove an unused network.
     RemoveNetwork {
-        /// Its full name.
+        /// The full name.
         name: NetworkName,
     },
     /// Create a volume manually.
     CreateVolume(NewVolume),
     /// Remove an unused volume.
     RemoveVolume {
-        /// Its full name.
+        /// The full name.
         name: String,
     },
     /// Move a volume to another node, step by step.
@@ -112,7 +104,6 @@ pub enum Command {
     RemoveObject {
         /// Secret or config.
         kind: ObjectKind,
-        /// Its name.
         name: String,
     },
     /// Reserve an address for a standalone container.
@@ -122,12 +113,7 @@ pub enum Command {
     /// Disconnect a task from a network.
     DetachTask(DetachTask),
     /// Release all addresses of a holder on a network.
-    ReleaseAddress {
-        /// The network.
-        network: NetworkName,
-        /// The holder.
-        holder: String,
-    },
+    ReleaseAddress { network: NetworkName, holder: String },
     /// Change the managers.
     Member(MemberChange),
     /// Change the members of the cluster, its tokens or its clients.
@@ -138,18 +124,16 @@ pub enum Command {
     Encryption(crate::state::EncryptionCommand),
     /// The leader observes the state of a node.
     ObserveNode {
-        /// The node.
         node: NodeId,
         /// The observed state.
         state: NodeState,
     },
-    /// The same for several nodes, whose effects are settled once. Unknown nodes are left out.
+    /// The leader observes the states of several nodes, whose effects are settled once. Unknown nodes are left out.
     ObserveNodes(BTreeMap<NodeId, NodeState>),
     /// The leader has measured how long the last contact to a node that is down is ago.
     ObserveSilence {
-        /// The node.
         node: NodeId,
-        /// Its [`Node::down_since`](crate::Node::down_since) then.
+        /// The node's [`Node::down_since`](crate::Node::down_since) then.
         down_since: u64,
         /// At least this long, milliseconds.
         silent_ms: u64,
@@ -161,7 +145,6 @@ pub enum Command {
     UpdateNode(UpdateNode),
     /// Remove a node and, in the same entry, its tasks.
     RemoveNode {
-        /// The node.
         node: NodeId,
         /// Also when it is still up.
         force: bool,
@@ -175,15 +158,9 @@ pub enum Command {
     /// Create or replace one service, with its networks, volumes, secrets and configs.
     PutService(PutService),
     /// Roll a service back to its previous version.
-    RollbackService {
-        /// The stack.
-        stack: String,
-        /// The service.
-        service: String,
-    },
+    RollbackService { stack: String, service: String },
     /// Return all services of a stack to a former release.
     RollbackStack {
-        /// The stack.
         stack: String,
         /// The number of the release; `None` = the last ready one before the present one.
         release: Option<u64>,
@@ -196,7 +173,6 @@ pub enum Command {
     Trust(crate::TrustCommand),
     /// Change a notification.
     Notification {
-        /// Its name.
         name: String,
         /// The change.
         command: crate::NotificationCommand,
@@ -213,7 +189,6 @@ pub enum Command {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpdateNode {
-    /// The node.
     pub node: NodeId,
     /// `None` = unchanged.
     pub availability: Option<Availability>,
@@ -229,7 +204,6 @@ pub struct UpdateNode {
 /// See [`Command::StartRun`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartRun {
-    /// The stack.
     pub stack: String,
     /// The service that is the job.
     pub job: String,
@@ -240,7 +214,6 @@ pub struct StartRun {
 /// See [`Command::MoveTask`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveTask {
-    /// The task.
     pub task: TaskId,
     /// The node that gets its replacement.
     pub to: NodeId,
@@ -259,21 +232,15 @@ pub struct PlaceVolume {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeStep {
-    /// Its tasks stop, and start again when its data is on another node.
+    /// The volume's tasks stop, and start again when its data is on another node.
     Hold {
         /// That node.
         to: NodeId,
     },
-    /// Its data is on this node: its tasks run there.
-    Pin {
-        /// The node.
-        node: NodeId,
-    },
+    /// The volume's data is on this node: its tasks run there.
+    Pin { node: NodeId },
     /// A person gives its data up: it starts empty on this node. All copies stay.
-    Empty {
-        /// The node.
-        node: NodeId,
-    },
+    Empty { node: NodeId },
     /// The move has ended or is given up: its tasks run where its data is, and the former copy is forgotten.
     Release,
     /// Like `Hold`, and the managers do the rest.
@@ -292,7 +259,6 @@ pub enum VolumeStep {
     GiveUp {
         /// The move: [`VolumeMove::since`](crate::VolumeMove::since).
         since: u64,
-        /// The reason.
         why: String,
     },
     /// The former copy is gone.
@@ -307,11 +273,8 @@ pub enum VolumeStep {
 pub struct NewObject {
     /// Secret or config.
     pub kind: ObjectKind,
-    /// Its name.
     pub name: String,
-    /// The bytes.
     pub content: Arc<ContentBytes>,
-    /// Labels.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -320,9 +283,7 @@ pub struct NewObject {
 pub struct ChangeObject {
     /// Secret or config.
     pub kind: ObjectKind,
-    /// Its name.
     pub name: String,
-    /// The bytes.
     pub content: Arc<ContentBytes>,
 }
 
@@ -331,7 +292,6 @@ pub struct ChangeObject {
 pub struct LabelObject {
     /// Secret or config.
     pub kind: ObjectKind,
-    /// Its name.
     pub name: String,
     /// All its labels.
     pub labels: BTreeMap<String, String>,
@@ -345,9 +305,8 @@ pub struct LabelObject {
 pub struct PutService {
     /// The stack, which is created if it is missing.
     pub stack: String,
-    /// The service.
     pub service: String,
-    /// Its [definition](crate::State::definition).
+    /// The service's [definition](crate::State::definition).
     #[serde(serialize_with = "orch_spec::model::sparse::service")]
     pub spec: Arc<ServiceSpec>,
     /// How to create the volumes that are missing, by name. An external one belongs to no stack.
@@ -358,7 +317,7 @@ pub struct PutService {
     pub version: Option<u64>,
     /// Recreate containers even if nothing changed.
     pub force: bool,
-    /// It returns to the previous settings: with their image, and by the rules of a rollback.
+    /// The service returns to the previous settings: with their image, and by the rules of a rollback.
     pub is_rollback: bool,
     /// How long its request has waited for the pull of the image, milliseconds.
     pub pull_ms: u64,
@@ -369,11 +328,9 @@ pub struct PutService {
 /// See [`Command::UpdateService`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct UpdateService {
-    /// The stack.
     pub stack: String,
-    /// The service.
     pub service: String,
-    /// Its new specification. Networks, volumes, secrets and configs stay as applied.
+    /// The new specification. Networks, volumes, secrets and configs stay as applied.
     pub spec: Arc<ServiceSpec>,
     /// Image id; empty = unknown.
     pub image_id: String,
@@ -401,7 +358,6 @@ pub struct ApplyStack {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Down {
-    /// The stack.
     pub stack: String,
     /// Remove volumes too.
     pub volumes: bool,
@@ -416,7 +372,6 @@ pub struct Down {
 /// See [`Command::Act`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Act {
-    /// The stack.
     pub stack: String,
     /// Services; empty = all, unless `tasks` names some.
     #[serde(default)]
@@ -450,7 +405,6 @@ pub struct Act {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Scale {
-    /// The stack.
     pub stack: String,
     /// Service → replicas.
     pub services: BTreeMap<String, u32>,
@@ -469,7 +423,6 @@ pub struct RunOneOff {
     pub stack: String,
     /// Paths of its files.
     pub files: Vec<String>,
-    /// The service.
     pub service: String,
     /// The service with the overrides of `run`.
     pub one_off: Arc<ServiceSpec>,
@@ -479,14 +432,13 @@ pub struct RunOneOff {
     pub start: bool,
     /// Neither start its dependencies nor wait for them.
     pub no_deps: bool,
-    /// It is reachable by the service's names.
+    /// The container is reachable by the service's names.
     pub use_aliases: bool,
-    /// Remove orphans.
     pub remove_orphans: bool,
     /// Do not warn of orphans.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_orphans: bool,
-    /// It is removed when it has exited.
+    /// The container is removed when it has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remove_ended: bool,
     /// Image reference → image id.
@@ -496,9 +448,7 @@ pub struct RunOneOff {
 /// See [`Command::SetTaskDesired`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTaskDesired {
-    /// The task.
     pub task: TaskId,
-    /// The desired state.
     pub desired: DesiredTask,
     /// Grace period of a stop, seconds.
     pub timeout: Option<i64>,
@@ -514,7 +464,6 @@ pub struct SetTaskDesired {
 pub struct NewNetwork {
     /// Full name.
     pub name: NetworkName,
-    /// Its definition.
     pub definition: crate::state::NetworkDefinition,
 }
 
@@ -526,9 +475,7 @@ pub struct NewVolume {
     pub name: String,
     /// Driver; empty = local.
     pub driver: String,
-    /// Options of the driver.
     pub driver_opts: BTreeMap<String, String>,
-    /// Labels.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -536,7 +483,6 @@ pub struct NewVolume {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReserveAddress {
-    /// The network.
     pub network: NetworkName,
     /// The holder. Repeating the request returns the same address.
     pub holder: String,
@@ -548,9 +494,9 @@ pub struct ReserveAddress {
     pub ipv4: Option<Ipv4Addr>,
     /// A fixed address.
     pub ipv6: Option<Ipv6Addr>,
-    /// Its MAC address, if it is not derived from the IP address.
+    /// The container's MAC address, if it is not derived from the IP address.
     pub mac: Option<String>,
-    /// Its node, if that is a node of this cluster.
+    /// The container's node, if that is a node of this cluster.
     pub node: Option<NodeId>,
 }
 
@@ -558,7 +504,7 @@ pub struct ReserveAddress {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AttachTask {
-    /// The task. Its replacement will be connected only to the networks of its file.
+    /// A replacement of this task will be connected only to the networks of its file.
     pub task: TaskId,
     /// Full name of the network.
     pub network: NetworkName,
@@ -574,7 +520,6 @@ pub struct AttachTask {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DetachTask {
-    /// The task.
     pub task: TaskId,
     /// Full name of the network.
     pub network: NetworkName,
@@ -592,11 +537,9 @@ pub struct Outcome {
 /// One of [`Command::Reports`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// The node.
     pub node: NodeId,
-    /// Its place in the order of the node's reports.
+    /// The report's place in the order of the node's reports.
     pub turn: ReportOrder,
-    /// The report.
     pub report: NodeReport,
 }
 

@@ -11,7 +11,6 @@ use crate::state::State;
 pub struct Unreadable {
     /// The unreadable part.
     pub what: String,
-    /// The reason.
     pub why: String,
 }
 
@@ -57,7 +56,7 @@ pub fn check_rules(what: impl Into<String>, newest: u32) -> Result<(), Unreadabl
     check_known(what, newest, NEWEST)
 }
 
-/// The same for a version that knows the rules up to `known`.
+/// [`check_rules`] for a version that knows the rules up to `known`.
 ///
 /// # Errors
 /// [`Unreadable`].

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 /// Invariants: no address has two holders; `gateway` and `reserved` addresses are assigned only on explicit request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
-    /// The subnet.
     pub subnet: IpNet,
     /// The part of the subnet from which addresses are assigned.
     pub range: IpNet,
@@ -30,7 +29,8 @@ pub struct Pool {
 impl Pool {
     /// A pool without any assigned address.
     pub fn new(subnet: IpNet, range: Option<IpNet>, gateway: IpAddr) -> Self {
-        let (held, reserved) = (BTreeMap::new(), BTreeMap::new());
+        let held = BTreeMap::new();
+        let reserved = BTreeMap::new();
         Self { subnet, range: range.unwrap_or(subnet), gateway, held, reserved, cursor: None }
     }
 

@@ -22,7 +22,7 @@ impl std::fmt::Debug for SecretBytes {
 /// The CA before the present one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
-    /// Its certificate (DER).
+    /// The former CA's certificate (DER).
     pub certificate: Vec<u8>,
     /// The present CA's certificate, signed by this one (DER).
     pub link: Vec<u8>,
@@ -40,9 +40,9 @@ pub struct Predecessor {
 pub enum AuthorityCommand {
     /// A new CA takes over.
     Replace {
-        /// Its certificate (DER).
+        /// The new CA's certificate (DER).
         certificate: Vec<u8>,
-        /// Its private key (PKCS #8).
+        /// The new CA's private key (PKCS #8).
         key: SecretBytes,
         /// See [`Predecessor::link`].
         link: Vec<u8>,

@@ -5,13 +5,12 @@ use serde::{Deserialize, Serialize};
 /// An image that a tag has meant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaggedImage {
-    /// Its digest in the registry.
+    /// The digest in the registry.
     pub digest: String,
-    /// Its id.
     pub id: String,
 }
 
-/// See the module. It ends when the service gets another `image`.
+/// The memory of a service's automatic updates, until the service gets another `image`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AutoUpdates {
@@ -27,14 +26,12 @@ pub struct AutoUpdates {
     pub error: Option<String>,
 }
 
-/// A result of the leader's work for a service. It is void if the service has changed since the work began.
+/// A result of the leader's work for a service. The result is void if the service has changed since the work began.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutoUpdateCommand {
-    /// The stack.
     pub stack: String,
-    /// The service.
     pub service: String,
-    /// Its version at that time.
+    /// The version of the service when the work began.
     pub version: super::Former,
     /// The result.
     pub step: AutoUpdateStep,

@@ -42,14 +42,12 @@ pub struct MadeBackup {
 pub struct BackupFailure {
     /// Milliseconds since the epoch.
     pub at: u64,
-    /// The reason.
     pub why: String,
 }
 
-/// See the module.
+/// The schedule of the state's backups, and its results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
-    /// The schedule.
     pub schedule: BackupSchedule,
     /// The latest backups, the oldest first; no more than are kept.
     pub made: Vec<MadeBackup>,
@@ -73,7 +71,6 @@ pub enum BackupCommand {
     Failed {
         /// The manager.
         node: NodeId,
-        /// The reason.
         why: String,
     },
 }

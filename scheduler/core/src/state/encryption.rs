@@ -6,7 +6,7 @@ use orch_assignment::EncryptionStep;
 use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// See the module.
+/// The encryption between nodes, and how far a change of it has come.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Encryption {
@@ -30,9 +30,9 @@ pub struct Encryption {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyStep {
-    /// It makes a new one.
+    /// The node makes a new key.
     Make,
-    /// Its peers accept handshakes with this key too. WireGuard repeats a refused handshake only after five seconds.
+    /// The node's peers accept handshakes with this key too. WireGuard repeats a refused handshake only after five seconds.
     Publish(String),
     /// All nodes change to this key at once.
     Change(String),

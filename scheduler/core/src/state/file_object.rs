@@ -19,7 +19,6 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// Its name in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Secret => "secret",
@@ -39,15 +38,12 @@ impl ObjectKind {
 /// A secret or config. Its name never changes; each change of its content or labels creates a new version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FileObject {
-    /// Its name.
     pub name: String,
     /// Starts at 1 and grows by one with every change.
     pub version: u64,
-    /// The bytes.
     pub content: Arc<ContentBytes>,
     /// SHA-256 of `content`, hexadecimal.
     pub digest: String,
-    /// Labels.
     pub labels: BTreeMap<String, String>,
     /// Milliseconds since the epoch.
     pub created_at: u64,

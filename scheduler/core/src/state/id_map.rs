@@ -6,7 +6,7 @@ use std::ops::{Index, RangeBounds};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Records by id. It behaves and is stored like a [`BTreeMap`]: the order of hashes never shows, so all replicas decide alike.
+/// Records by id. The map behaves and is stored like a [`BTreeMap`]: the order of hashes never shows, so all replicas decide alike.
 /// Every index of the state holds ids, and a search in a tree of thousands takes longer than most work with the record.
 #[derive(Clone)]
 pub struct IdMap<K, V> {
@@ -20,7 +20,7 @@ impl<K: Clone + Ord + Hash, V> IdMap<K, V> {
         self.records.get(id)
     }
 
-    /// The same with the stored id.
+    /// The stored id and the record with this id.
     pub fn get_key_value(&self, id: &K) -> Option<(&K, &V)> {
         self.records.get_key_value(id)
     }

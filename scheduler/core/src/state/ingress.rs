@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 /// Minutes between failed orders. Let's Encrypt allows five failures an hour for each name.
 const RETRY_MINUTES: [u64; 9] = [1, 5, 15, 30, 60, 120, 240, 480, 1440];
 
-/// See the module.
+/// The settings and certificates of the ingress.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ingress {
     /// What `ingress update` sets.
     pub settings: IngressSettings,
-    /// The account. Its key serves at every CA.
+    /// The ACME account, whose key serves at every CA.
     pub account: Option<AcmeAccount>,
     /// The local CA.
     pub authority: Option<KeyedChain>,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct JobRun {
     /// The service in the stack file.
     pub job: String,
-    /// Its number, from 1.
+    /// Counts the runs of the job, from 1.
     pub number: u64,
     /// The scheduled time, milliseconds since the epoch; `None` = a user started it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -36,7 +36,6 @@ fn is_zero(rules: &u32) -> bool {
 /// A manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The node.
     pub node: NodeId,
     /// Where other managers reach it, `host:port`. Empty until it has reported one.
     pub address: String,
@@ -59,41 +58,33 @@ pub enum MemberRole {
 #[serde(rename_all = "snake_case")]
 pub enum MemberChange {
     /// The first manager registers itself.
-    Found {
-        /// The node.
-        node: NodeId,
-        /// Its address.
-        address: String,
-    },
+    Found { node: NodeId, address: String },
     /// Adds a manager, as a learner first.
     Add {
-        /// Its raft id: must be the next one.
+        /// The raft id, which must be the next one.
         id: u64,
-        /// The node.
         node: NodeId,
-        /// Its address.
         address: String,
     },
     /// Makes a learner a voter.
     Promote {
-        /// Its raft id.
+        /// The raft id.
         id: u64,
     },
     /// Makes a voter a learner. Proposed only under the rule [`DEMOTE_VOTERS`](crate::rules::DEMOTE_VOTERS).
     Demote {
-        /// Its raft id.
+        /// The raft id.
         id: u64,
     },
     /// Removes a manager.
     Remove {
-        /// Its raft id.
+        /// The raft id.
         id: u64,
     },
     /// Changes the address of a manager.
     Address {
-        /// The node.
         node: NodeId,
-        /// Its new address.
+        /// The new address.
         address: String,
     },
     /// Every manager knows the rules up to this one; they are in force from this entry on.
@@ -108,16 +99,12 @@ pub enum MemberChange {
 pub enum MemberRefusal {
     /// The node is already a manager.
     #[error("node {node} is already a manager")]
-    Known {
-        /// The node.
-        node: NodeId,
-    },
+    Known { node: NodeId },
     /// Another manager has this address.
     #[error("manager {node} already has the address {address}")]
     AddressTaken {
         /// The manager that has it.
         node: NodeId,
-        /// The address.
         address: String,
     },
     /// The id is not the next one: a concurrent change came first.
@@ -128,10 +115,7 @@ pub enum MemberRefusal {
     Unknown(String),
     /// Without the last voter the cluster has no quorum.
     #[error("node {node} is the last voting manager")]
-    Last {
-        /// The node.
-        node: NodeId,
-    },
+    Last { node: NodeId },
     /// The maximum is reached.
     #[error("the cluster already has {MAX_MANAGERS} managers; more would make it slower, not safer")]
     TooMany,
@@ -222,7 +206,7 @@ impl Members {
         Ok(member)
     }
 
-    /// Makes a manager the only voter after the quorum was lost. It keeps its raft id.
+    /// Makes a manager the only voter after the quorum was lost. That manager keeps its raft id.
     ///
     /// All other managers get new raft ids and no vote. Under their former ids they count as removed: when such a manager is still alive,
     /// it learns that, and follows the log under its new id. Some further ids are skipped, because the lost managers may have added others

@@ -18,7 +18,6 @@ use crate::state::address::Pool;
 pub struct NetworkDefinition {
     /// `bridge`, `overlay`, `macvlan` or `ipvlan`.
     pub driver: String,
-    /// Options of the driver.
     pub driver_opts: BTreeMap<String, String>,
     /// No access to other networks.
     pub internal: bool,
@@ -28,7 +27,6 @@ pub struct NetworkDefinition {
     pub enable_ipv6: bool,
     /// Requested address pools.
     pub pools: Vec<IpamPool>,
-    /// Labels.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -80,7 +78,7 @@ pub struct Network {
     pub name: NetworkName,
     /// The stack that created it; empty = created manually.
     pub stack: String,
-    /// Its key in the stack file.
+    /// The network's key in the stack file.
     pub key: String,
     /// The requested definition.
     pub definition: NetworkDefinition,
@@ -106,7 +104,6 @@ pub struct Network {
     pub users: BTreeSet<TaskId>,
     /// Nodes to which it was assigned and that have not confirmed its removal.
     pub nodes: BTreeSet<NodeId>,
-    /// Its phase.
     pub phase: NetworkPhase,
     /// Milliseconds since the epoch.
     pub created_at: u64,
@@ -142,7 +139,7 @@ impl Network {
         self
     }
 
-    /// Its tasks, and those of its replacement.
+    /// The tasks of this network, and those of its replacement.
     pub fn all_users(&self) -> BTreeSet<&TaskId> {
         self.users.iter().chain(&self.planned().users).collect()
     }
@@ -191,15 +188,12 @@ pub struct Vip {
 pub struct Reservation {
     /// The container's name.
     pub name: String,
-    /// Its DNS names.
+    /// The container's DNS names.
     pub aliases: Vec<String>,
-    /// Its address.
     pub ipv4: Option<Ipv4Addr>,
-    /// Its address.
     pub ipv6: Option<Ipv6Addr>,
-    /// Its MAC address, if it is not derived from the IP address.
+    /// The container's MAC address, if it is not derived from the IP address.
     pub mac: Option<String>,
-    /// Its node.
     pub node: Option<NodeId>,
 }
 
@@ -210,13 +204,11 @@ pub struct Volume {
     pub name: String,
     /// The stack that created it; empty = created manually.
     pub stack: String,
-    /// Its key in the stack file.
+    /// The volume's key in the stack file.
     pub key: String,
     /// `local`.
     pub driver: String,
-    /// Options of the driver.
     pub driver_opts: BTreeMap<String, String>,
-    /// Labels.
     pub labels: BTreeMap<String, String>,
     /// Tasks that mount it.
     pub users: BTreeSet<TaskId>,
@@ -234,13 +226,13 @@ pub struct Volume {
     /// Other nodes whose copy has yet to take this phase.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<NodeId, Phase>,
-    /// It is being moved to another node; until then its tasks wait.
+    /// The volume is being moved to another node; until then its tasks wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<VolumeMove>,
     /// The node with the copy that it was moved from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_from: Option<NodeId>,
-    /// Its service was to run when it arrived: that copy stays until the service has been ready, also if it is stopped meanwhile.
+    /// The service was to run when the volume arrived. The former copy stays until the service has been ready, also if it is stopped meanwhile.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_service: bool,
     /// How the last move that the managers carried out ended.
@@ -249,10 +241,10 @@ pub struct Volume {
     /// The copy that its stack is. A stack that is down has no record of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<orch_spec::copy::CopyOf>,
-    /// Its `x-replicate`.
+    /// The volume's `x-replicate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<orch_spec::replicate::Replication>,
-    /// Its replica on another node.
+    /// The volume's replica on another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<super::Replica>,
     /// The id of the data that the replica was made of.
@@ -261,7 +253,7 @@ pub struct Volume {
     /// The last change to its replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<super::Failover>,
-    /// It is removed as soon as it has no users.
+    /// The volume is removed as soon as it has no users.
     pub removing: bool,
     /// Why a node could not remove it.
     pub error: String,

@@ -41,20 +41,20 @@ pub struct Node {
     pub role: NodeRole,
     /// Starts at 1 and is unique among current nodes. Also the slot of its tasks of global services.
     pub number: u16,
-    /// Its state after damping; all decisions use this one.
+    /// The state after damping; all decisions use this one.
     pub state: NodeState,
-    /// Its state as last observed by the leader.
+    /// The state as last observed by the leader.
     pub observed: NodeState,
     /// Time of the last change of `state`, milliseconds since the epoch.
     pub since: u64,
     /// Times of its recent failures.
     #[serde(rename = "departures")]
     pub recent_failures: Vec<u64>,
-    /// It is up but flapping: it counts as ready from this time on.
+    /// The node is up but flapping: it counts as ready from this time on.
     pub ready_at: Option<u64>,
     /// The version of the endpoints that it has applied.
     pub applied: u64,
-    /// The subnets of networks that were removed while it was silent. Its proxy and its published ports work without its agent, and
+    /// The subnets of networks that were removed while the node was silent. Its proxy and its published ports work without its agent, and
     /// would lead to the next containers with those addresses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub stale_subnets: BTreeSet<ipnet::IpNet>,
@@ -78,7 +78,7 @@ pub struct Node {
     /// Index of the last entry that stopped or removed one of its tasks with a lease: it may run elsewhere since.
     #[serde(skip_serializing_if = "is_zero")]
     pub lease_removed_at: u64,
-    /// Its copies of named volumes; `None` = it has not reported them.
+    /// The node's copies of named volumes; `None` = it has not reported them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BTreeMap<String, LocalCopy>>,
     /// A restore or a recovery has dropped its report of volumes, and it has not sent another.
@@ -122,7 +122,6 @@ pub enum Availability {
 }
 
 impl Availability {
-    /// Its name in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -144,7 +143,6 @@ pub enum NodeRole {
 }
 
 impl NodeRole {
-    /// Its name in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Manager => "manager",
@@ -157,17 +155,16 @@ impl NodeRole {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It is reachable.
+    /// The node is reachable.
     #[default]
     Ready,
-    /// It has been silent for a moment: it receives no new connections and no new tasks, and keeps those that it has.
+    /// The node has been silent for a moment: it receives no new connections and no new tasks, and keeps those that it has.
     Suspect,
-    /// It has been silent for so long that its tasks are replaced.
+    /// The node has been silent for so long that its tasks are replaced.
     Down,
 }
 
 impl NodeState {
-    /// Its name in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Ready => "ready",
@@ -221,15 +218,18 @@ impl Usage {
 
     /// The minimum of each amount.
     pub(crate) fn least(&self, other: &Self) -> Self {
-        let generic = self.generic.iter().filter_map(|(kind, amount)| {
-            let least = *amount.min(other.generic.get(kind)?);
-            (least > 0).then(|| (kind.clone(), least))
-        });
+        let mut generic = BTreeMap::new();
+        for (kind, amount) in &self.generic {
+            let least = other.generic.get(kind).map_or(0, |theirs| *theirs.min(amount));
+            if least > 0 {
+                generic.insert(kind.clone(), least);
+            }
+        }
         Self {
             cpus: self.cpus.min(other.cpus),
             memory: self.memory.min(other.memory),
             pids: self.pids.min(other.pids),
-            generic: generic.collect(),
+            generic,
         }
     }
 }
@@ -239,7 +239,6 @@ impl Usage {
 pub struct AnonymousVolume {
     /// The stack, which may be down.
     pub stack: String,
-    /// The service.
     pub service: String,
     /// The replica.
     pub slot: u32,
@@ -247,7 +246,7 @@ pub struct AnonymousVolume {
     pub path: String,
     /// Index of the entry at which its last container went, or a restore has filled it.
     pub left_at: u64,
-    /// A user has given it up. Its node removes it when its slot has no task.
+    /// A user has given the volume up. The node removes it when its slot has no task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removing: bool,
 }
@@ -260,7 +259,7 @@ impl AnonymousVolume {
 }
 
 impl Node {
-    /// Its resources. 0 means unknown, except for countable resources, of which a node has only what it reports.
+    /// The node's resources. 0 means unknown, except for countable resources, of which a node has only what it reports.
     pub fn capacity(&self) -> Usage {
         let generic = &self.facts.generic_resources;
         Usage {

@@ -25,7 +25,6 @@ pub struct NotificationSettings {
 /// A receiver of messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notification {
-    /// Its settings.
     pub settings: NotificationSettings,
     /// The problems whose beginning has a message and whose end has none, by [`Problem::key`].
     pub open: BTreeMap<String, Problem>,
@@ -54,7 +53,7 @@ pub struct Message {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NotificationCommand {
-    /// Adds it, or replaces its settings. Its messages stay.
+    /// Adds the notification, or replaces its settings and keeps its messages.
     Set(NotificationSettings),
     /// Removes it.
     Remove,

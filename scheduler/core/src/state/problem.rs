@@ -31,7 +31,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    /// Its name in JSON and tables.
+    /// The name in JSON and tables.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::QuorumAtRisk => "quorum-at-risk",
@@ -73,21 +73,26 @@ pub struct Problem {
 impl Problem {
     /// A problem without a known beginning or cause.
     pub fn new(kind: ProblemKind, (stack, object): (&str, &str), message: String, hint: String) -> Self {
-        let (stack, object) = (stack.to_owned(), object.to_owned());
+        let stack = stack.to_owned();
+        let object = object.to_owned();
         Self { kind, stack, object, services: Vec::new(), since: None, message, hint, lost_node: None }
     }
 
     /// A problem of a service, about which `why` knows more.
     pub fn of_service(kind: ProblemKind, stack: &str, service: &str, what: &str) -> Self {
-        let (message, hint) = (format!("service {service} of stack {stack} {what}"), why(stack, service));
+        let message = format!("service {service} of stack {stack} {what}");
+        let hint = why(stack, service);
         Self { services: vec![service.to_owned()], ..Self::new(kind, (stack, service), message, hint) }
     }
 
     /// What stays the same for as long as it lasts.
     pub fn key(&self) -> String {
         // Each failed release is news, also right after another one.
-        let release = self.since.filter(|_| self.kind == ProblemKind::ReleaseFailed).map(|since| format!("/{since}"));
-        format!("{}/{}/{}{}", self.kind.as_str(), self.stack, self.object, release.unwrap_or_default())
+        let release = match self.since {
+            Some(since) if self.kind == ProblemKind::ReleaseFailed => format!("/{since}"),
+            _ => String::new(),
+        };
+        format!("{}/{}/{}{release}", self.kind.as_str(), self.stack, self.object)
     }
 
     /// Whether its trouble goes on as another problem: a service that has stopped crashing by staying down is not well.

@@ -10,9 +10,9 @@ pub struct Replica {
     pub id: String,
     /// The node that has it.
     pub node: NodeId,
-    /// It has all writes up to this time, in milliseconds since the epoch.
+    /// The replica has all writes up to this time, in milliseconds since the epoch.
     pub taken_at: u64,
-    /// The same by the log's time.
+    /// `taken_at` by the log's time.
     pub taken_time: u64,
     /// The [`Node::down_since`](crate::Node::down_since) of the volume's node when its leases ran out, and the milliseconds of writes that
     /// the volume replica may lack.

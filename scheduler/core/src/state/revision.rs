@@ -21,13 +21,13 @@ pub struct Revision {
     pub spec: Arc<ServiceSpec>,
     /// Digest of everything whose change requires new containers.
     pub hash: String,
-    /// Its networks: key → full name.
+    /// The service's networks: key → full name.
     pub networks: BTreeMap<String, NetworkName>,
-    /// Its named volumes: key → full name.
+    /// The service's named volumes: key → full name.
     pub volumes: BTreeMap<String, String>,
-    /// Its secrets and configs.
+    /// The service's secrets and configs.
     pub files: Vec<FileAssignment>,
-    /// Its routes. Empty for services that were applied when `x-ingress` had no effect.
+    /// The service's routes. Empty for services that were applied when `x-ingress` had no effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
     /// Their secrets and that of `x-auto-update`, by key. No container gets them.
@@ -36,16 +36,16 @@ pub struct Revision {
     /// How long its containers are unused before they sleep, milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_ms: Option<u64>,
-    /// Its `x-auto-update` is carried out. Unset for services that were applied when the key had no effect.
+    /// The service's `x-auto-update` is carried out. Unset for services that were applied when the key had no effect.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub updates_itself: bool,
-    /// It needs GPUs or CDI devices. Unset for services that were applied when such requests had no effect; they continue without.
+    /// The service needs GPUs or CDI devices. Unset for services that were applied when such requests had no effect; they continue without.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_devices: bool,
-    /// Its `x-egress` is enforced. Unset for services that were applied when the key had no effect: the next `up` recreates them.
+    /// The service's `x-egress` is enforced. Unset for services that were applied when the key had no effect: the next `up` recreates them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub limits_egress: bool,
-    /// The same for its log driver, whose options and whose client's rights were not checked then.
+    /// The service's log driver takes effect. Unset for services that were applied when neither its options nor the client's rights were checked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sends_logs: bool,
     /// How long its tasks run without contact to the leader, milliseconds. Unset for services that were applied when this had no effect.
@@ -67,7 +67,7 @@ impl Revision {
         self.files.iter().chain(self.unmounted_secrets.values())
     }
 
-    /// Its hash as answers and labels show it. That of a service with secrets leaves their content out: it could be guessed otherwise.
+    /// The hash as answers and labels show it. That of a service with secrets leaves their content out: it could be guessed otherwise.
     pub fn public_hash(&self) -> String {
         if self.files.iter().any(|file| file.secret) {
             return self.spec.digest(&orch_spec::model::StackSpec::default()).0;

@@ -30,7 +30,7 @@ pub const MAX_NODES: usize = 2000;
 pub struct Security {
     /// The CA's certificate (DER); empty = the cluster is not initialised, and nobody can join.
     pub authority: Vec<u8>,
-    /// Its private key (PKCS #8).
+    /// The CA's private key (PKCS #8).
     pub authority_key: SecretBytes,
     /// How often the CA was replaced.
     #[serde(skip_serializing_if = "is_zero")]
@@ -66,7 +66,7 @@ pub struct Token {
     pub digest: String,
     /// When it expires, milliseconds since the epoch; 0 = never.
     pub expires_at: u64,
-    /// It is valid for one node only.
+    /// The token is valid for one node only.
     pub once: bool,
     /// Milliseconds since the epoch.
     pub created_at: u64,
@@ -75,7 +75,7 @@ pub struct Token {
 /// A node with a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its role. Its permissions are the intersection of this role and that of its certificate.
+    /// A node has the permissions that both this role and that of its certificate give.
     pub role: Role,
     /// SHA-256 of its public key, hexadecimal. A node is identified by its id and this key, never by its address.
     pub key: String,
@@ -88,7 +88,7 @@ pub struct Member {
 /// A certificate of a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientGrant {
-    /// Its permissions.
+    /// The client's permissions.
     pub role: Role,
     /// Milliseconds since the epoch.
     pub expires_at: u64,
@@ -102,7 +102,6 @@ pub struct ClientGrant {
 /// A node that requests to join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its id.
     pub node: NodeId,
     /// SHA-256 of its public key, hexadecimal.
     pub key: String,
@@ -127,18 +126,14 @@ pub enum SecurityCommand {
     },
     /// Add a join token.
     AddToken {
-        /// Its public half.
+        /// The token's public half.
         id: String,
-        /// The token.
         token: Token,
         /// Revoke all other tokens of this role.
         rotate: bool,
     },
     /// Revoke all tokens of a role.
-    RevokeTokens {
-        /// The role.
-        role: Role,
-    },
+    RevokeTokens { role: Role },
     /// Join with a token. Repeating it with the same key changes nothing.
     Join {
         /// The token's public half.
@@ -152,14 +147,14 @@ pub enum SecurityCommand {
     Move {
         /// The member.
         node: NodeId,
-        /// Its new address.
+        /// The new address.
         address: String,
     },
     /// Promote or demote.
     SetRole {
         /// The member.
         node: NodeId,
-        /// Its new role.
+        /// The new role.
         role: Role,
     },
     /// Remove a member and revoke its certificate.
@@ -171,7 +166,7 @@ pub enum SecurityCommand {
     Grant {
         /// The name in the certificate.
         name: String,
-        /// Its permissions.
+        /// The client's permissions.
         client: ClientGrant,
     },
     /// Revoke a client certificate.
@@ -213,7 +208,6 @@ pub enum SecurityFault {
     /// The role does not fit.
     #[error("{role} is not a {of} role")]
     Role {
-        /// The role.
         role: Role,
         /// `node` or `client`.
         of: &'static str,
@@ -248,7 +242,7 @@ impl Security {
         }
         if role.is_node() {
             let member = self.members.get(&NodeId(name.to_owned()))?;
-            return (member.key == key).then(|| role.min(member.role));
+            return if member.key == key { Some(role.min(member.role)) } else { None };
         }
         self.clients.get(name).filter(|client| client.role == role).map(|client| client.role)
     }
@@ -361,7 +355,8 @@ impl Security {
         if token.expires_at != 0 && token.expires_at <= now_ms {
             return Err(SecurityFault::Token("it has expired"));
         }
-        let (role, once) = (token.role, token.once);
+        let role = token.role;
+        let once = token.once;
         if once {
             self.tokens.remove(id);
         }

@@ -25,13 +25,13 @@ pub struct StackData {
     pub expiring_since: u64,
     /// Full names of the volumes that snapshots leave out.
     pub excluded: BTreeSet<String>,
-    /// Its `x-snapshots`.
+    /// The stack's `x-snapshots`.
     pub policy: Option<StoredPolicy>,
     /// The secrets that this names, by key.
     pub secrets: BTreeMap<String, FileObjectSpec>,
     /// The schedule has run, or is not due, up to this time; milliseconds since the epoch.
     pub scheduled_until: u64,
-    /// The id of the repository that the schedule has used. It begins no other one.
+    /// The id of the repository that the schedule has used. The schedule begins no other one.
     pub repository: Option<String>,
     /// A client that is bound to stacks has chosen the `repo` of `policy`, and so can read the scheduled backups.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -54,13 +54,13 @@ fn is_zero(number: &u64) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScheduleHold {
-    /// Its `keep` may be an older and smaller one.
+    /// The schedule's `keep` may be an older and smaller one.
     Removals,
-    /// It comes from another cluster, which may still send its backups to that repository.
+    /// The schedule comes from another cluster, which may still send its backups to that repository.
     Everything,
 }
 
-/// What the cluster knows of the backups of a stack. It outlives the stack, as they do.
+/// What the cluster knows of the backups of a stack. This record outlives the stack, as they do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupRecord {
@@ -79,7 +79,7 @@ pub struct BackupRecord {
     /// The repositories that the next push repairs first.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub damaged: BTreeSet<String>,
-    /// Its included folders as the last snapshot or restore has found them, by path and node.
+    /// The stack's included folders as the last snapshot or restore has found them, by path and node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub folders: BTreeMap<String, BTreeMap<NodeId, KnownFolder>>,
     /// The nodes to which its included folders tie their services, by path.
@@ -128,15 +128,15 @@ pub struct PausedSchedule {
     pub hold: Option<ScheduleHold>,
 }
 
-/// A folder on some nodes with the files of volumes. It is recorded before it is made, and until it is gone.
+/// A folder on some nodes with the files of volumes. The folder is recorded before it is made, and until it is gone.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackSnapshot {
     /// The name of the folder.
     pub id: String,
-    /// Its name for people, unique among the listed ones of `stack`; empty for a folder that is never listed.
+    /// The name for people, unique among the listed ones of `stack`; empty for a folder that is never listed.
     pub name: String,
-    /// The original stack. Its copies share its snapshots.
+    /// The original stack, whose copies share its snapshots.
     pub stack: String,
     /// The copy that has taken it.
     pub copy: Option<String>,
@@ -148,11 +148,10 @@ pub struct StackSnapshot {
     pub named: u64,
     /// How long its containers were frozen, milliseconds.
     pub paused_ms: u64,
-    /// Its phase.
     pub phase: SnapshotPhase,
     /// The stack at that time.
     pub content: Arc<SnapshotContent>,
-    /// Its volumes.
+    /// The volumes and included folders.
     pub parts: Vec<SnapshotPart>,
     /// For the snapshot of a restore: the included folders whose former files have stayed on another node, and are still there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -162,7 +161,7 @@ pub struct StackSnapshot {
     pub restored: Option<RestoreSummary>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
-    /// It comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
+    /// The snapshot comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
     pub is_imported: bool,
     /// Another cluster has sent it to the repository that it comes from.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -192,18 +191,18 @@ pub struct RestoreSummary {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SnapshotPhase {
-    /// The leader fills it with copies. It is removed when that work ends early, or another manager leads.
+    /// The leader fills the snapshot with copies. The snapshot is removed when that work ends early, or another manager leads.
     #[default]
     Filling,
-    /// Its folders are being exchanged with volumes.
+    /// The snapshot's folders are being exchanged with volumes.
     Exchanging,
-    /// Volumes have yet to be moved into it. It may have the only copy of their data.
+    /// Volumes have yet to be moved into the snapshot, which may have the only copy of their data.
     Collecting,
     /// Complete, on disk, and listed.
     Ready,
     /// The replica of volumes.
     Replica,
-    /// Its nodes remove it.
+    /// The nodes remove the snapshot's folders.
     Removing,
 }
 
@@ -211,7 +210,7 @@ pub enum SnapshotPhase {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotContent {
-    /// Its specification, with secrets.
+    /// The stack's specification, with secrets.
     pub spec: Arc<StackSpec>,
     /// Paths of its files.
     pub files: Vec<String>,
@@ -258,7 +257,7 @@ pub enum SkipReason {
 /// One volume of a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPart {
-    /// Its key in the file; `KEY@HOST` for one of the volumes of a global service; `SERVICE.SLOT:PATH` for an anonymous one.
+    /// The volume's key in the file; `KEY@HOST` for one of the volumes of a global service; `SERVICE.SLOT:PATH` for an anonymous one.
     pub key: String,
     /// The name of the volume that it was taken from, or the path of an included folder.
     pub name: String,

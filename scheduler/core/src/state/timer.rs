@@ -12,12 +12,7 @@ pub enum Timer {
     /// A task that waits with a timeout.
     Task(TaskId),
     /// A rolling update.
-    Rollout {
-        /// The stack.
-        stack: String,
-        /// The service.
-        service: String,
-    },
+    Rollout { stack: String, service: String },
     /// A node that is held back because its state keeps changing.
     Node(NodeId),
     /// A switch of the encryption.
@@ -25,12 +20,7 @@ pub enum Timer {
     /// A request whose containers only need some uptime.
     Request,
     /// The run of a job that has a deadline.
-    Job {
-        /// The stack.
-        stack: String,
-        /// The service.
-        service: String,
-    },
+    Job { stack: String, service: String },
 }
 
 impl State {

@@ -8,10 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::operation::Targets;
 
-/// A request with a goal. Its ID is its log index.
+/// A request with a goal, whose ID is its log index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrackedRequest {
-    /// Its stack.
     pub stack: String,
     /// What it waits for.
     pub goal: Goal,
@@ -23,9 +22,9 @@ pub struct TrackedRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Progress {
-    /// It has no result yet.
+    /// The request has no result yet.
     Open(Box<OpenRequest>),
-    /// It has ended.
+    /// The request has ended.
     Ended {
         /// When, by the log's time.
         at: u64,
@@ -48,7 +47,7 @@ pub struct OpenRequest {
     pub restarts: BTreeMap<TaskId, u32>,
     /// One task that it waits for. While that does not change, a report of progress need not be judged.
     pub awaited: Option<TaskId>,
-    /// Since when only uptime is missing, by the leader's clock. It bounds the wait if the clock of a node is ahead.
+    /// Since when only uptime is missing, by the leader's clock. This time bounds the wait if the clock of a node is ahead.
     pub steady_since: Option<u64>,
     /// The exit code that has decided.
     pub exit_code: Option<i32>,

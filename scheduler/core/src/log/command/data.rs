@@ -76,7 +76,7 @@ pub struct Naming {
     pub name: Option<String>,
     /// Why it is taken.
     pub cause: Cause,
-    /// It may replace a snapshot of this name.
+    /// The new snapshot may replace a snapshot of this name.
     pub force: bool,
 }
 
@@ -99,9 +99,8 @@ pub struct RestoreStack {
 pub enum RestoreTarget {
     /// A stack, whose data is replaced.
     Stack {
-        /// Its name.
         name: String,
-        /// It keeps its specification.
+        /// The stack keeps its specification.
         data_only: bool,
         /// By the id of an image that no node has, that of an equal one.
         equal_images: BTreeMap<String, String>,
