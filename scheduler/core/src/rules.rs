@@ -40,6 +40,8 @@ pub(crate) const REQUEST_RESULTS: u32 = 27;
 pub const SWARM_WRITES: u32 = 27;
 /// A change of `deploy.labels` recreates no container.
 pub(crate) const SERVICE_LABELS: u32 = 27;
+/// A `down` that spares the stack of another project is refused.
+pub(crate) const REFUSED_DOWN: u32 = 28;
 
 // The life of a task
 
@@ -64,6 +66,8 @@ pub(crate) const ONE_DIE_EVENT: u32 = 26;
 pub(crate) const KEEP_ID: u32 = 27;
 /// Tasks record their crashes and since when they are missed, and the state has notifications.
 pub(crate) const PROBLEMS: u32 = 27;
+/// A drain also waits for a node that becomes ready after the others have confirmed.
+pub(crate) const RETURNED_NODES: u32 = 28;
 
 // Jobs
 
@@ -194,10 +198,6 @@ pub(crate) const KEPT_BINDS: u32 = 27;
 pub(crate) const BACKUP_RECORDS: u32 = 27;
 /// A container that has a replicated volume by `volumes_from` gets a lease, and a failover waits for it.
 pub(crate) const INHERITED_VOLUMES: u32 = 28;
-/// A `down` that spares the stack of another project is refused.
-pub(crate) const REFUSED_DOWN: u32 = 28;
-/// A drain also waits for a node that becomes ready after the others have confirmed.
-pub(crate) const RETURNED_NODES: u32 = 28;
 /// A scheduled snapshot that ends after the `down` of its stack counts for the clock of the schedule.
 pub(crate) const LATE_RUNS: u32 = 28;
 
