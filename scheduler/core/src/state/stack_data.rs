@@ -214,7 +214,7 @@ pub struct SnapshotContent {
     pub spec: Arc<StackSpec>,
     /// Paths of its files.
     pub files: Vec<String>,
-    /// Numbers of volume replicas, by service.
+    /// Numbers of replicas, by service.
     pub replicas: BTreeMap<String, u32>,
     /// Services of profiles whose containers had failed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
