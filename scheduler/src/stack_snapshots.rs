@@ -6,6 +6,7 @@
 mod backup;
 mod document;
 mod due;
+mod host_paths;
 mod image;
 pub(crate) mod job;
 mod node;

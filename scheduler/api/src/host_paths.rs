@@ -34,6 +34,26 @@ pub struct LocalBind {
 pub struct PathsQuery {
     /// Absolute paths.
     pub path: Vec<String>,
+    /// Count a folder as empty exactly if all its entries are hidden, such as `.gitkeep`.
+    #[serde(default)]
+    pub skips_hidden: bool,
+}
+
+/// Paths that no node has.
+#[derive(Debug, Default)]
+pub struct MissingPaths {
+    /// Absolute paths.
+    pub paths: Vec<String>,
+    /// More than one node was asked.
+    pub has_several_nodes: bool,
+}
+
+impl MissingPaths {
+    /// The paths that the only host lacks.
+    #[must_use]
+    pub fn on_this_host(paths: Vec<String>) -> Self {
+        Self { paths, has_several_nodes: false }
+    }
 }
 
 /// The paths that the services of a stack need.
@@ -47,13 +67,15 @@ pub fn required(spec: &StackSpec) -> Vec<String> {
 /// For the first that does.
 pub fn check<'a>(
     spec: &StackSpec,
-    missing: &[String],
+    missing: &MissingPaths,
     replaced: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), ErrorDetail> {
-    let lacking =
-        |name: &'a String| Some((name, of_service(spec.services.get(name)?).find(|path| missing.contains(path))?));
+    let lacking = |name: &'a String| {
+        Some((name, of_service(spec.services.get(name)?).find(|path| missing.paths.contains(path))?))
+    };
     let Some((service, path)) = replaced.into_iter().find_map(lacking) else { return Ok(()) };
-    let text = format!("service {service}: {path} does not exist on this host, so its containers stay as they are");
+    let place = if missing.has_several_nodes { "any node" } else { "this host" };
+    let text = format!("service {service}: {path} does not exist on {place}, so its containers stay as they are");
     Err(ErrorDetail::new(ErrorCode::Failed, text).with_hint(match path.ends_with(DOCKER_SOCKET) {
         true => "run `orch system docker-socket on`",
         false => "create it, or correct the path in the stack file",

@@ -3,12 +3,13 @@
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
 use orch_core::plan::Verb;
-use orch_core::{ApplyStack, Command, PutService};
+use orch_core::{ApplyStack, Command, Initiator, PutService, State};
 use orch_spec::model::{MountSource, StackSpec};
+use orch_spec::role::Role;
 
 use super::Server;
 use crate::request;
-use crate::stack_snapshots::Creation;
+use crate::stack_snapshots::{Creation, Data};
 
 /// The services whose containers a request would replace. None if it is refused, which its entry then says.
 fn replaced(server: &Server, command: &ApplyStack) -> Vec<String> {
@@ -18,18 +19,28 @@ fn replaced(server: &Server, command: &ApplyStack) -> Vec<String> {
     replacements.map(|(_, operation, _)| operation.service.clone()).collect()
 }
 
-/// Refuses to replace containers by ones that lack a path of the host. In a cluster the paths may be on other nodes, and a rolling update
-/// stops at its first failure.
+/// Whether the client may learn from a refusal which paths the hosts have. Any client may ask for the plan of any file.
+fn may_check_paths(state: &State, command: &ApplyStack) -> bool {
+    let initiator = request::initiator();
+    let Some(Initiator::Client(name)) = &initiator else { return true };
+    let Some(client) = state.security.clients.get(name) else { return false };
+    // The plan of a bound client has only paths that an admin has granted.
+    client.role != Role::Read && (client.stacks.is_empty() || state.plan_up(initiator.as_ref(), command).is_ok())
+}
+
+/// Refuses to replace containers by ones that need a path which no node has.
 pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
-    let paths = host_paths::required(&command.spec);
-    let is_alone = || !server.control.read(|state| state.security.is_open());
-    if is_alone() {
-        check_included_folders(server, command)?;
-        check_automatic_rollback(server, command).await?;
+    let Some(data) = &server.data else { return Ok(()) };
+    if !server.control.read(|state| may_check_paths(state, command)) {
+        return Ok(());
     }
-    let Some(data) = server.data.as_ref().filter(|_| !paths.is_empty() && is_alone()) else { return Ok(()) };
-    let missing = data.missing_paths(paths).await;
-    if missing.is_empty() { Ok(()) } else { host_paths::check(&command.spec, &missing, &replaced(server, command)) }
+    check_included_folders(data, command).await?;
+    check_automatic_rollback(server, command).await?;
+    let missing = data.missing_paths(host_paths::required(&command.spec)).await;
+    if missing.paths.is_empty() {
+        return Ok(());
+    }
+    host_paths::check(&command.spec, &missing, &replaced(server, command))
 }
 
 /// Refuses `up --rollback` if its way back lacks a path of the host. The state machine begins that rollback, and sees no paths.
@@ -71,7 +82,7 @@ pub(super) async fn check_former_paths(
     spec: &StackSpec,
     created: Vec<&String>,
 ) -> Result<(), ErrorDetail> {
-    let Some(data) = server.data.as_ref().filter(|_| !server.control.read(|state| state.security.is_open())) else {
+    let Some(data) = &server.data else {
         return Ok(());
     };
     let mut spec = spec.clone();
@@ -86,31 +97,35 @@ pub(super) async fn check_former_paths(
 }
 
 /// Refuses to exchange an included folder for an empty one, as a checkout at another path would after a restore.
-fn check_included_folders(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
+async fn check_included_folders(data: &Data, command: &ApplyStack) -> Result<(), ErrorDetail> {
+    let stack = &command.spec.name;
     let included = command.spec.snapshot_policy().include;
-    let former = |state: &orch_core::State| Some(state.settings_of(&command.spec.name)?.policy?.include.clone());
-    let former = if included.is_empty() { None } else { server.control.read(former) }.unwrap_or_default();
-    // A checkout has files such as `.gitkeep`.
-    let has_data = |path: &str| {
-        let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-        entries.any(|it| !it.file_name().as_encoded_bytes().starts_with(b"."))
-    };
-    let mut moved = included.iter().filter_map(|(key, new)| Some((former.get(key)?, new)));
-    let Some((old, new)) = moved.find(|(old, new)| has_data(old) && !has_data(new)) else { return Ok(()) };
-    let text = format!(
-        "the files of stack {} are in {old}, and this stack file would mount the empty {new}",
-        command.spec.name
-    );
-    Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(format!("stop the stack, and move them to {new}")))
+    if included.is_empty() {
+        return Ok(());
+    }
+    let former = data.control().read(|state| Some(state.settings_of(stack)?.policy?.include.clone()));
+    for (key, old) in &former.unwrap_or_default() {
+        if let Some(new) = included.get(key)
+            && new != old
+            && let Some(node) = data.node_with_stranded_files(stack, old, new).await
+        {
+            let place = data.hostname(&node).map(|host| format!(" on {host}")).unwrap_or_default();
+            let text = format!(
+                "the files of stack {stack} are in {old}{place}, and this stack file would mount the empty {new}"
+            );
+            let hint = format!("stop the stack, and move them to {new}");
+            return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to give a schedule a repository that it could not use.
 pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Result<Creation, ErrorDetail> {
     let initiator = request::initiator();
     // The entry says why a request is refused. One that lacks the rights must not reach the repository.
-    let new = |state: &orch_core::State| {
-        state.new_repository(command).filter(|_| state.plan_up(initiator.as_ref(), command).is_ok())
-    };
+    let new =
+        |state: &State| state.new_repository(command).filter(|_| state.plan_up(initiator.as_ref(), command).is_ok());
     match (&server.data, server.control.read(new)) {
         (Some(data), Some((settings, nodes))) => data.try_repository(&command.spec.name, &settings, &nodes).await,
         _ => Ok(Creation::default()),

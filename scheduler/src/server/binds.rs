@@ -68,7 +68,7 @@ fn rule(state: &State, stack: &str, bind: &LocalBind, sees_hosts: bool) -> Rule 
 async fn lacking(nodes: &Nodes, node: &NodeId, paths: &[String]) -> Option<BTreeSet<String>> {
     let mut all = BTreeSet::new();
     for some in paths.chunks(PATHS_PER_CALL) {
-        let call = routes::EMPTY_PATHS.with([], &PathsQuery { path: some.to_vec() }).into_raw();
+        let call = routes::EMPTY_PATHS.with([], &PathsQuery { path: some.to_vec(), skips_hidden: false }).into_raw();
         let answer = tokio::time::timeout(NODE_TIMEOUT, nodes.ask(node.as_str(), call)).await.ok()?.ok()?;
         all.extend(serde_json::from_value::<Vec<String>>(answer).ok()?);
     }

@@ -34,7 +34,6 @@ pub(super) struct Running {
     received: Vec<u8>,
 }
 
-/// On a single host, messages name no node.
 fn on(hostname: Option<&str>, mut error: ErrorDetail) -> ErrorDetail {
     error.message = hostname.map_or(error.message.clone(), |host| format!("node {host}: {}", error.message));
     error
@@ -50,9 +49,13 @@ impl Data {
         self.0.leader.peers.node()
     }
 
-    fn hostname(&self, node: &NodeId) -> Option<String> {
+    /// The name of a node in messages; `None` if there is only this one.
+    pub(crate) fn hostname(&self, node: &NodeId) -> Option<String> {
         self.read(|state| {
-            state.is_cluster().then(|| state.nodes.get(node).map_or(&node.0, |it| &it.facts.hostname).clone())
+            if node == self.own_node() && !state.has_several_nodes() {
+                return None;
+            }
+            Some(state.nodes.get(node).map_or(&node.0, |it| &it.facts.hostname).clone())
         })
     }
 
@@ -87,13 +90,6 @@ impl Data {
         let old =
             || ErrorDetail::new(ErrorCode::Conflict, "its version of orch has no snapshots").with_hint("upgrade it");
         Err(on(hostname.as_deref(), refusal.filter(|_| !matches!(status.as_u16(), 403 | 404)).unwrap_or_else(old)))
-    }
-
-    /// Those of these paths that this host lacks. If that is not known, the start of a container reports the problem.
-    pub(crate) async fn missing_paths(&self, paths: Vec<String>) -> Vec<String> {
-        let body = self.ask(self.own_node(), routes::MISSING_PATHS.with([], &paths).into_raw(), None).await;
-        let bytes = to_bytes(body.unwrap_or_default(), MAX_REPORT_BYTES).await.unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
     /// Starts a step.

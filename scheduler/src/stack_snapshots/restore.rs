@@ -151,14 +151,11 @@ impl Data {
         if dry_run { Ok(result) } else { self.finish_restore(job, &stack, replaced.is_some(), result).await }
     }
 
-    /// Warns of the writable bind mounts that neither a snapshot nor a single host has. On a new host that is no reason to refuse.
+    /// Warns of the writable bind mounts that neither a snapshot nor a node has. On a new host that is no reason to refuse.
     async fn lost_folders(&self, source: &StackSnapshot) -> Vec<String> {
         let binds = source.content.skipped.iter().filter(|(_, why)| **why == orch_core::SkipReason::Bind);
         let paths = Vec::from_iter(binds.map(|(path, _)| path.clone()));
-        if paths.is_empty() || self.read(|state| state.security.is_open()) {
-            return Vec::new();
-        }
-        let missing = self.missing_paths(paths).await;
+        let missing = self.missing_paths(paths).await.paths;
         missing.iter().map(|path| format!("{path} no longer exists: its service gets an empty folder")).collect()
     }
 

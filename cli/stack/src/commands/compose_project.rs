@@ -162,7 +162,8 @@ async fn check(
     check_containers(request, containers)?;
     let services = containers.iter().filter_map(|view| view.labels.get("com.docker.compose.service"));
     let missing = client.call(&routes::MISSING_PATHS, [], &host_paths::required(spec)).await.unwrap_or_default();
-    host_paths::check(spec, &missing, services).map_err(ClientError::Refused)?;
+    host_paths::check(spec, &host_paths::MissingPaths::on_this_host(missing), services)
+        .map_err(ClientError::Refused)?;
     if let Some(why) = subnet_clash(spec, &client.call(&routes::NETWORKS, [], &()).await?, networks) {
         return refused(spec, why, "choose another subnet in the file");
     }

@@ -74,10 +74,19 @@ fn lacks_files(path: &std::path::Path, budget: &mut usize) -> bool {
     })
 }
 
+/// A checkout has files such as `.gitkeep` in a folder whose data is elsewhere.
+fn lacks_visible_entries(path: &str) -> bool {
+    let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    entries.all(|it| it.file_name().as_encoded_bytes().starts_with(b"."))
+}
+
 pub(super) async fn empty_paths(axum::extract::RawQuery(query): axum::extract::RawQuery) -> Answer<Vec<String>> {
     /// No stack file has made more.
     const MAX_FOLDERS: usize = 100;
-    let is_empty = |path: &String| lacks_files(path.as_ref(), &mut { MAX_FOLDERS });
+    let skips_hidden = super::image::repeated(query.as_deref(), "skips_hidden") == ["true"];
+    let is_empty = move |path: &String| {
+        if skips_hidden { lacks_visible_entries(path) } else { lacks_files(path.as_ref(), &mut { MAX_FOLDERS }) }
+    };
     let paths = super::image::repeated(query.as_deref(), "path");
     blocking(move || Ok(Json(paths.into_iter().filter(is_empty).collect()))).await
 }

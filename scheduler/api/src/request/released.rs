@@ -38,7 +38,9 @@ impl Client {
     /// See [`host_paths::check`].
     pub async fn check_paths_for_released_agent(&self, request: &ApplyRequest) -> Result<(), ClientError> {
         let (spec, paths) = (&request.spec, host_paths::required(&request.spec));
-        if paths.is_empty() || !self.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.open) {
+        if paths.is_empty()
+            || !self.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.has_other_nodes())
+        {
             return Ok(());
         }
         let missing = self.call(&routes::MISSING_PATHS, [], &paths).await.unwrap_or_default();
@@ -47,6 +49,7 @@ impl Client {
         }
         let plan = self.call(&routes::PLAN_STACK, [&spec.name], request).await?.plan;
         let replaced = plan.operations.iter().filter(|operation| operation.action == OperationAction::Recreate);
+        let missing = host_paths::MissingPaths::on_this_host(missing);
         Ok(host_paths::check(spec, &missing, replaced.map(|operation| &operation.service))?)
     }
 }

@@ -1,0 +1,73 @@
+//! Asks the nodes about paths of their hosts. A node that does not answer is never a reason to refuse a request.
+
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use orch_api::fan_out::fan_out;
+use orch_api::host_paths::{MissingPaths, PathsQuery};
+use orch_api::route::RawCall;
+use orch_api::routes;
+use orch_core::{NodeState, State};
+use orch_spec::id::NodeId;
+
+use super::Data;
+
+/// Another node that takes longer is about to count as down.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An answer repeats some of the paths of a stack file, which is far smaller.
+const MAX_ANSWER_BYTES: usize = 16 << 20;
+
+/// The nodes on which services would find an included folder: its homes, or all nodes if it has none.
+fn nodes_of_folder(state: &State, stack: &str, folder: &str) -> Vec<NodeId> {
+    let homes = state.stack_backups.get(stack).and_then(|it| it.homes.get(folder));
+    let homes = Vec::from_iter(homes.into_iter().flatten().filter(|it| state.nodes.contains_key(*it)).cloned());
+    if homes.is_empty() { state.nodes.keys().cloned().collect() } else { homes }
+}
+
+impl Data {
+    /// Those of these paths that every node lacks. If that is not known, the start of a container reports the problem.
+    pub(crate) async fn missing_paths(&self, paths: Vec<String>) -> MissingPaths {
+        let own = self.own_node();
+        let others = self.read(|state| Vec::from_iter(state.nodes.keys().filter(|it| *it != own).cloned()));
+        let has_several_nodes = !others.is_empty();
+        // Most paths exist on every node, and then no other node is asked.
+        let mut paths = self.missing_on(own, &paths).await;
+        for missing in fan_out(&others, |node| self.missing_on(node, &paths)).await {
+            paths.retain(|path| missing.contains(path));
+        }
+        MissingPaths { paths, has_several_nodes }
+    }
+
+    async fn missing_on(&self, node: &NodeId, paths: &[String]) -> Vec<String> {
+        if paths.is_empty() {
+            return Vec::new();
+        }
+        self.ask_for_paths(node, routes::MISSING_PATHS.with([], &paths.to_vec()).into_raw()).await
+    }
+
+    /// A node on which the included folder `old` has files, while `new` is missing or empty.
+    pub(crate) async fn node_with_stranded_files(&self, stack: &str, old: &str, new: &str) -> Option<NodeId> {
+        let query = PathsQuery { path: vec![old.to_owned(), new.to_owned()], skips_hidden: true };
+        let nodes = self.read(|state| nodes_of_folder(state, stack, old));
+        let ask = |node| self.ask_for_paths(node, routes::EMPTY_PATHS.with([], &query).into_raw());
+        let answers = fan_out(&nodes, ask).await;
+        let (node, _) = nodes.iter().zip(answers).find(|(_, empty)| *empty == [new])?;
+        Some(node.clone())
+    }
+
+    /// The paths that a node names; none if it does not answer.
+    async fn ask_for_paths(&self, node: &NodeId, call: RawCall) -> Vec<String> {
+        let answer = async {
+            let body = self.ask(node, call, None).await.unwrap_or_default();
+            let bytes = to_bytes(body, MAX_ANSWER_BYTES).await.unwrap_or_default();
+            serde_json::from_slice(&bytes).unwrap_or_default()
+        };
+        if node == self.own_node() {
+            return answer.await;
+        }
+        if self.read(|state| state.nodes.get(node).is_none_or(|it| it.state == NodeState::Down)) {
+            return Vec::new();
+        }
+        tokio::time::timeout(NODE_TIMEOUT, answer).await.unwrap_or_default()
+    }
+}
