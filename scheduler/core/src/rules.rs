@@ -187,6 +187,8 @@ pub(crate) const HANDED_OVER_VOLUMES: u32 = 28;
 pub(crate) const ENDED_EVICTIONS: u32 = 28;
 /// A one-shot that has completed does not run again for a new secret, an automatic update, or a service that it follows.
 pub(crate) const COMPLETED_TASKS: u32 = 28;
+/// A snapshot has an included folder that no container writes to also in a cluster of one node.
+pub(crate) const UNWRITTEN_FOLDERS: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

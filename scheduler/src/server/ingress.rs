@@ -100,7 +100,8 @@ pub(super) async fn complete(control: &Control, stack: &str, answer: &mut Reacha
     control.read(|state| {
         answer.routes = view::routes(state, state.stack_routes(stack));
         answer.outdated_proxies = view::outdated_proxies(state, stack);
-        answer.is_unserved = !answer.routes.is_empty() && !state.is_cluster() && !view::node_problems(state).is_empty();
+        answer.is_unserved =
+            !answer.routes.is_empty() && !state.has_several_nodes() && !view::node_problems(state).is_empty();
     });
 }
 

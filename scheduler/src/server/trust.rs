@@ -50,7 +50,8 @@ pub(super) async fn add(Inject(server): Injected, body: Body<TrustEntry>) -> Rep
         if serde_json::to_vec(&(&state.trust, &rule)).unwrap_or_default().len() > MAX_RULES_BYTES {
             return Err(invalid(format!("all rules together have at most {} KiB", MAX_RULES_BYTES >> 10)));
         }
-        let Some(old) = state.nodes.values().find(|node| state.is_cluster() && !node.has_ability(ABILITY)) else {
+        let Some(old) = state.nodes.values().find(|node| state.has_several_nodes() && !node.has_ability(ABILITY))
+        else {
             return Ok(());
         };
         let text = format!("node {} runs an older orch, which checks no signatures", old.facts.hostname);

@@ -30,7 +30,7 @@ pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
             problems.push(problem);
         } else if let Some(folder) = node.facts.labels.get(NodeFacts::DISK_LOW) {
             let message = format!("the disk of {folder} on node {name} is nearly full");
-            let hint = format!("orch system prune{}", if state.is_cluster() { " --all-nodes" } else { "" });
+            let hint = format!("orch system prune{}", if state.has_several_nodes() { " --all-nodes" } else { "" });
             problems.push(Problem::new(ProblemKind::DiskLow, ("", name), message, hint));
         }
     }

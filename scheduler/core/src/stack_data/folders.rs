@@ -151,6 +151,14 @@ impl State {
         revision.spec.volumes.iter().any(|mount| !mount.read_only && is_there(mount) == Some(true))
     }
 
+    /// Whether the only node has a folder that was `found` on no node, because no container writes to it.
+    fn needs_only_node(&self, found: &BTreeSet<&NodeId>) -> bool {
+        if !self.follows(crate::rules::UNWRITTEN_FOLDERS) {
+            return !self.is_cluster();
+        }
+        found.is_empty() && !self.has_several_nodes()
+    }
+
     /// A part for each included folder on each node where the stack writes to it.
     pub(super) fn folder_parts(&self, stack: &Stack) -> Vec<SnapshotPart> {
         let mut parts = Vec::new();
@@ -161,8 +169,9 @@ impl State {
             let mut nodes: BTreeSet<_> = tasks.filter_map(|task| task.node.as_ref()).collect();
             // A snapshot must not lack the folder while its service waits for that node.
             nodes.extend(self.needed_homes(stack, &folder));
-            // A single host has the folder also while no container mounts it.
-            nodes.extend(self.nodes.keys().filter(|_| !self.is_cluster()));
+            if self.needs_only_node(&nodes) {
+                nodes.extend(self.nodes.keys());
+            }
             for node in &nodes {
                 let key = if nodes.len() == 1 { key.clone() } else { format!("{key}@{}", self.hostname(node)) };
                 parts.push(self.part_of(&stack.name, key, &folder, node));

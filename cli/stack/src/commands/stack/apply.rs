@@ -147,13 +147,13 @@ async fn create_unused_volumes(client: &Client, spec: &StackSpec) -> Result<()> 
 
 /// Tells the control plane of external volumes that only the node knows: those that Docker's API has created and nothing has used yet.
 ///
-/// A cluster might place their services on another node, so there `orch volume create` must do it. If this fails, the request says what is
+/// Among several nodes their services might go to another, so there `orch volume create` must do it. If this fails, the request says what is
 /// missing.
 pub(crate) async fn record_external_volumes(client: &Client, spec: &StackSpec) {
     for name in spec.volumes.values().filter(|volume| volume.external).map(|volume| &volume.name) {
         if client.call(&routes::VOLUME, [name], &()).await.is_err()
             && let Ok(volume) = client.call(&routes::NODE_VOLUME, [name], &()).await
-            && client.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.open)
+            && client.call(&routes::CLUSTER, [], &()).await.is_ok_and(|cluster| !cluster.has_other_nodes())
         {
             let name = volume.name;
             let labels = volume.labels;

@@ -54,7 +54,7 @@ pub(crate) async fn check(
     // Without permission or with an older agent, the start of the container reports the problem.
     let Ok(info) = client.call(&routes::INFO, [], &()).await else { return Ok(()) };
     let cluster = client.call(&routes::CLUSTER, [], &()).await?;
-    if cluster.open {
+    if cluster.has_other_nodes() {
         // Other nodes may have other devices and interfaces.
         return Ok(());
     }
