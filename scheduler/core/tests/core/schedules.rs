@@ -193,6 +193,17 @@ fn nodes_of(fleet: &Fleet, service: &str) -> Vec<String> {
 }
 
 #[test]
+fn only_node_saves_an_included_folder_that_no_container_writes_to() {
+    let skipped = |mut fleet: Fleet| {
+        up(&mut fleet, &gallery("/photos", "deploy: {replicas: 0}"));
+        Vec::from_iter(fleet.state.content_of(&fleet.state.stacks["web"]).skipped.into_keys())
+    };
+    assert_eq!(skipped(Fleet::single_host()), [""; 0]);
+    assert_eq!(skipped(Fleet::new(1)), [""; 0]);
+    assert_eq!(skipped(Fleet::with_rules(1, 27)), ["/photos"]);
+}
+
+#[test]
 fn included_folder_ties_all_its_users_to_the_node_of_its_first_writer() {
     let mut fleet = Fleet::new(3);
     up(&mut fleet, &gallery("/photos", "deploy: {replicas: 2, placement: {constraints: [node.id != n1]}}"));
