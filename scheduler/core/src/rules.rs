@@ -204,6 +204,8 @@ pub(crate) const KEPT_BINDS: u32 = 27;
 /// The cluster records the newest backups of stacks and the failures of their schedules. A schedule that a restore brings back waits for an `up`.
 /// Snapshots have the folders of `x-snapshots.include`, and those hold their services on their nodes.
 pub(crate) const BACKUP_RECORDS: u32 = 27;
+/// A snapshot has an included folder that no container writes to also in a cluster of one node.
+pub(crate) const UNWRITTEN_FOLDERS: u32 = 28;
 /// A container that has a replicated volume by `volumes_from` gets a lease, and a failover waits for it.
 pub(crate) const INHERITED_VOLUMES: u32 = 28;
 /// A scheduled snapshot that ends after the `down` of its stack counts for the clock of the schedule.
