@@ -149,13 +149,11 @@ impl Control {
             command,
             Command::Report { .. } | Command::Reports(_) | Command::ReserveAddress(_) | Command::ReleaseAddress { .. }
         );
-        let (now_ms, time_ms) = (now_ms(), Some(self.log_time()));
         let entry = Entry {
-            now_ms,
-            time_ms,
+            now_ms: now_ms(),
+            time_ms: Some(self.log_time()),
             nonce: random(),
-            // A manager of 0.2.0 numbers commands without their kinds, and may get the same request.
-            request: request::next(|| self.read(State::tracks_requests).then(|| request::kind_of(&command))),
+            request: self.read(|state| request::number_command(state, &command)),
             initiator: request::initiator(),
             goal,
             command,
@@ -170,9 +168,16 @@ impl Control {
 
     /// The stacks that need a snapshot before this command of the present request, each with whether it has a fresh one.
     pub(crate) fn snapshots_before(&self, command: &Command) -> Vec<(String, bool)> {
-        let (now_ms, time_ms, initiator, command) =
-            (now_ms(), Some(self.log_time()), request::initiator(), command.clone());
-        let entry = Entry { now_ms, time_ms, nonce: 0, request: None, initiator, goal: None, command };
+        let entry = Entry {
+            now_ms: now_ms(),
+            time_ms: Some(self.log_time()),
+            nonce: 0,
+            // A repeated request changes nothing, and so needs no snapshot.
+            request: self.read(|state| request::preview_number(state, command)),
+            initiator: request::initiator(),
+            goal: None,
+            command: command.clone(),
+        };
         self.read(|state| state.snapshots_before(&entry))
     }
 

@@ -2,7 +2,7 @@
 
 use orch_api::control::{ApplyResponse, OperationAction, OperationView, PlanView};
 use orch_core::plan::Verb;
-use orch_core::{Answer, Plan};
+use orch_core::{Answer, Plan, Repeated};
 
 pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
     ApplyResponse {
@@ -10,6 +10,8 @@ pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
         plan: plan(&answer.plan),
         warnings: answer.warnings,
         request: answer.tracked,
+        repeated: answer.repeated.is_some(),
+        lacks_plan: answer.repeated == Some(Repeated::WithoutPlan),
         needs_snapshot: None,
         created_repository: None,
     }

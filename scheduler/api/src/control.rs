@@ -77,6 +77,12 @@ pub struct ApplyResponse {
     /// The ID of its record, if it has a goal: `GET /v1/stacks/{name}/requests/{id}` waits for the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<u64>,
+    /// An earlier request with the same `orch-request` header has made the change, and this is its answer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeated: bool,
+    /// The plan of a repeated request is not known any more, so an empty `plan` does not mean that nothing has changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_plan: bool,
     /// For `plan`: whether a snapshot is taken first. Absent if the managers are of a version without releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs_snapshot: Option<bool>,

@@ -6,7 +6,7 @@ use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, RequestResult
 
 use crate::change::{ChangeRequest, ChangeResponse, ImageRemovalPlan, ProgressQuery, RequestEnd, RequestLine};
 use crate::client::{Client, ClientError, Lines, broken};
-use crate::control::{ApplyResponse, TakeoverRequest};
+use crate::control::{ApplyRequest, ApplyResponse, TakeoverRequest};
 use crate::placement::{VolumeRemoval, VolumeRemoved};
 use crate::{routes, volume};
 
@@ -40,6 +40,15 @@ enum Source {
 }
 
 impl Client {
+    /// Applies a stack file.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn apply(&self, request: &ApplyRequest) -> Result<ApplyResponse, ClientError> {
+        let response = self.call(&routes::APPLY_STACK, [&request.spec.name], request).await?;
+        Ok(released::with_repetition(response))
+    }
+
     /// Sends a change of a stack.
     ///
     /// # Errors

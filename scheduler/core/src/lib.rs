@@ -43,7 +43,7 @@ pub use error::{
 pub use log::checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
 pub use log::command::{Command, Entry, Outcome};
 pub use log::encoding;
-pub use operation::{Answer, Changes, Plan, Targets};
+pub use operation::{Answer, Changes, Plan, Repeated, Targets};
 
 // The state, and what is derived from it.
 pub use assignment::Assignments;

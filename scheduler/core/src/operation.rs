@@ -10,7 +10,8 @@ use petgraph::visit::EdgeRef;
 use serde::{Deserialize, Serialize};
 
 /// What an operation does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Verb {
     /// Create it; a container is also started, unless the cause says otherwise.
     Create,
@@ -45,7 +46,8 @@ impl Verb {
 }
 
 /// The kind of an operation's resource.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ResourceKind {
     /// A network.
     Network,
@@ -66,7 +68,7 @@ impl ResourceKind {
 }
 
 /// One operation on one resource.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// The operation.
     pub verb: Verb,
@@ -221,6 +223,17 @@ pub struct Answer {
     pub run: Option<String>,
     /// The addresses assigned by `ReserveAddress` or `AttachTask`.
     pub addresses: (Option<Ipv4Addr>, Option<Ipv6Addr>),
+    /// Set if an earlier entry has carried out the same request.
+    pub repeated: Option<Repeated>,
+}
+
+/// How much of the first answer a repeated request gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Repeated {
+    /// The whole answer.
+    WithPlan,
+    /// The state has not kept the plan, the notes and the targets.
+    WithoutPlan,
 }
 
 /// What a request acts on, according to its plan.

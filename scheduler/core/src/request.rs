@@ -6,5 +6,6 @@ pub(crate) mod file_object;
 mod former;
 pub(crate) mod initiator;
 pub(crate) mod place_volume;
+mod repeated;
 pub(crate) mod start_job;
 pub(crate) mod tracking;

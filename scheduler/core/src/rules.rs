@@ -210,6 +210,8 @@ pub(crate) const UNWRITTEN_FOLDERS: u32 = 28;
 pub(crate) const INHERITED_VOLUMES: u32 = 28;
 /// A scheduled snapshot that ends after the `down` of its stack counts for the clock of the schedule.
 pub(crate) const LATE_RUNS: u32 = 28;
+/// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.
+pub(crate) const REPEATED_PLANS: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

@@ -69,7 +69,7 @@ fn require_support(control: &Control) -> Result<(), ErrorDetail> {
 }
 
 fn change_response(index: u64, mut answer: Answer) -> ChangeResponse {
-    // The answer to a repeated request has only its record.
+    // A repeated request whose plan is not kept has only its record.
     let services = answer.targets.take().map(|it| Vec::from_iter(it.services)).or(answer.tracked.map(|_| Vec::new()));
     let (notes, images) = (std::mem::take(&mut answer.notes), Vec::from_iter(std::mem::take(&mut answer.images)));
     ChangeResponse {

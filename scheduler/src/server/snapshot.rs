@@ -65,7 +65,7 @@ async fn renew(Inject(own): Injected, Path(stack): Path<String>, body: Body<Rene
 async fn begin(Inject(own): Injected, Path(stack): Path<String>, body: Body<SnapshotRequest>) -> Reply<WorkView> {
     let Json(request) = body?;
     // A repeated request has the same number, and so finds its job or what that has committed.
-    let id = format!("{:016x}", request::next(|| None).unwrap_or_else(crate::random::random));
+    let id = format!("{:016x}", request::number_job().unwrap_or_else(crate::random::random));
     stack_data::require_support(&own.server.control).await?;
     let (data, name) = (own.data.clone(), stack.clone());
     let job = data.spawn(id, &name, |data, job| async move {

@@ -51,7 +51,13 @@ fn named_request_is_carried_out_once_although_its_agent_restarts() {
         let body = json!({"spec": spec, "options": {"force_recreate": true}, "goal": "ready"}).to_string();
         let (socket, header) = (host.path("/run/orch/orch.sock"), [format!("orch-request: {name}")]);
         let answer = call_at_socket(&socket, ["POST", "/v1/stacks/shop/apply"], &header, &body, WAIT_TIMEOUT).unwrap();
-        serde_json::from_str::<Value>(&answer.body).unwrap()["request"].as_u64().expect("it is accepted")
+        serde_json::from_str::<Value>(&answer.body).unwrap()
+    };
+    let assert_repeats = |again: Value, first: &Value| {
+        assert!(first["request"].is_u64() && first["repeated"].is_null(), "{first}");
+        assert!(first["plan"]["changes"].as_u64() > Some(0), "{first}");
+        assert_eq!((&again["repeated"], &again["lacks_plan"]), (&json!(true), &Value::Null));
+        assert_eq!((&again["request"], &again["plan"]), (&first["request"], &first["plan"]));
     };
     let restart = || {
         host.kill_agent();
@@ -60,11 +66,11 @@ fn named_request_is_carried_out_once_although_its_agent_restarts() {
     // The first plan of an agent also reports the host's routes, in an entry of its own.
     restart();
     let first = send("first");
-    assert_eq!(send("first"), first);
+    assert_repeats(send("first"), &first);
     let second = send("second");
     restart();
-    assert_eq!(send("second"), second);
-    assert_ne!(first, second);
+    assert_repeats(send("second"), &second);
+    assert_ne!(first["request"], second["request"]);
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
 

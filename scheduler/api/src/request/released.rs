@@ -1,4 +1,4 @@
-//! Requests to agents of orch 0.2.0 and older, and to clusters that still have such a manager.
+//! Requests to agents of former versions, and to clusters that still have such a manager.
 
 mod change;
 mod volume;
@@ -9,7 +9,7 @@ pub(super) use self::volume::Remote;
 pub(super) use self::watch::Watch;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
-use crate::control::{ApplyRequest, OperationAction, TakeoverRequest};
+use crate::control::{ApplyRequest, ApplyResponse, OperationAction, TakeoverRequest};
 use crate::error::{ErrorCode, ErrorDetail, Reason};
 use crate::{host_paths, routes};
 
@@ -19,6 +19,15 @@ pub(super) fn lacks_route(error: &ClientError) -> bool {
     let is_hidden =
         |detail: &ErrorDetail| detail.code == ErrorCode::Forbidden && detail.message.ends_with(Access::Socket.needs());
     matches!(error, ClientError::Refused(detail) if detail.reason == Some(Reason::UnknownRoute) || is_hidden(detail))
+}
+
+/// Marks the answer to a repeated request. orch 0.3.0 leaves its plan out, and only the older ID of its record shows why.
+pub(super) fn with_repetition(response: ApplyResponse) -> ApplyResponse {
+    let has_older_record = response.request.is_some_and(|entry| entry < response.index);
+    if has_older_record && !response.repeated {
+        return ApplyResponse { repeated: true, lacks_plan: true, ..response };
+    }
+    response
 }
 
 /// A takeover as an `up` on the networks as they are, whose addresses Compose's containers still have.

@@ -1,6 +1,7 @@
 //! The entries of the log: commands, and the outcome of applying one.
 
 mod data;
+mod name;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};

@@ -52,8 +52,7 @@ impl State {
         }
         self.name_initiator(entry);
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
-            let warnings = if former::repeats_no_warnings(self) { Vec::new() } else { answer.warnings.clone() };
-            self.requests.note(request, self.time, answer, warnings);
+            self.remember_request(request, answer);
         }
         Outcome { result, changes }
     }

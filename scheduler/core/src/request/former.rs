@@ -77,6 +77,11 @@ pub(super) fn ignores_pending_copies(state: &State) -> bool {
     !state.follows(rules::REQUEST_RESULTS)
 }
 
+/// Before [`rules::REPEATED_PLANS`], the answer to a repeated request had no plan.
+pub(super) fn repeats_no_plan(state: &State) -> bool {
+    !state.follows(rules::REPEATED_PLANS)
+}
+
 /// Before [`rules::REQUEST_RESULTS`], the answer to a repeated request had no warnings.
 pub(super) fn repeats_no_warnings(state: &State) -> bool {
     !state.follows(rules::REQUEST_RESULTS)

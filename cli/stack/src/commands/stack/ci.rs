@@ -79,6 +79,7 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     }
     let response = apply_with_data(settings, &client, &request, &images, &data).await?;
     if !response.plan.operations.iter().any(|operation| operation.action == OperationAction::Create)
+        && !response.lacks_plan
         && !loaded.spec.services.is_empty()
     {
         // Another `ci` was faster.

@@ -44,7 +44,7 @@ pub(crate) async fn apply(
     if data.snapshot || request.spec.snapshot_policy().before_up {
         take_snapshot(settings, client, request).await?;
     }
-    let Some(from) = &data.from else { return client.call(&routes::APPLY_STACK, [stack], request).await };
+    let Some(from) = &data.from else { return client.apply(request).await };
     let from = match of_main_checkout(client, request).await {
         Some(main) if !from.contains('/') => format!("{main}/{from}"),
         _ => from.clone(),

@@ -193,11 +193,9 @@ pub async fn up(settings: &Settings, mut args: Up) -> Result<Exit> {
     let before = if is_attached { Some(attached::Before::of(&client, &loaded.spec.name).await?) } else { None };
     let response = apply_with_data(settings, &client, &request, &images, &args.data).await?;
     images.report_stale(settings, &client).await;
-    // An earlier entry has made the change, and its answer with the plan was lost.
-    let is_repeated = response.request.is_some_and(|entry| entry < response.index);
     if response.plan.operations.is_empty() && !response.plan.settings.is_empty() {
         response.plan.settings.iter().for_each(|setting| printer::message(&format!("applied: {setting}")));
-    } else if response.plan.operations.is_empty() && !is_repeated {
+    } else if response.plan.operations.is_empty() && !response.lacks_plan {
         printer::message(&format!("stack {} is up to date: nothing to do", loaded.spec.name));
     } else {
         host_check::print_host_warnings(&client).await;

@@ -1,0 +1,27 @@
+//! Remembers the answers to requests, so that a repeated request changes nothing and gets the same answer.
+
+use super::former;
+use crate::operation::Answer;
+use crate::rules;
+use crate::state::State;
+
+impl State {
+    /// Whether a recent entry has carried out the request with this number.
+    pub fn has_applied(&self, request: u64) -> bool {
+        self.requests.contains(request)
+    }
+
+    /// Whether every manager numbers the commands of a request by their [subjects](crate::Command::subject).
+    pub fn numbers_by_subject(&self) -> bool {
+        self.follows(rules::REPEATED_PLANS)
+    }
+
+    pub(crate) fn remember_request(&mut self, request: u64, answer: &Answer) {
+        let warnings = if former::repeats_no_warnings(self) { Vec::new() } else { answer.warnings.clone() };
+        self.requests.note(request, self.time, answer, warnings);
+        if former::repeats_no_plan(self) {
+            return;
+        }
+        self.requests.keep_plan(request, answer);
+    }
+}
