@@ -15,7 +15,7 @@ use orch_spec::model::ContentBytes;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use crate::control::Control;
+use crate::control::{Control, Reader};
 
 /// Orders at the same time, of each CA: a slow name delays no other, and many names are no flood.
 const MAX_ORDERS: usize = 8;
@@ -221,7 +221,7 @@ pub(crate) async fn local_authority(control: &Control) -> Result<KeyedChain, Str
 }
 
 /// Waits until all reachable nodes serve the present routes and certificates. Returns the names of those that do not.
-pub(crate) async fn wait_for_nodes(control: &Control) -> Vec<String> {
+pub(crate) async fn wait_for_nodes(control: &Reader) -> Vec<String> {
     let version = control.read(|state| state.mesh_changed);
     let behind = |state: &State| -> Vec<String> {
         if state.routes().next().is_none() {

@@ -1,5 +1,7 @@
 //! The handle of the control plane: proposes commands, reads the state, connects nodes.
 
+mod reader;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,21 +12,21 @@ use bytes::Bytes;
 use orch_api::clock::now_ms;
 use orch_api::quorum::LogPosition;
 use orch_assignment::{Assembler, Assignment, Parts};
-use orch_core::{Answer, Command, Entry, State};
+use orch_core::{Answer, Command, Entry};
 use orch_spec::id::NodeId;
 use orch_spec::request::Goal;
 use tokio::sync::{Semaphore, oneshot, watch};
 
+pub use self::reader::Reader;
 use crate::disk::{Directory, Disk};
 use crate::driver::{self, Start};
 use crate::error::{ProposeError, StartError};
 use crate::io_error::IoError;
 use crate::log::LogError;
 use crate::random::random;
-use crate::replica::Leadership;
 use crate::request;
 use crate::start::{Bootstrap, Invitation};
-use crate::threads::{Counters, MAX_INBOX_BYTES, Message, Shared, gone, spawn};
+use crate::threads::{Counters, MAX_INBOX_BYTES, Message, gone, spawn};
 use crate::transport::{NoTransport, Transport};
 
 /// Proposals that wait for the raft thread; further callers wait.
@@ -74,11 +76,19 @@ impl std::fmt::Debug for ControlConfig {
 /// See the module. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Control {
-    shared: Arc<Shared>,
+    reader: Reader,
     inbox: Arc<Inbox>,
     admission: Arc<Semaphore>,
     /// Size of received messages that wait, bytes.
     received: Arc<AtomicUsize>,
+}
+
+impl std::ops::Deref for Control {
+    type Target = Reader;
+
+    fn deref(&self) -> &Reader {
+        &self.reader
+    }
 }
 
 /// The connection to the raft thread, which stops when the last handle is dropped.
@@ -128,7 +138,7 @@ impl Control {
         spawn("raft", move || driver::run(start, ready))?;
         let shared = started.await.map_err(|_| StartError::Raft("the thread ended".to_owned()))??;
         let admission = Arc::new(Semaphore::new(MAX_PENDING_PROPOSALS));
-        Ok(Self { shared, inbox: Arc::new(Inbox(messages)), admission, received })
+        Ok(Self { reader: Reader { shared }, inbox: Arc::new(Inbox(messages)), admission, received })
     }
 
     /// Proposes a command and waits until it is applied, and on disk where that is required.
@@ -166,21 +176,6 @@ impl Control {
         self.ask(|reply| Message::Propose { data, durable, reply, _permit: permit }).await?
     }
 
-    /// The stacks that need a snapshot before this command of the present request, each with whether it has a fresh one.
-    pub(crate) fn snapshots_before(&self, command: &Command) -> Vec<(String, bool)> {
-        let entry = Entry {
-            now_ms: now_ms(),
-            time_ms: Some(self.log_time()),
-            nonce: 0,
-            // A repeated request changes nothing, and so needs no snapshot.
-            request: self.read(|state| request::preview_number(state, command)),
-            initiator: request::initiator(),
-            goal: None,
-            command: command.clone(),
-        };
-        self.read(|state| state.snapshots_before(&entry))
-    }
-
     /// Starts `work` whenever this manager becomes the leader, and drops it when that ends. Returns with it, or with the control plane.
     pub(crate) async fn while_leading<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
         let mut leadership = self.leadership();
@@ -190,11 +185,6 @@ impl Control {
                 _ = leadership.wait_for(|it| !it.is_leader) => {}
             }
         }
-    }
-
-    /// The log's time now, by which timers are measured, milliseconds.
-    pub fn log_time(&self) -> u64 {
-        self.shared.time.read(now_ms())
     }
 
     async fn ask<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Result<T, ProposeError> {
@@ -216,11 +206,6 @@ impl Control {
     /// Reports that the process of a manager has exited: if it led, an election starts without waiting for the timeout.
     pub fn leader_process_exited(&self, node: NodeId) {
         let _ = self.inbox.0.send(Message::Gone(node));
-    }
-
-    /// The current leadership, and every change of it.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.shared.leadership.subscribe()
     }
 
     /// Makes a node a manager. It starts as a learner, and becomes a voter when it has caught up and that makes the number of voters odd.
@@ -302,50 +287,12 @@ impl Control {
     }
 
     fn gone(&self) -> ProposeError {
-        gone(&self.shared)
-    }
-
-    /// Waits until the state meets a condition; returns whether it did in time.
-    pub async fn wait_until(&self, time: Duration, mut condition: impl FnMut(&State) -> bool) -> bool {
-        let mut applied = self.watch();
-        let wait = async {
-            loop {
-                applied.mark_unchanged();
-                if self.read(&mut condition) {
-                    return true;
-                }
-                if applied.changed().await.is_err() {
-                    return false;
-                }
-            }
-        };
-        tokio::time::timeout(time, wait).await.unwrap_or(false)
-    }
-
-    /// Reads the state. This blocks changes, so it must be quick.
-    pub fn read<T>(&self, view: impl FnOnce(&State) -> T) -> T {
-        view(&self.shared.state.read())
-    }
-
-    /// The whole state as it is now, and a term that is not lower than that of its last entry.
-    pub fn snapshot(&self) -> (u64, Arc<State>) {
-        let state = self.shared.state.read().clone();
-        (self.shared.leadership.borrow().term, state)
-    }
-
-    /// Reads the state unless it is being changed: for threads that must not wait.
-    pub fn try_read<T>(&self, view: impl FnOnce(&State) -> T) -> Option<T> {
-        self.shared.state.try_read().map(|state| view(&state))
-    }
-
-    /// The index of the last applied entry, which changes with the state.
-    pub fn watch(&self) -> watch::Receiver<u64> {
-        self.shared.applied.subscribe()
+        gone(&self.reader.shared)
     }
 
     /// Changes with the members of the cluster, their roles and addresses, and the CA.
     pub(crate) fn watch_security(&self) -> watch::Receiver<()> {
-        self.shared.security.subscribe()
+        self.reader.shared.security.subscribe()
     }
 
     /// A node's assignment in this manager's state, and every change of it. A later call for the same node replaces this one. Must be
@@ -377,12 +324,12 @@ impl Control {
     }
 
     pub(crate) fn counters(&self) -> &Counters {
-        &self.shared.counters
+        &self.reader.shared.counters
     }
 
     /// Whether the control plane has stopped.
     pub fn is_gone(&self) -> bool {
-        self.shared.gone.lock().is_some()
+        self.reader.shared.gone.lock().is_some()
     }
 
     /// Stops the driver once pending commands are done; a leader hands the leadership over first.

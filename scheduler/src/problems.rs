@@ -7,7 +7,7 @@ use orch_certificate::Certificate;
 use orch_core::{Now, Problem, ProblemKind, ServedRoute, State};
 use orch_spec::ingress::Tls;
 
-use crate::control::Control;
+use crate::control::Reader;
 use crate::ingress_view as ingress;
 use crate::snapshot_view::time;
 use crate::unpublished;
@@ -15,7 +15,7 @@ use crate::unpublished;
 /// A certificate is a problem with less than this part of its life left: its renewal, which begins at a third, keeps failing.
 const LAST_PART_OF_LIFE: u64 = 6;
 
-impl Control {
+impl Reader {
     /// The present time by both clocks.
     pub(crate) fn now(&self) -> Now {
         Now { log: self.log_time(), wall: orch_api::clock::now_ms() }

@@ -1,5 +1,6 @@
 //! The control plane's part of the HTTP API; see [`orch_api::routes`] for the table. Handlers translate; the state machine decides.
 
+mod address;
 pub mod authority;
 mod backup;
 mod before_up;
@@ -13,6 +14,7 @@ mod ingress;
 mod node;
 mod object;
 mod placement;
+mod preflight;
 mod release;
 mod rules;
 mod service;
@@ -22,6 +24,7 @@ mod status;
 mod stream;
 pub mod tail;
 mod trust;
+mod up;
 pub(crate) mod view;
 mod volume;
 
@@ -35,52 +38,51 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{
-    ActRequest, AddressRequest, AddressResponse, ApplyRequest, ApplyResponse, DesiredRequest, DownRequest, Goal,
-    ImageResolver, IndexResponse, NetworkConnect, NetworkCreate, NetworkView, NodeView, Reachability, RunRequest,
-    RunResponse, ScaleRequest, StackSummary, StackView, TakeoverRequest, TaskView, UpOptions, VolumeCreate, VolumeView,
+    ActRequest, ApplyResponse, DesiredRequest, DownRequest, Goal, ImageResolver, IndexResponse, NetworkCreate,
+    NetworkView, NodeView, Reachability, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
 };
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::query::{HolderQuery, TaskQuery};
+use orch_api::query::TaskQuery;
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_core::plan;
 use orch_core::{
-    Act, Action, Answer, ApplyStack, AttachTask, Command, DetachTask, Down, NetworkDefinition, NewNetwork, NewVolume,
-    ReserveAddress, RunOneOff, Scale, SetTaskDesired, State, Task,
+    Act, Action, Answer, Command, Down, NetworkDefinition, NewNetwork, NewVolume, Scale, SetTaskDesired, State, Task,
 };
-use orch_spec::id::{NetworkName, NodeId, TaskId};
-use orch_spec::model::{IpamPool, ServiceSpec, StackSpec};
+use orch_spec::id::{NetworkName, TaskId};
+use orch_spec::model::IpamPool;
 
-use self::image::{MissingImage, Resolved};
+pub use self::address::{release_address, reserve_address};
 pub use crate::arrival;
-use crate::control::Control;
+use crate::control::{Control, Reader};
 use crate::peer::volumes::Nodes;
 use crate::plan_view::response;
 use crate::refused::{MAX_JSON_BYTES, Refused, Reply};
-use crate::request;
 use crate::stack_snapshots::Data;
 
-/// How long a change waits for the first node after the agent's start.
-const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a change waits for a `down` to finish: the usual grace period of containers, and some time for slow ones.
-const DOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a removal waits for the nodes.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait until the nodes have applied the service routes: as long as a task that is to be stopped waits for its drain.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `start` waits for the processes of sleeping containers.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default network, created for the first standalone container that needs it.
-const DEFAULT_NETWORK: &str = "bridge";
 
 /// The state of the handlers.
 struct Server {
-    control: Control,
+    /// Handlers only read. Their commands reach the `log` through [`preflight`].
+    control: Reader,
+    log: preflight::Log,
     images: Arc<dyn ImageResolver>,
     /// `None` for a control plane without a node.
     data: Option<Data>,
-    /// Likewise.
+    /// `None` for a control plane without a node.
     nodes: Option<Nodes>,
+}
+
+impl Server {
+    fn new(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Data, Nodes)>) -> Self {
+        let (data, nodes) = host.unzip();
+        Self { control: Reader::clone(&control), log: preflight::Log::new(control), images, data, nodes }
+    }
 }
 
 type Injected = Inject<Arc<Server>>;
@@ -103,17 +105,16 @@ fn not_found(kind: &str, name: &str) -> Refused {
 
 /// All routes.
 pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Data, Nodes)>) -> Router {
-    let (data, nodes) = host.unzip();
-    let server = Server { control, images, data, nodes };
+    let server = Server::new(control.clone(), images, host);
     Router::new()
         .serve(&routes::STACKS, stacks)
         .serve(&routes::STACK, stack)
         .serve(&routes::WATCH_STACK, stream::watch)
         .serve(&routes::STACK_REACHABILITY, reachable)
-        .serve(&routes::PLAN_STACK, plan_up)
-        .serve(&routes::PLAN_TAKEOVER, plan_takeover)
+        .serve(&routes::PLAN_STACK, up::plan)
+        .serve(&routes::PLAN_TAKEOVER, up::plan_takeover)
         .serve(&routes::PLAN_BINDS, binds::plan)
-        .serve(&routes::APPLY_STACK, apply)
+        .serve(&routes::APPLY_STACK, up::apply)
         .serve(&routes::CHANGE_STACK, change::change)
         .serve(&routes::PLAN_CHANGE, change::plan)
         .serve(&routes::REQUEST, change::result)
@@ -123,19 +124,15 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .serve(&routes::REMOVE_STACK, down)
         .serve(&routes::ACT_ON_STACK, act)
         .serve(&routes::SCALE_STACK, scale)
-        .serve(&routes::RUN_ONE_OFF, run)
+        .serve(&routes::RUN_ONE_OFF, up::run)
         .serve(&routes::TASKS, tasks)
         .serve(&routes::TASK, task)
         .serve(&routes::SET_TASK_DESIRED, desired)
-        .serve(&routes::CONNECT_TASK, connect)
-        .serve(&routes::DISCONNECT_TASK, disconnect)
         .serve(&routes::EVENTS, stream::events)
         .serve(&routes::NETWORKS, networks)
         .serve(&routes::CREATE_NETWORK, create_network)
         .serve(&routes::NETWORK, network)
         .serve(&routes::REMOVE_NETWORK, remove_network)
-        .serve(&routes::RESERVE_ADDRESS, reserve)
-        .serve(&routes::RELEASE_ADDRESS, release)
         .serve(&routes::VOLUMES, volumes)
         .serve(&routes::CREATE_VOLUME, create_volume)
         .serve(&routes::VOLUME, volume)
@@ -163,8 +160,9 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .merge(status::routes())
         .merge(object::routes())
         .merge(placement::routes())
-        .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
         .with_state(Arc::new(server))
+        .merge(address::routes(control))
+        .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
 }
 
 async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Refused> {
@@ -172,117 +170,12 @@ async fn propose(server: &Server, command: Command) -> Result<(u64, Answer), Ref
 }
 
 async fn propose_with(server: &Server, command: Command, goal: Option<Goal>) -> Result<(u64, Answer), Refused> {
-    encryption::check_managers(&server.control, &command).await?;
-    before_up::check_service_rollback(server, &command).await?;
-    let warnings = before_up::take_snapshots(server, &command).await?;
-    let starts = matches!(goal, Some(Goal::Started | Goal::Ready));
-    let (index, mut answer) = server.control.propose_with(command, goal).await?;
-    answer.warnings.extend(warnings);
-    if let Some(targets) = answer.targets.as_ref().filter(|_| starts) {
-        let now_ms = orch_api::clock::now_ms();
-        let lost =
-            server.control.read(|state| state.lost_data(&targets.stack, |it| targets.services.contains(it), now_ms));
-        answer.warnings.extend(lost);
-    }
-    Ok((index, answer))
-}
-
-/// The services that a request changes: the selected ones and their dependencies.
-fn affected_services<'a>(
-    server: &Server,
-    spec: &'a StackSpec,
-    chosen: &[String],
-    no_deps: bool,
-) -> Result<Vec<(&'a str, &'a ServiceSpec)>, Refused> {
-    let selected = server.control.read(|state| plan::selected_services(state, spec, chosen, no_deps))?;
-    let found = spec.services.iter().filter(|(name, _)| selected.contains(*name));
-    Ok(found.map(|(name, service)| (name.as_str(), service)).collect())
-}
-
-/// Waits until a change can be planned: a node must have reported its routes, which decide which addresses are free, and a `down` of the
-/// same stack must be finished, even when its client has disconnected.
-async fn wait_until_plannable(control: &Control, stack: &str) {
-    control.wait_until(FIRST_NODE_TIMEOUT, |state| !state.nodes.is_empty()).await;
-    let is_removed = |state: &State| state.stacks.get(stack).is_some_and(|stack| stack.removing.is_some());
-    control.wait_until(DOWN_TIMEOUT, |state| !is_removed(state) && state.check_not_restoring(stack).is_ok()).await;
-}
-
-/// The command of an `up`, the images that no node has, and the volumes that nodes have without a record.
-async fn up_command(
-    server: &Server,
-    name: &str,
-    request: ApplyRequest,
-) -> Result<(ApplyStack, Vec<MissingImage>, Vec<String>), Refused> {
-    if request.spec.name != name {
-        let message = format!("the stack in the path is {name}, that of the body {}", request.spec.name);
-        return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
-    }
-    wait_until_plannable(&server.control, name).await;
-    let options = request.options;
-    if options.rollback {
-        server.control.read(release::require_support)?;
-    }
-    stack_data::check(&server.control, &request.spec, options.ttl_ms.is_some(), options.share_binds).await?;
-    ingress::check(&server.control, &request.spec).await?;
-    let existing = volume::check(server, &request.spec, &options).await?;
-    let mut services = affected_services(server, &request.spec, &options.services, options.no_deps)?;
-    services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
-    let Resolved { images, missing } = image::resolve(server, services.into_iter()).await;
-    let command = ApplyStack { spec: request.spec, files: request.files, options, images };
-    Ok((command, missing, existing))
-}
-
-async fn plan_up(Inject(server): Injected, Path(name): Path<String>, body: Body<ApplyRequest>) -> Reply<ApplyResponse> {
-    let Json(request) = body?;
-    let (mut command, missing, _) = up_command(&server, &name, request).await?;
-    let initiator = request::initiator();
-    // An image that has yet to be pulled has no id.
-    command.images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
-    before_up::check_paths(&server, &command).await?;
-    let (index, answer) = server.control.read(|state| (state.index, state.plan_up(initiator.as_ref(), &command)));
-    let mut response = response(index, answer?);
-    image::plan_pulls(&mut response.plan, &missing);
-    // A fresh snapshot does not count: another command has taken it, and it may lack writes.
-    let needs_snapshot = || !server.control.snapshots_before(&Command::ApplyStack(command)).is_empty();
-    response.needs_snapshot = server.control.read(State::has_releases).then(needs_snapshot);
-    Ok(Json(response))
-}
-
-async fn plan_takeover(
-    Inject(server): Injected,
-    Path(name): Path<String>,
-    body: Body<TakeoverRequest>,
-) -> Reply<ApplyResponse> {
-    let Json(TakeoverRequest { apply, networks }) = body?;
-    let (mut command, missing, _) = up_command(&server, &name, apply).await?;
-    command.images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
-    let state = server.control.read(|state| state.without_networks(&networks));
-    let mut response = response(state.index, state.plan_up(request::initiator().as_ref(), &command)?);
-    image::plan_pulls(&mut response.plan, &missing);
-    Ok(Json(response))
-}
-
-async fn apply(Inject(server): Injected, Path(name): Path<String>, body: Body<ApplyRequest>) -> Reply<ApplyResponse> {
-    let Json(request) = body?;
-    let goal = request.goal.clone();
-    let (command, missing, existing) = up_command(&server, &name, request).await?;
-    image::refuse_missing(&missing)?;
-    before_up::check_paths(&server, &command).await?;
-    let creation = before_up::try_repository(&server, &command).await?;
-    let shared =
-        crate::shared_binds::shared_path(&server.control, &command.spec, true).filter(|_| !command.options.share_binds);
-    let (index, mut answer) = propose_with(&server, Command::ApplyStack(command), goal).await?;
-    answer.warnings.extend(shared.map(|(path, other)| format!("stack {other} can write to {path}, too")));
-    answer.warnings.extend(server.control.read(|state| crate::snapshot_view::backup_problems(state, &name)));
-    let mut response = response(index, answer);
-    creation.add_to(&mut response);
-    volume::mark_existing(&mut response, &existing);
-    Ok(Json(response))
+    let proposed = preflight::check(server, command).await?.propose(goal).await?;
+    Ok((proposed.index, proposed.answer))
 }
 
 async fn down(Inject(server): Injected, Path(name): Path<String>, body: Body<DownRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
-    server.control.wait_until(DOWN_TIMEOUT, |state| state.check_not_restoring(&name).is_ok()).await;
     let command = Down {
         stack: name,
         volumes: request.volumes,
@@ -316,7 +209,7 @@ async fn act(Inject(server): Injected, Path(name): Path<String>, body: Body<ActR
 }
 
 /// Waits for the processes of the tasks that an entry has woken. A sleeping task counts as running, so no result tells that.
-async fn await_wakes(control: &Control, stack: &str, index: u64) {
+async fn await_wakes(control: &Reader, stack: &str, index: u64) {
     let is_waking = |task: &Task| task.status.sleeping && task.changed == index;
     control.wait_until(WAKE_TIMEOUT, |state| !state.stack_tasks(stack).any(is_waking)).await;
 }
@@ -326,48 +219,6 @@ async fn scale(Inject(server): Injected, Path(name): Path<String>, body: Body<Sc
     let command = Scale { stack: name, services: request.services, no_deps: request.no_deps, timeout: request.timeout };
     let (index, answer) = propose_with(&server, Command::Scale(command), request.goal).await?;
     Ok(Json(response(index, answer)))
-}
-
-async fn run(Inject(server): Injected, Path(name): Path<String>, body: Body<RunRequest>) -> Reply<RunResponse> {
-    let Json(request) = body?;
-    wait_until_plannable(&server.control, &name).await;
-    let copy = request.stack.as_ref().and_then(|spec| spec.copy.clone());
-    crate::shared_binds::check_service(&server.control, &name, copy, &request.spec)?;
-    let mut services = vec![(request.service.as_str(), &*request.spec)];
-    if let Some(spec) = &request.stack {
-        stack_data::check(&server.control, spec, false, false).await?;
-        ingress::check(&server.control, spec).await?;
-        volume::check(&server, spec, &UpOptions::default()).await?;
-        let others = affected_services(&server, spec, std::slice::from_ref(&request.service), request.no_deps)?;
-        services.extend(others.into_iter().filter(|(service, _)| *service != request.service));
-    }
-    let images = image::ids(&server, services.into_iter()).await?;
-    let command = RunOneOff {
-        spec: request.stack.clone(),
-        stack: name,
-        files: request.files,
-        service: request.service,
-        one_off: request.spec,
-        container_name: request.container_name,
-        start: request.start,
-        no_deps: request.no_deps,
-        use_aliases: request.use_aliases,
-        remove_orphans: request.remove_orphans,
-        ignore_orphans: request.ignore_orphans,
-        remove_ended: request.remove_ended,
-        images,
-    };
-    let (index, answer) = propose_with(&server, Command::RunOneOff(command), request.goal).await?;
-    let Some(task) = answer.task else { return Err(ErrorDetail::new(ErrorCode::Failed, "no task was created").into()) };
-    let container_name = server.control.read(|state| state.tasks.get(&task).map(|t| t.container_name.clone()));
-    Ok(Json(RunResponse {
-        index,
-        task: task.to_string(),
-        container_name: container_name.unwrap_or_default(),
-        plan: crate::plan_view::plan(&answer.plan),
-        warnings: answer.warnings,
-        request: answer.tracked,
-    }))
 }
 
 async fn desired(Inject(server): Injected, Path(id): Path<String>, body: Body<DesiredRequest>) -> Reply<IndexResponse> {
@@ -380,30 +231,6 @@ async fn desired(Inject(server): Injected, Path(id): Path<String>, body: Body<De
         remove_volumes: request.remove_volumes,
     };
     let (index, _) = propose(&server, Command::SetTaskDesired(command)).await?;
-    Ok(Json(IndexResponse { index }))
-}
-
-async fn connect(
-    Inject(server): Injected,
-    Path(id): Path<String>,
-    body: Body<NetworkConnect>,
-) -> Reply<AddressResponse> {
-    let Json(request) = body?;
-    if request.mac.is_some() || request.gw_priority != 0 || !request.links.is_empty() {
-        let message = "a container of a stack cannot be connected with a MAC address, a priority or links";
-        return Err(ErrorDetail::new(ErrorCode::Invalid, message).with_hint("set them in the stack file").into());
-    }
-    let network = NetworkName(request.network);
-    ensure_default_network(&server.control, &network).await?;
-    let (aliases, ipv4, ipv6) = (request.aliases, request.ipv4, request.ipv6);
-    let command = Command::AttachTask(AttachTask { task: id.into(), network, aliases, ipv4, ipv6 });
-    let (index, answer) = propose(&server, command).await?;
-    Ok(Json(AddressResponse { index, ipv4: answer.addresses.0, ipv6: answer.addresses.1 }))
-}
-
-async fn disconnect(Inject(server): Injected, Path((id, network)): Path<(String, String)>) -> Reply<IndexResponse> {
-    let command = Command::DetachTask(DetachTask { task: id.into(), network: NetworkName(network) });
-    let (index, _) = propose(&server, command).await?;
     Ok(Json(IndexResponse { index }))
 }
 
@@ -423,7 +250,7 @@ async fn reachable(Inject(server): Injected, Path(name): Path<String>) -> Reply<
 }
 
 /// Waits, for seconds at most, until every node routes traffic to the present tasks of a stack.
-async fn reachability(control: &Control, stack: &str) -> Reachability {
+async fn reachability(control: &Reader, stack: &str) -> Reachability {
     let wanted = control.read(|state| state.leading(stack));
     control.wait_until(ROUTES_TIMEOUT, |state| state.behind(&wanted).next().is_none()).await;
     let hostname = |node: &orch_core::Node| node.facts.hostname.clone();
@@ -513,79 +340,6 @@ async fn remove_network(Inject(server): Injected, Path(name): Path<String>) -> R
     let (index, _) = propose(&server, Command::RemoveNetwork { name: name.clone() }).await?;
     server.control.wait_until(REMOVAL_TIMEOUT, |state| !state.networks.contains_key(&name)).await;
     Ok(Json(IndexResponse { index }))
-}
-
-/// Creates the default network if it is the requested one and missing.
-async fn ensure_default_network(control: &Control, name: &NetworkName) -> Result<(), ErrorDetail> {
-    let there = || control.read(|state| state.networks.contains_key(name));
-    if name.as_str() != DEFAULT_NETWORK || there() {
-        return Ok(());
-    }
-    let new = NewNetwork { name: name.clone(), definition: NetworkDefinition::default() };
-    match control.propose(Command::CreateNetwork(new)).await {
-        Ok(_) => Ok(()),
-        // A concurrent request has created it.
-        Err(_) if there() => Ok(()),
-        Err(e) => Err(Refused::from(e).into_detail()),
-    }
-}
-
-/// Reserves an address for a standalone container on `node`; creates the default network for the first one.
-///
-/// # Errors
-/// When the network does not exist or is full, or the address is taken.
-pub async fn reserve_address(
-    control: &Control,
-    network: String,
-    node: Option<NodeId>,
-    request: AddressRequest,
-) -> Result<AddressResponse, ErrorDetail> {
-    let name = NetworkName(network);
-    ensure_default_network(control, &name).await?;
-    if request.holder.is_empty() {
-        return Err(ErrorDetail::new(ErrorCode::Invalid, "an address needs a holder"));
-    }
-    let command = ReserveAddress {
-        network: name,
-        holder: request.holder,
-        name: request.name,
-        aliases: request.aliases,
-        ipv4: request.ipv4,
-        ipv6: request.ipv6,
-        mac: request.mac,
-        node,
-    };
-    let (index, answer) =
-        control.propose(Command::ReserveAddress(command)).await.map_err(|e| Refused::from(e).into_detail())?;
-    Ok(AddressResponse { index, ipv4: answer.addresses.0, ipv6: answer.addresses.1 })
-}
-
-/// Releases an address.
-///
-/// # Errors
-/// When the control plane accepts no changes.
-pub async fn release_address(control: &Control, network: String, holder: String) -> Result<(), ErrorDetail> {
-    let command = Command::ReleaseAddress { network: NetworkName(network), holder };
-    control.propose(command).await.map(drop).map_err(|e| Refused::from(e).into_detail())
-}
-
-async fn reserve(
-    Inject(server): Injected,
-    Path(name): Path<String>,
-    body: Body<AddressRequest>,
-) -> Reply<AddressResponse> {
-    let Json(request) = body?;
-    Ok(Json(reserve_address(&server.control, name, None, request).await?))
-}
-
-async fn release(
-    Inject(server): Injected,
-    Path(name): Path<String>,
-    query: Asked<HolderQuery>,
-) -> Reply<IndexResponse> {
-    let Query(query) = query?;
-    release_address(&server.control, name, query.holder).await?;
-    Ok(Json(IndexResponse { index: server.control.read(|state| state.index) }))
 }
 
 async fn volumes(Inject(server): Injected) -> Json<Vec<VolumeView>> {

@@ -6,11 +6,14 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::stack_data::writable_binds;
 use orch_spec::model::{CopyOf, ServiceSpec, StackSpec};
 
-use crate::control::Control;
+use crate::control::Reader;
 
 /// Refuses a copy that would write to a folder of its original or of another copy.
-pub(crate) fn check_binds(control: &Control, spec: &StackSpec) -> Result<(), ErrorDetail> {
-    let Some((path, other)) = spec.copy.as_ref().and_then(|_| shared_path(control, spec, false)) else { return Ok(()) };
+pub(crate) fn check_binds(control: &Reader, spec: &StackSpec) -> Result<(), ErrorDetail> {
+    if spec.copy.is_none() {
+        return Ok(());
+    }
+    let Some((path, other)) = shared_path(control, spec, false) else { return Ok(()) };
     let text = format!("stack {} would write to the folder {path}, as {other} does", spec.name);
     Err(ErrorDetail::new(ErrorCode::Conflict, text)
         .with_hint("mount it read-only, make it a volume, or allow it with `up --share-binds`"))
@@ -18,7 +21,7 @@ pub(crate) fn check_binds(control: &Control, spec: &StackSpec) -> Result<(), Err
 
 /// The same for one container of a stack: that of `run`, or of a rollback.
 pub(crate) fn check_service(
-    control: &Control,
+    control: &Reader,
     stack: &str,
     copy: Option<CopyOf>,
     service: &ServiceSpec,
@@ -31,16 +34,22 @@ pub(crate) fn check_service(
 }
 
 /// A folder, or also a file, that a stack shares with its original or a copy without consent, and that stack.
-pub(crate) fn shared_path(control: &Control, spec: &StackSpec, with_files: bool) -> Option<(String, String)> {
+pub(crate) fn shared_path(control: &Reader, spec: &StackSpec, with_files: bool) -> Option<(String, String)> {
     let reserved = control.read(|state| state.reserved_binds(spec));
     let reserved: Vec<_> = reserved.into_iter().map(|(path, stack)| (resolve(path.as_ref()), stack)).collect();
-    spec.services.values().flat_map(writable_binds).filter(|_| !reserved.is_empty()).find_map(|path| {
+    if reserved.is_empty() {
+        return None;
+    }
+    for path in spec.services.values().flat_map(writable_binds) {
+        let own = resolve(path.as_ref());
         // A path that is missing becomes a folder. Sockets are no data of a stack.
-        let own =
-            Some(resolve(path.as_ref())).filter(|own| own.is_dir() || !own.exists() || with_files && own.is_file())?;
-        let (_, stack) = reserved.iter().find(|(other, _)| own.starts_with(other) || other.starts_with(&own))?;
-        Some((path.clone(), stack.clone()))
-    })
+        let is_data = own.is_dir() || !own.exists() || with_files && own.is_file();
+        if is_data && let Some((_, stack)) = reserved.iter().find(|(it, _)| own.starts_with(it) || it.starts_with(&own))
+        {
+            return Some((path.clone(), stack.clone()));
+        }
+    }
+    None
 }
 
 /// A path without links, as far as it exists.

@@ -7,7 +7,7 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{StatusCode, Url};
 
 use super::body::{self, Event, Sender};
-use crate::control::Control;
+use crate::control::Reader;
 use crate::node_name::hostname;
 
 /// For the whole call, up to the headers of the answer.
@@ -50,7 +50,7 @@ pub(crate) fn address(settings: &NotificationSettings) -> Result<(Url, HeaderMap
 /// # Errors
 /// Unless the receiver answers with a status of success.
 pub(crate) async fn send(
-    control: &Control,
+    control: &Reader,
     settings: &NotificationSettings,
     event: &Event,
     id: &str,

@@ -3,7 +3,7 @@
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
 use orch_core::plan::Verb;
-use orch_core::{ApplyStack, Command, Initiator, PutService, State};
+use orch_core::{Answer, ApplyStack, Command, Initiator, PutService, State};
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::role::Role;
 
@@ -11,12 +11,15 @@ use super::Server;
 use crate::request;
 use crate::stack_snapshots::{Creation, Data};
 
-/// The services whose containers a request would replace. None if it is refused, which its entry then says.
-fn replaced(server: &Server, command: &ApplyStack) -> Vec<String> {
-    let initiator = request::initiator();
-    let plan = server.control.read(|state| state.plan_up(initiator.as_ref(), command)).unwrap_or_default().plan;
+/// The services whose containers a plan replaces. A refused request has no plan, and its entry then says why.
+fn replaced_by(answer: Option<Answer>) -> Vec<String> {
+    let plan = answer.unwrap_or_default().plan;
     let replacements = plan.operations().into_iter().filter(|(_, operation, _)| operation.verb == Verb::Recreate);
     replacements.map(|(_, operation, _)| operation.service.clone()).collect()
+}
+
+fn replaced(server: &Server, command: &ApplyStack) -> Vec<String> {
+    replaced_by(server.control.read(|state| state.plan_up(request::initiator().as_ref(), command)).ok())
 }
 
 /// Whether the client may learn from a refusal which paths the hosts have. Any client may ask for the plan of any file.
@@ -43,10 +46,27 @@ pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result
     host_paths::check(&command.spec, &missing, &replaced(server, command))
 }
 
+/// The same for another command that deploys services of `spec`. A client that lacks the rights gets no plan, and so learns no path.
+pub(super) async fn check_replacements(
+    server: &Server,
+    command: &Command,
+    spec: &StackSpec,
+) -> Result<(), ErrorDetail> {
+    let Some(data) = &server.data else { return Ok(()) };
+    let missing = data.missing_paths(host_paths::required(spec)).await;
+    if missing.paths.is_empty() {
+        return Ok(());
+    }
+    host_paths::check(spec, &missing, &replaced_by(server.control.try_out(command)))
+}
+
 /// Refuses `up --rollback` if its way back lacks a path of the host. The state machine begins that rollback, and sees no paths.
 async fn check_automatic_rollback(server: &Server, command: &ApplyStack) -> Result<(), ErrorDetail> {
+    if !command.options.rollback {
+        return Ok(());
+    }
     let former = server.control.read(|state| {
-        let releases = state.releases.get(&command.spec.name).filter(|_| command.options.rollback)?;
+        let releases = state.releases.get(&command.spec.name)?;
         let ready = releases.kept.iter().rfind(|it| it.is_ready() && !it.is_taken_back)?;
         Some(state.content_of_release(&command.spec.name, ready).spec)
     });
@@ -122,14 +142,15 @@ async fn check_included_folders(data: &Data, command: &ApplyStack) -> Result<(),
 
 /// Refuses to give a schedule a repository that it could not use.
 pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Result<Creation, ErrorDetail> {
-    let initiator = request::initiator();
+    let Some(data) = &server.data else { return Ok(Creation::default()) };
+    let Some((settings, nodes)) = server.control.read(|state| state.new_repository(command)) else {
+        return Ok(Creation::default());
+    };
     // The entry says why a request is refused. One that lacks the rights must not reach the repository.
-    let new =
-        |state: &State| state.new_repository(command).filter(|_| state.plan_up(initiator.as_ref(), command).is_ok());
-    match (&server.data, server.control.read(new)) {
-        (Some(data), Some((settings, nodes))) => data.try_repository(&command.spec.name, &settings, &nodes).await,
-        _ => Ok(Creation::default()),
+    if server.control.read(|state| state.plan_up(request::initiator().as_ref(), command)).is_err() {
+        return Ok(Creation::default());
     }
+    data.try_repository(&command.spec.name, &settings, &nodes).await
 }
 
 /// Takes the snapshots that a command needs, unless its client has just done so. Returns warnings.

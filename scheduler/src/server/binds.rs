@@ -14,6 +14,7 @@ use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
 use orch_spec::role::Role;
 
+use super::preflight::Plannable;
 use super::{Body, Injected, Reply};
 use crate::peer::volumes::Nodes;
 use crate::request;
@@ -84,7 +85,7 @@ pub(super) async fn plan(
     if binds.len() > MAX_BINDS {
         return Err(ErrorDetail::new(ErrorCode::Invalid, format!("a stack has at most {MAX_BINDS} bind mounts")).into());
     }
-    super::wait_until_plannable(&server.control, &stack).await;
+    Plannable::wait(&server, &stack).await;
     let rules: Vec<Rule> = server.control.read(|state| {
         let sees_hosts = match request::initiator() {
             Some(Initiator::Client(name)) => {

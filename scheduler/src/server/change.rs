@@ -13,8 +13,8 @@ use orch_spec::request::{Action, Effect, Goal, RequestResult};
 use tokio::sync::mpsc;
 
 use super::tail::StackTail;
-use super::{Asked, Body, DOWN_TIMEOUT, Injected, ROUTES_TIMEOUT, Refused, Reply, Server, response, stream};
-use crate::control::Control;
+use super::{Asked, Body, Injected, ROUTES_TIMEOUT, Refused, Reply, Server, propose_with, response, stream};
+use crate::control::Reader;
 use crate::{lines, request};
 
 /// How long a manager waits for the entry of a request that another one has answered.
@@ -28,12 +28,9 @@ pub(super) async fn change(
     let Json(ChangeRequest { change, goal }) = body?;
     let control = &server.control;
     require_support(control)?;
-    if let Effect::Down(_) = change.effect {
-        control.wait_until(DOWN_TIMEOUT, |state| state.check_not_restoring(&stack).is_ok()).await;
-    }
     let starts = matches!(change.effect, Effect::Act(Action::Start, _));
     let (index, answer) =
-        control.propose_with(Command::Change { stack: stack.clone(), change: Box::new(change) }, goal).await?;
+        propose_with(&server, Command::Change { stack: stack.clone(), change: Box::new(change) }, goal).await?;
     if starts {
         super::await_wakes(control, &stack, index).await;
     }
@@ -45,7 +42,8 @@ pub(super) async fn plan(
     Path(stack): Path<String>,
     body: Body<ChangeRequest>,
 ) -> Reply<ChangeResponse> {
-    let (Json(request), initiator) = (body?, request::initiator());
+    let Json(request) = body?;
+    let initiator = request::initiator();
     require_support(&server.control)?;
     let (index, answer) =
         server.control.read(|state| (state.index, state.plan_change(initiator.as_ref(), &stack, &request.change)));
@@ -60,7 +58,7 @@ pub(super) async fn plan(
 }
 
 /// The client takes the former routes after this refusal.
-fn require_support(control: &Control) -> Result<(), ErrorDetail> {
+fn require_support(control: &Reader) -> Result<(), ErrorDetail> {
     if control.read(State::tracks_requests) {
         return Ok(());
     }
@@ -71,12 +69,11 @@ fn require_support(control: &Control) -> Result<(), ErrorDetail> {
 fn change_response(index: u64, mut answer: Answer) -> ChangeResponse {
     // A repeated request whose plan is not kept has only its record.
     let services = answer.targets.take().map(|it| Vec::from_iter(it.services)).or(answer.tracked.map(|_| Vec::new()));
-    let (notes, images) = (std::mem::take(&mut answer.notes), Vec::from_iter(std::mem::take(&mut answer.images)));
     ChangeResponse {
         services,
         is_whole: answer.is_whole,
-        notes,
-        images,
+        notes: std::mem::take(&mut answer.notes),
+        images: Vec::from_iter(std::mem::take(&mut answer.images)),
         ending: Vec::new(),
         applied: response(index, answer),
     }
@@ -87,7 +84,7 @@ pub(super) async fn result(
     Path((stack, id)): Path<(String, String)>,
     query: Asked<ProgressQuery>,
 ) -> Result<Response<Stream>, Refused> {
-    let Query(ProgressQuery { progress, task }) = query?;
+    let Query(query) = query?;
     let id: u64 =
         id.parse().map_err(|_| ErrorDetail::new(ErrorCode::Invalid, format!("`{id}` is not the ID of a request")))?;
     server.control.wait_until(ENTRY_TIMEOUT, |state| state.index >= id).await;
@@ -96,40 +93,41 @@ pub(super) async fn result(
         return Err(ErrorDetail::new(ErrorCode::NotFound, text).with_hint("`orch ps -a` shows the containers").into());
     }
     let (sender, receiver) = mpsc::channel(stream::STREAM_QUEUE);
-    tokio::spawn(async move {
-        let mut applied = server.control.watch();
-        let mut tail = progress.then(|| server.control.read(|state| StackTail::of_request(state, id)));
-        loop {
-            applied.mark_unchanged();
-            let (changes, request) = server.control.read(|state| {
-                let changes = match &mut tail {
-                    None => Vec::new(),
-                    Some(tail) if task.is_empty() => tail.next(state, &stack).0,
-                    Some(tail) => tail.next_of_task(state, &stack, &task.as_str().into()),
-                };
-                (changes, find(state, &stack, id).map(|it| it.result().map(|result| (it.goal.clone(), result.clone()))))
-            });
-            if lines::send(&sender, changes.into_iter().map(RequestLine::Progress)).await.is_err() {
-                return;
-            }
-            if let Some(pause) = tail.as_ref().and_then(StackTail::pause) {
-                server
-                    .control
-                    .wait_until(pause, |state| find(state, &stack, id).is_none_or(|it| it.result().is_some()))
-                    .await;
-            }
-            match request {
-                Some(None) if stream::changed(&mut applied, &sender).await.is_ok() => {}
-                Some(Some((goal, result))) => {
-                    let end = finish(&server, &stack, &goal, result).await;
-                    let _ = lines::send(&sender, [RequestLine::End(end)]).await;
-                    return;
-                }
-                Some(None) | None => return,
-            }
-        }
-    });
+    tokio::spawn(async move { send_lines(&server, &stack, id, &query, &sender).await });
     Ok(lines::stream(receiver))
+}
+
+/// Sends the progress of a request and then its result, unless the client disconnects or the record expires.
+async fn send_lines(server: &Server, stack: &str, id: u64, query: &ProgressQuery, sender: &lines::Sender) {
+    let mut applied = server.control.watch();
+    let mut tail = query.progress.then(|| server.control.read(|state| StackTail::of_request(state, id)));
+    loop {
+        applied.mark_unchanged();
+        let (changes, request) = server.control.read(|state| {
+            let changes = match &mut tail {
+                None => Vec::new(),
+                Some(tail) if query.task.is_empty() => tail.next(state, stack).0,
+                Some(tail) => tail.next_of_task(state, stack, &query.task.as_str().into()),
+            };
+            (changes, find(state, stack, id).map(|it| (it.goal.clone(), it.result().cloned())))
+        });
+        if lines::send(sender, changes.into_iter().map(RequestLine::Progress)).await.is_err() {
+            return;
+        }
+        if let Some(pause) = tail.as_ref().and_then(StackTail::pause) {
+            let has_ended = |state: &State| find(state, stack, id).is_none_or(|it| it.result().is_some());
+            server.control.wait_until(pause, has_ended).await;
+        }
+        let Some((goal, result)) = request else { return };
+        if let Some(result) = result {
+            let end = finish(server, stack, &goal, result).await;
+            let _ = lines::send(sender, [RequestLine::End(end)]).await;
+            return;
+        }
+        if stream::changed(&mut applied, sender).await.is_err() {
+            return;
+        }
+    }
 }
 
 fn find<'s>(state: &'s State, stack: &str, id: u64) -> Option<&'s TrackedRequest> {

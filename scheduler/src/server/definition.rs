@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State as Inject};
-use orch_api::control::{ApplyResponse, UpOptions};
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::control::ApplyResponse;
 use orch_api::service::{ServiceDefinition, ServiceDetail, ServicePut};
 use orch_core::{Command, PutService, State};
-use orch_spec::model::{StackSpec, VolumeSpec};
 
-use super::{Body, Injected, Reply, image, not_found, propose, response, service, volume};
+use super::preflight::Plannable;
+use super::{Body, Injected, Reply, image, not_found, service};
 
 pub(super) async fn show(Inject(server): Injected, Path(name): Path<String>) -> Reply<ServiceDetail> {
     server.control.read(|state| {
@@ -46,7 +45,7 @@ pub(super) async fn put(
     let Json(ServicePut { mut spec, volumes, version, resolves_image, force, is_rollback, pull_ms, connection }) =
         body?;
     super::rules::require_versions(&server.control).await?;
-    super::wait_until_plannable(&server.control, &stack).await;
+    let plannable = Plannable::wait(&server, &stack).await;
     // The specification from which the client has taken its own.
     let source = server.control.read(|state| {
         let version = state.service_version(&stack, &service)?;
@@ -56,21 +55,11 @@ pub(super) async fn put(
     if let Some((logging, stored)) = spec.logging.as_mut().zip(source.as_ref().and_then(|it| it.logging.as_ref())) {
         logging.restore_credentials(stored);
     }
-    crate::shared_binds::check_service(&server.control, &stack, None, &spec)?;
-    // A mount without options takes a volume as it is.
-    let with_options = volumes.iter().filter(|(_, it)| !it.driver_opts.is_empty());
-    let with_options = with_options.map(|(name, it)| (name.clone(), VolumeSpec { external: false, ..it.clone() }));
-    let file = StackSpec { name: stack.clone(), volumes: with_options.collect(), ..StackSpec::default() };
-    volume::check(&server, &file, &UpOptions::default()).await?;
 
     let mut image_id = String::new();
     if resolves_image || source.is_none_or(|it| it.image != spec.image) {
         let mut found = image::ids(&server, [(service.as_str(), &spec)].into_iter()).await?;
         image_id = found.remove(&spec.image).unwrap_or_default();
-    }
-    if !is_rollback {
-        spec.check_own_keys()
-            .map_err(|why| ErrorDetail::new(ErrorCode::Invalid, format!("service {service}: {why}")))?;
     }
     let command = PutService {
         stack,
@@ -84,6 +73,6 @@ pub(super) async fn put(
         pull_ms,
         connection,
     };
-    let (index, answer) = propose(&server, Command::PutService(command)).await?;
-    Ok(Json(response(index, answer)))
+    let checked = plannable.check(Command::PutService(command)).await?;
+    Ok(Json(checked.propose(None).await?.into_response()))
 }

@@ -10,15 +10,15 @@ use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::network_option::is_encrypted;
 
 use super::{Body, Injected, Refused, Reply};
-use crate::control::Control;
+use crate::control::Reader;
 
-async fn require_rule(control: &Control, what: &'static str) -> Result<(), Refusal> {
+async fn require_rule(control: &Reader, what: &'static str) -> Result<(), Refusal> {
     let is_known = super::rules::is_in_force(control, State::protects_traffic).await;
     if is_known { Ok(()) } else { Err(ProtectionFault::OldManager { what }.into()) }
 }
 
 /// Refuses a command that a manager of an older version could not read, or would carry out without its protection.
-pub(super) async fn check_managers(control: &Control, command: &Command) -> Result<(), Refusal> {
+pub(super) async fn check_managers(control: &Reader, command: &Command) -> Result<(), Refusal> {
     let of_service = |spec: &ServiceSpec| spec.limits_egress().then_some(orch_spec::egress::KEY);
     let of_network = |driver: &str, options: &_| is_encrypted(driver, options).then_some("encryption");
     let of_stack = |spec: &StackSpec| {
@@ -42,7 +42,7 @@ pub(super) async fn check_managers(control: &Control, command: &Command) -> Resu
 }
 
 pub(super) async fn show(Inject(server): Injected) -> Reply<EncryptionView> {
-    server.control.read_index().await?;
+    server.log.read_index().await?;
     let view = server.control.read(|state| state.is_cluster().then(|| view(state)));
     view.map(Json).ok_or_else(|| Refused::from(Refusal::from(ProtectionFault::NoCluster)))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use orch_api::control::{OperationAction, OperationView, PlanView};
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::SnapshotContent;
 use orch_spec::model::ServiceSpec;
 
 use super::{Refused, Server};
@@ -76,12 +77,34 @@ pub(super) fn refuse_missing(missing: &[MissingImage]) -> Result<(), Refused> {
     Err(detail.into())
 }
 
+/// Refuses a release whose images are gone. Their names may mean others by now.
+pub(super) async fn check_release(server: &Server, number: u64, content: &SnapshotContent) -> Result<(), ErrorDetail> {
+    let is_used = |(service, id): &(&String, &String)| !id.is_empty() && content.replicas.get(*service) != Some(&0);
+    let used = || content.images.iter().filter(is_used);
+    let found =
+        server.images.resolve(&Vec::from_iter(used().map(|(_, id)| id).chain(content.sent_files()).cloned())).await;
+    let lost_files = content.sent_files().filter(|name| found.get(*name).is_none_or(Option::is_none)).cloned();
+    let missing = used().filter(|(_, id)| found.get(*id).is_none_or(Option::is_none));
+    let missing: Vec<String> = missing
+        .map(|(service, id)| format!("{} ({id})", content.spec.services[service].image))
+        .chain(lost_files)
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let text = format!("no node has the images of release {number}: {}", missing.join(", "));
+    Err(ErrorDetail::new(ErrorCode::Conflict, text)
+        .with_hint("pull or load exactly these, or deploy that version with `orch up`"))
+}
+
 /// Adds one pull for each missing image before the plan's operations; the containers that need the image wait for it.
 pub(super) fn plan_pulls(plan: &mut PlanView, missing: &[MissingImage]) {
     let pulls = u32::try_from(missing.len()).unwrap_or(u32::MAX);
     for operation in &mut plan.operations {
         operation.id += pulls;
-        operation.depends_on.iter_mut().for_each(|id| *id += pulls);
+        for id in &mut operation.depends_on {
+            *id += pulls;
+        }
     }
     let mut operations = Vec::with_capacity(plan.operations.len() + missing.len());
     for (id, image) in (1..).zip(missing) {
@@ -92,8 +115,9 @@ pub(super) fn plan_pulls(plan: &mut PlanView, missing: &[MissingImage]) {
             cause: "no node has it".to_owned(),
             ..OperationView::default()
         });
-        let users = plan.operations.iter_mut().filter(|operation| image.services.contains(&operation.service));
-        users.for_each(|operation| operation.depends_on.insert(0, id));
+        for user in plan.operations.iter_mut().filter(|operation| image.services.contains(&operation.service)) {
+            user.depends_on.insert(0, id);
+        }
     }
     operations.append(&mut plan.operations);
     *plan = PlanView { changes: operations.len(), operations, settings: std::mem::take(&mut plan.settings) };

@@ -19,8 +19,8 @@ use orch_spec::ingress::{self, Tls, host};
 use orch_spec::model::{ContentBytes, LIVE_KEYS, StackSpec};
 
 use super::{Body, Injected, Reply, Server, not_found, propose};
-use crate::certificates::{local_authority, wait_for_nodes};
-use crate::control::Control;
+use crate::certificates::wait_for_nodes;
+use crate::control::Reader;
 use crate::ingress_view as view;
 
 /// How long a command waits for an order. With the wait for the nodes, it returns within 30 s.
@@ -44,12 +44,12 @@ fn invalid(text: impl Into<String>) -> ErrorDetail {
     ErrorDetail::new(ErrorCode::Invalid, text)
 }
 
-async fn require_support(control: &Control) -> Result<(), ErrorDetail> {
+async fn require_support(control: &Reader) -> Result<(), ErrorDetail> {
     super::rules::require(control, State::serves_routes, "neither `x-ingress`, `x-idle` nor `x-auto-update`").await
 }
 
 /// Refuses `x-` keys with a mistake, those that a manager would ignore, and secrets that orch could not use.
-pub(super) async fn check(control: &Control, spec: &StackSpec) -> Result<(), ErrorDetail> {
+pub(super) async fn check(control: &Reader, spec: &StackSpec) -> Result<(), ErrorDetail> {
     spec.check_own_keys().map_err(invalid)?;
     let content = |key: &String| {
         let secret = spec.secrets.get(key)?;
@@ -82,7 +82,7 @@ pub(super) async fn check(control: &Control, spec: &StackSpec) -> Result<(), Err
 }
 
 /// Waits for the first orders of the selected hosts of a stack, and then for the nodes. Returns those that are behind.
-async fn settle(control: &Control, stack: &str, is_awaited: fn(&str) -> bool) -> Vec<String> {
+async fn settle(control: &Reader, stack: &str, is_awaited: fn(&str) -> bool) -> Vec<String> {
     let is_ordered = |state: &State| {
         let mut awaited =
             state.stack_routes(stack).filter(|it| it.route.tls == Tls::Auto && is_awaited(&it.route.host));
@@ -93,7 +93,7 @@ async fn settle(control: &Control, stack: &str, is_awaited: fn(&str) -> bool) ->
 }
 
 /// Adds the routes of a stack, once the nodes serve them with their local certificates.
-pub(super) async fn complete(control: &Control, stack: &str, answer: &mut Reachability) {
+pub(super) async fn complete(control: &Reader, stack: &str, answer: &mut Reachability) {
     answer.behind.extend(settle(control, stack, host::is_local).await);
     answer.behind.sort();
     answer.behind.dedup();
@@ -191,12 +191,13 @@ async fn update(Inject(server): Injected, body: Body<IngressUpdate>) -> Reply<In
 
 async fn create_authority(Inject(server): Injected) -> Reply<IngressView> {
     require_support(&server.control).await?;
-    local_authority(&server.control).await.map_err(|why| ErrorDetail::new(ErrorCode::Failed, why))?;
+    server.log.create_local_authority().await.map_err(|why| ErrorDetail::new(ErrorCode::Failed, why))?;
     Ok(inspect(Inject(server)).await)
 }
 
 async fn renew(Inject(server): Injected, Path(name): Path<String>) -> Reply<CertificateView> {
-    let (control, name) = (&server.control, host::parse(&name).map_err(invalid)?);
+    let control = &server.control;
+    let name = host::parse(&name).map_err(invalid)?;
     require_support(control).await?;
     propose(&server, Command::Ingress(IngressCommand::Renew(name.clone()))).await?;
     control

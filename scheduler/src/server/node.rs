@@ -88,9 +88,9 @@ async fn set_role(server: &Server, id: &NodeId, role: Role) -> Result<(), Refuse
     }
     match role {
         Role::Manager if number.is_none() => {
-            server.control.add_manager(id.clone(), member.address).await?;
+            server.log.add_manager(id.clone(), member.address).await?;
         }
-        Role::Worker if number.is_some() && !last => server.control.remove_manager(id).await?,
+        Role::Worker if number.is_some() && !last => server.log.remove_manager(id).await?,
         _ => {}
     }
     propose(server, Command::Security(SecurityCommand::SetRole { node: id.clone(), role })).await?;
@@ -126,7 +126,7 @@ pub(super) async fn remove(
         server.control.read(|state| state.check_has_no_snapshots(&node))?;
     }
     if votes && !stays {
-        server.control.remove_manager(&node).await?;
+        server.log.remove_manager(&node).await?;
     }
     let (index, _) = propose(&server, Command::RemoveNode { node, force: query.force }).await?;
     Ok(Json(IndexResponse { index }))

@@ -9,16 +9,16 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::release::{
     ReleaseDetail, ReleaseList, ReleaseOriginView, ReleaseState, ReleaseView, RollbackRequest, UndoView,
 };
-use orch_core::plan::Verb;
 use orch_core::{Command, Release, ReleaseOrigin, ReleaseResult, Releases, State, Undo};
 use orch_spec::snapshot::Cause;
 
 use super::placement::unknown_to_a_manager;
-use super::{Body, Injected, Refused, Reply, Server, not_found, propose_with, response};
+use super::preflight::Plannable;
+use super::{Body, Injected, Refused, Reply, not_found, response};
 use crate::request;
 use crate::snapshot_view::time;
 
-pub(super) fn require_support(state: &State) -> Result<(), Refused> {
+fn require_support(state: &State) -> Result<(), Refused> {
     if state.has_releases() { Ok(()) } else { Err(unknown_to_a_manager("releases")) }
 }
 
@@ -119,44 +119,17 @@ pub(super) async fn rollback(
     Path(stack): Path<String>,
     body: Body<RollbackRequest>,
 ) -> Reply<ApplyResponse> {
-    let (Json(RollbackRequest { release, dry_run }), initiator) = (body?, request::initiator());
+    let Json(RollbackRequest { release, dry_run }) = body?;
     server.control.read(require_support)?;
-    super::wait_until_plannable(&server.control, &stack).await;
-    let (index, planned, number, content) = server.control.read(|state| {
-        let planned = state.plan_rollback(initiator.as_ref(), &stack, release)?;
-        let target = state.rollback_target(&stack, release)?;
-        Ok::<_, Refused>((state.index, planned, target.number, state.content_of_release(&stack, target)))
+    let plannable = Plannable::wait(&server, &stack).await;
+    let (index, planned, number) = server.control.read(|state| {
+        let planned = state.plan_rollback(request::initiator().as_ref(), &stack, release)?;
+        Ok::<_, Refused>((state.index, planned, state.rollback_target(&stack, release)?.number))
     })?;
-    crate::shared_binds::check_binds(&server.control, &content.spec)?;
-    check_images(&server, number, &content).await?;
-    let created = planned.plan.unordered().filter(|it| matches!(it.verb, Verb::Create | Verb::Recreate));
-    let created = Vec::from_iter(created.map(|it| &it.service));
-    super::before_up::check_former_paths(&server, &content.spec, created).await?;
+    // By its number: another release may become ready during the checks.
+    let checked = plannable.check(Command::RollbackStack { stack, release: Some(number) }).await?;
     if dry_run {
         return Ok(Json(response(index, planned)));
     }
-    // By its number: another release may have become ready since these checks.
-    let command = Command::RollbackStack { stack, release: Some(number) };
-    let (index, answer) = propose_with(&server, command, Some(Goal::Ready)).await?;
-    Ok(Json(response(index, answer)))
-}
-
-/// Refuses a release whose images are gone. Their names may mean others by now.
-async fn check_images(server: &Server, number: u64, content: &orch_core::SnapshotContent) -> Result<(), ErrorDetail> {
-    let is_used = |(service, id): &(&String, &String)| !id.is_empty() && content.replicas.get(*service) != Some(&0);
-    let used = || content.images.iter().filter(is_used);
-    let found =
-        server.images.resolve(&Vec::from_iter(used().map(|(_, id)| id).chain(content.sent_files()).cloned())).await;
-    let lost_files = content.sent_files().filter(|name| found.get(*name).is_none_or(Option::is_none)).cloned();
-    let missing = used().filter(|(_, id)| found.get(*id).is_none_or(Option::is_none));
-    let missing: Vec<String> = missing
-        .map(|(service, id)| format!("{} ({id})", content.spec.services[service].image))
-        .chain(lost_files)
-        .collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let text = format!("no node has the images of release {number}: {}", missing.join(", "));
-    Err(ErrorDetail::new(ErrorCode::Conflict, text)
-        .with_hint("pull or load exactly these, or deploy that version with `orch up`"))
+    Ok(Json(checked.propose(Some(Goal::Ready)).await?.into_response()))
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::State;
 
-use crate::control::Control;
+use crate::control::Reader;
 
 /// How long a new agent may take to put its rules in force.
 const RULES_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn is_in_force(control: &Control, rule: fn(&State) -> bool) -> bool {
+pub(super) async fn is_in_force(control: &Reader, rule: fn(&State) -> bool) -> bool {
     control.wait_until(RULES_TIMEOUT, rule).await
 }
 
 /// `unknown` continues "a manager of an older version knows".
-pub(super) async fn require(control: &Control, rule: fn(&State) -> bool, unknown: &str) -> Result<(), ErrorDetail> {
+pub(super) async fn require(control: &Reader, rule: fn(&State) -> bool, unknown: &str) -> Result<(), ErrorDetail> {
     if is_in_force(control, rule).await {
         return Ok(());
     }
@@ -23,7 +23,7 @@ pub(super) async fn require(control: &Control, rule: fn(&State) -> bool, unknown
         .with_hint("upgrade all managers first; `orch node ls` shows their versions"))
 }
 
-pub(super) async fn require_versions(control: &Control) -> Result<(), ErrorDetail> {
+pub(super) async fn require_versions(control: &Reader) -> Result<(), ErrorDetail> {
     // A single host gets its refusal from the state machine.
     let is_known = |state: &State| state.has_versions() || !state.is_cluster();
     require(control, is_known, "no versions of services, nodes, secrets and configs").await

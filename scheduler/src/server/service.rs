@@ -16,6 +16,7 @@ use orch_spec::id::TaskId;
 use orch_spec::model::{Constraint, Duration, FailureAction, ServiceSpec, UpdateOrder};
 
 use super::placement::unknown_to_a_manager;
+use super::preflight::Plannable;
 use super::{Asked, Body, Injected, Refused, Reply, image, not_found, propose, propose_with, response, view};
 
 pub(super) fn find(state: &State, name: &str) -> Result<(String, String), Refused> {
@@ -70,12 +71,13 @@ pub(super) async fn update(
     body: Body<ServiceUpdate>,
 ) -> Reply<ApplyResponse> {
     let Json(request) = body?;
-    let (stack, service, applied) = server.control.read(|state| {
-        let (stack, service) = find(state, &name)?;
-        let record = state.stacks.get(&stack).and_then(|stack| stack.services.get(&service));
-        let applied = record.map(|record| Arc::clone(&state.revision(record.revision).spec));
-        Ok::<_, Refused>((stack, service, applied.ok_or_else(|| not_found("service", &name))?))
-    })?;
+    let (stack, service) = server.control.read(|state| find(state, &name))?;
+    let plannable = Plannable::wait(&server, &stack).await;
+    let applied = server.control.read(|state| {
+        let record = state.stacks.get(&stack)?.services.get(&service)?;
+        Some(Arc::clone(&state.revision(record.revision).spec))
+    });
+    let applied = applied.ok_or_else(|| not_found("service", &name))?;
     let spec = Arc::new(changed(&applied, &request)?);
     let images = if spec.image == applied.image {
         BTreeMap::new()
@@ -84,8 +86,8 @@ pub(super) async fn update(
     };
     let image_id = images.get(&spec.image).cloned().unwrap_or_default();
     let command = UpdateService { stack, service, spec, image_id, replicas: request.replicas, force: request.force };
-    let (index, answer) = propose_with(&server, Command::UpdateService(command), Some(Goal::Ready)).await?;
-    Ok(Json(response(index, answer)))
+    let checked = plannable.check(Command::UpdateService(command)).await?;
+    Ok(Json(checked.propose(Some(Goal::Ready)).await?.into_response()))
 }
 
 /// The service with the requested changes.
@@ -135,10 +137,6 @@ fn changed(applied: &ServiceSpec, request: &ServiceUpdate) -> Result<ServiceSpec
 
 pub(super) async fn rollback(Inject(server): Injected, Path(name): Path<String>) -> Reply<ApplyResponse> {
     let (stack, service) = server.control.read(|state| find(state, &name))?;
-    let former = server.control.read(|state| {
-        Some(state.revision(state.service_rollback_target(&stack, &service).ok()?.revision).spec.clone())
-    });
-    former.iter().try_for_each(|former| crate::shared_binds::check_service(&server.control, &stack, None, former))?;
     let (index, answer) = propose_with(&server, Command::RollbackService { stack, service }, Some(Goal::Ready)).await?;
     Ok(Json(response(index, answer)))
 }
@@ -168,11 +166,16 @@ pub(super) async fn why(Inject(server): Injected, Path(name): Path<String>) -> R
     server.control.read(|state| {
         let exact = state.tasks.get(&TaskId::from(name.as_str()));
         let named = || state.tasks.values().filter(|task| task.container_name == name).max_by_key(|task| task.sequence);
-        let mut begun = state.tasks.values().filter(|task| !name.is_empty() && task.id.as_str().starts_with(&name));
-        let begun = || begun.next().filter(|_| begun.next().is_none());
-        let task = exact.or_else(named).or_else(begun).ok_or_else(|| not_found("task", &name))?;
+        let task = exact.or_else(named).or_else(|| by_prefix(state, &name)).ok_or_else(|| not_found("task", &name))?;
         Ok(Json(explain(state, task)))
     })
+}
+
+/// The only task whose ID begins with `prefix`.
+fn by_prefix<'s>(state: &'s State, prefix: &str) -> Option<&'s Task> {
+    let mut found = state.tasks.values().filter(|task| task.id.as_str().starts_with(prefix));
+    let first = found.next()?;
+    if prefix.is_empty() || found.next().is_some() { None } else { Some(first) }
 }
 
 fn explain(state: &State, task: &Task) -> TaskExplanation {
@@ -206,7 +209,9 @@ fn summary(state: &State, task: &Task, explanation: &Explanation) -> String {
         return format!("{name} cannot start: {}", task.blocked());
     }
     let note = &task.status.note;
-    if let Some(node) = task.node.as_ref().filter(|_| !note.is_empty()) {
+    if !note.is_empty()
+        && let Some(node) = &task.node
+    {
         let host = state.nodes.get(node).map_or(node.as_str(), |node| node.facts.hostname.as_str());
         return format!("{name} is {} on {host}: {note}", view::state_word(task.status.state));
     }

@@ -13,14 +13,16 @@ use orch_api::routes;
 use orch_api::snapshot::{
     RenewRequest, RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotRequest, SnapshotView, WorkResult, WorkView,
 };
-use orch_core::{Command, DataCommand, Naming, RestoreTarget, State};
+use orch_core::{DataCommand, Naming, RestoreTarget, State};
 use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 
-use super::{Asked, Body, Server, before_up, image, stack_data, volume};
+use super::preflight::Plannable;
+use super::up::Up;
+use super::{Asked, Body, Server, image, stack_data};
 use crate::peer::volumes::Nodes;
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Creation, Data, Repository, Source, Undone, Verification, refused};
+use crate::stack_snapshots::{Data, Repository, Source, Undone, Verification, refused};
 use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
@@ -35,7 +37,7 @@ type Injected = Inject<Arc<Snapshots>>;
 
 /// All routes.
 pub fn routes(data: Data, nodes: Nodes, images: Arc<dyn ImageResolver>) -> Router {
-    let server = Server { control: data.control().clone(), images, data: Some(data.clone()), nodes: Some(nodes) };
+    let server = Server::new(data.control().clone(), images, Some((data.clone(), nodes)));
     Router::new()
         .serve(&routes::SNAPSHOTS, list)
         .serve(&routes::SNAPSHOT_WORK, begin)
@@ -67,8 +69,7 @@ async fn begin(Inject(own): Injected, Path(stack): Path<String>, body: Body<Snap
     // A repeated request has the same number, and so finds its job or what that has committed.
     let id = format!("{:016x}", request::number_job().unwrap_or_else(crate::random::random));
     stack_data::require_support(&own.server.control).await?;
-    let (data, name) = (own.data.clone(), stack.clone());
-    let job = data.spawn(id, &name, |data, job| async move {
+    let job = own.data.clone().spawn(id, &stack.clone(), |data, job| async move {
         data.control().catch_up(CATCH_UP_TIMEOUT).await;
         if data.control().read(|state| state.snapshots.contains_key(&job.id)) {
             return data.resume(&job).await;
@@ -170,7 +171,7 @@ impl Snapshots {
             SnapshotAction::Restore { name, data_only, rebuilt, folders } => {
                 let named = name.map(|name| self.resolve(stack, &name, None)).transpose()?;
                 let undone = data.control().read(|state| Undone::of(state, stack));
-                super::wait_until_plannable(data.control(), stack).await;
+                Plannable::wait(&self.server, stack).await;
                 self.server.images.resolve(&[]).await;
                 let source = named.map_or(Source::Undo(undone), |(stack, name)| Source::Named(stack, name));
                 let target = RestoreTarget::Stack {
@@ -194,21 +195,11 @@ impl Snapshots {
                     named => self.find(&named).map(|_| Source::Named(named.0, named.1))?,
                 };
                 let goal = request.goal.clone();
-                let (command, missing, existing) =
-                    super::up_command(&self.server, stack, *request).await.map_err(refused)?;
-                before_up::check_paths(&self.server, &command).await?;
-                let mut creation = Creation::default();
+                let up = Up::check(&self.server, stack, *request).await.map_err(refused)?;
                 if !dry_run {
-                    image::refuse_missing(&missing).map_err(refused)?;
-                    creation = before_up::try_repository(&self.server, &command).await?;
-                    before_up::take_snapshots(&self.server, &Command::ApplyStack(command.clone())).await?;
+                    image::refuse_missing(&up.missing).map_err(refused)?;
                 }
-                let mut result =
-                    data.restore(job, source, (RestoreTarget::Up(Box::new(command)), goal), &[], dry_run).await?;
-                let applied = result.applied.get_or_insert_default();
-                creation.add_to(applied);
-                volume::mark_existing(applied, &existing);
-                Ok(result)
+                up.checked.propose_with_data(job, source, goal, dry_run).await
             }
             SnapshotAction::Push { name, repository, force } => {
                 let snapshot = self.find(&self.resolve(stack, &name, Some(&repository))?)?;

@@ -4,18 +4,18 @@ use orch_api::error::ErrorDetail;
 use orch_core::State;
 use orch_spec::model::StackSpec;
 
-use crate::control::Control;
+use crate::control::Reader;
 use crate::shared_binds::check_binds;
 
 /// Refuses what a manager of an older version would drop.
-pub(super) async fn require_support(control: &Control) -> Result<(), ErrorDetail> {
+pub(super) async fn require_support(control: &Reader) -> Result<(), ErrorDetail> {
     super::rules::require(control, State::keeps_stack_data, "neither snapshots, copies, replicas nor a time to live")
         .await
 }
 
 /// Checks a specification that is about to be applied.
 pub(super) async fn check(
-    control: &Control,
+    control: &Reader,
     spec: &StackSpec,
     has_ttl: bool,
     share_binds: bool,

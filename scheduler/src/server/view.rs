@@ -16,7 +16,7 @@ use orch_spec::id::NodeId;
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 use orch_spec::task::{DesiredTask, Health, PortAssignment, TaskState, TaskStatus};
 
-use crate::control::Control;
+use crate::control::Reader;
 use crate::node_name::hostname;
 use crate::unpublished;
 use crate::{snapshot_view, version};
@@ -498,7 +498,7 @@ pub(crate) fn node(state: &State, id: &NodeId, node: &Node) -> NodeView {
 }
 
 /// Marks the leader, as this manager knows it.
-pub(crate) fn with_leader(view: NodeView, control: &Control) -> NodeView {
+pub(crate) fn with_leader(view: NodeView, control: &Reader) -> NodeView {
     let leader = control.leadership().borrow().leader.as_ref().is_some_and(|leader| leader.0 == view.id);
     NodeView { leader: view.leader || leader, ..view }
 }

@@ -10,7 +10,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::placement::{VolumeRemoval, VolumeRemoved};
 use orch_api::route::RawCall;
 use orch_api::volume::{self, Cluster, Node};
-use orch_core::{Command, NodeState, State, Volume};
+use orch_core::{Command, NodeState, Volume};
 use orch_spec::model::StackSpec;
 use serde_json::Value;
 
@@ -22,14 +22,19 @@ const NODES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster for Server {
     fn nodes(&self) -> Vec<Node> {
+        if self.nodes.is_none() {
+            return Vec::new();
+        }
         self.control.read(|state| {
-            let all = state.nodes.iter().filter(|_| self.nodes.is_some());
-            all.map(|(id, node)| Node {
-                id: id.0.clone(),
-                hostname: node.facts.hostname.clone(),
-                is_down: node.state == NodeState::Down,
-            })
-            .collect()
+            state
+                .nodes
+                .iter()
+                .map(|(id, node)| Node {
+                    id: id.0.clone(),
+                    hostname: node.facts.hostname.clone(),
+                    is_down: node.state == NodeState::Down,
+                })
+                .collect()
         })
     }
 
@@ -103,11 +108,10 @@ pub(super) async fn check(server: &Server, spec: &StackSpec, options: &UpOptions
         let message = "a volume of the stack file exists with other `driver_opts`".to_owned();
         if is_bound(server) { ErrorDetail { message, ..refusal } } else { refusal }
     })?;
-    let of_new_stack = |state: &State| {
-        let named = state.volumes.values().filter(|it| it.stack == spec.name).map(|it| it.name.clone());
-        (options.ttl_ms.is_some() && !state.stacks.contains_key(&spec.name)).then(|| named.collect())
-    };
-    if let Some(named) = server.control.read(of_new_stack) {
+    if options.ttl_ms.is_some() && !server.control.read(|state| state.stacks.contains_key(&spec.name)) {
+        let named = server.control.read(|state| {
+            state.volumes.values().filter(|it| it.stack == spec.name).map(|it| it.name.clone()).collect()
+        });
         volume::check_expiry(server, spec, &options.scale, named).await?;
     }
     Ok(existing)

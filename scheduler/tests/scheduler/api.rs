@@ -215,6 +215,28 @@ fn stack_is_created_shown_and_removed() {
 }
 
 #[test]
+fn update_of_a_service_waits_for_the_down_of_its_stack() {
+    test(async {
+        let plane = Plane::start().await;
+        let mut link = plane.control.connect_node("node".into());
+        let facts = NodeFacts { id: "node".into(), hostname: "host".to_owned(), ..NodeFacts::default() };
+        link.reports.send(NodeReport::Facts(facts)).await.expect("it listens");
+        drop(plane.post::<ApplyResponse>("/v1/stacks/shop/apply", &request(["web", "db"])).await);
+        drop(plane.post::<ApplyResponse>("/v1/stacks/shop/down", &serde_json::json!({})).await);
+        // The node begins to remove the containers only after the update has arrived.
+        let update = plane.refused("POST", "/v1/services/shop_web/update", Some(br#"{"force": true}"#.to_vec()));
+        let node = async {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            run_assignments(&mut link).await;
+        };
+        tokio::select! {
+            (_, refusal) = update => assert_eq!(refusal.error.message, "no such service: shop_web"),
+            () = node => panic!("the node has lost its link"),
+        }
+    });
+}
+
+#[test]
 fn all_missing_images_are_reported_and_nothing_changes() {
     test(async {
         let plane = Plane::with_node().await;

@@ -308,3 +308,18 @@ fn job_run_fails_when_its_dependency_does_and_starts_when_that_recovers() {
         host.orch(&["job", "ls", "dump"]).text().matches("completed").count() == 2
     });
 }
+
+#[test]
+fn update_of_a_service_gets_the_check_of_paths() {
+    let host = Host::with_busybox();
+    host.write("source/file", "");
+    let bind = "{type: bind, source: ./source, target: /source, bind: {create_host_path: false}}";
+    host.stack(&format!(
+        "name: shop\nservices: {{db: {{image: busybox, init: true, command: sleep 1000, volumes: [{bind}]}}}}"
+    ));
+    host.up();
+    std::fs::rename(host.folder().join("source"), host.folder().join("moved")).unwrap();
+    let refusal = "source does not exist on this host, so its containers stay as they are";
+    host.orch(&["service", "update", "--force", "shop_db"]).fails().says(&[refusal]);
+    assert_eq!(host.exec("db", "ls /source"), "file");
+}

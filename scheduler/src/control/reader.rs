@@ -1,0 +1,94 @@
+//! The half of [`Control`](super::Control) that changes nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use orch_api::clock::now_ms;
+use orch_core::{Answer, Command, Entry, State};
+use tokio::sync::watch;
+
+use crate::replica::Leadership;
+use crate::request;
+use crate::threads::Shared;
+
+/// Reads the state of a control plane, and cannot propose. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Reader {
+    pub(super) shared: Arc<Shared>,
+}
+
+impl Reader {
+    /// Reads the state. This blocks changes, so it must be quick.
+    pub fn read<T>(&self, view: impl FnOnce(&State) -> T) -> T {
+        view(&self.shared.state.read())
+    }
+
+    /// Reads the state unless it is being changed: for threads that must not wait.
+    pub fn try_read<T>(&self, view: impl FnOnce(&State) -> T) -> Option<T> {
+        self.shared.state.try_read().map(|state| view(&state))
+    }
+
+    /// The whole state as it is now, and a term that is not lower than that of its last entry.
+    pub fn snapshot(&self) -> (u64, Arc<State>) {
+        let state = self.shared.state.read().clone();
+        (self.shared.leadership.borrow().term, state)
+    }
+
+    /// The index of the last applied entry, which changes with the state.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.shared.applied.subscribe()
+    }
+
+    /// Waits until the state meets a condition; returns whether it did in time.
+    pub async fn wait_until(&self, time: Duration, mut condition: impl FnMut(&State) -> bool) -> bool {
+        let mut applied = self.watch();
+        let wait = async {
+            loop {
+                applied.mark_unchanged();
+                if self.read(&mut condition) {
+                    return true;
+                }
+                if applied.changed().await.is_err() {
+                    return false;
+                }
+            }
+        };
+        tokio::time::timeout(time, wait).await.unwrap_or(false)
+    }
+
+    /// The current leadership, and every change of it.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.shared.leadership.subscribe()
+    }
+
+    /// The log's time now, by which timers are measured, milliseconds.
+    pub fn log_time(&self) -> u64 {
+        self.shared.time.read(now_ms())
+    }
+
+    /// The stacks that need a snapshot before this command of the present request, each with whether it has a fresh one.
+    pub(crate) fn snapshots_before(&self, command: &Command) -> Vec<(String, bool)> {
+        let entry = self.trial_entry(command);
+        self.read(|state| state.snapshots_before(&entry))
+    }
+
+    /// Applies a command of the present request to a copy of the state. `None` = the command would be refused.
+    pub(crate) fn try_out(&self, command: &Command) -> Option<Answer> {
+        let entry = self.trial_entry(command);
+        let mut state = self.read(State::clone);
+        state.apply(state.index + 1, &entry).result.ok()
+    }
+
+    fn trial_entry(&self, command: &Command) -> Entry {
+        Entry {
+            now_ms: now_ms(),
+            time_ms: Some(self.log_time()),
+            nonce: 0,
+            // With its number, a repeated request changes nothing in the trial either.
+            request: self.read(|state| request::preview_number(state, command)),
+            initiator: request::initiator(),
+            goal: None,
+            command: command.clone(),
+        }
+    }
+}

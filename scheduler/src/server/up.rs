@@ -1,0 +1,151 @@
+//! The routes that take a stack file: `plan`, `up` and `run`.
+
+use axum::Json;
+use axum::extract::{Path, State as Inject};
+use orch_api::control::{ApplyRequest, ApplyResponse, RunRequest, RunResponse, TakeoverRequest};
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::{ApplyStack, Command, RunOneOff, State};
+use orch_spec::model::{ServiceSpec, StackSpec};
+
+use super::image::{self, MissingImage, Resolved};
+use super::preflight::{Checked, Plannable};
+use super::{Body, Injected, Refused, Reply, Server, response};
+use crate::request;
+
+/// An `up` that has passed the checks.
+pub(super) struct Up<'s> {
+    pub(super) checked: Checked<'s>,
+    /// What is checked.
+    pub(super) command: ApplyStack,
+    /// The images that no node has. The `up` can be planned without them, but not applied.
+    pub(super) missing: Vec<MissingImage>,
+}
+
+impl<'s> Up<'s> {
+    pub(super) async fn check(server: &'s Server, name: &str, request: ApplyRequest) -> Result<Self, Refused> {
+        let ApplyRequest { spec, files, options, .. } = request;
+        if spec.name != name {
+            let message = format!("the stack in the path is {name}, that of the body {}", spec.name);
+            return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
+        }
+        let plannable = Plannable::wait(server, name).await;
+        let mut services = affected_services(server, &spec, &options.services, options.no_deps)?;
+        services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
+        let Resolved { mut images, missing } = image::resolve(server, services.into_iter()).await;
+        // An image that has yet to be pulled has no ID.
+        images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
+        let command = ApplyStack { spec, files, options, images };
+        let checked = plannable.check(Command::ApplyStack(command.clone())).await?;
+        Ok(Self { checked, command, missing })
+    }
+
+    fn plan(&self, state: &State) -> Result<ApplyResponse, Refused> {
+        let answer = state.plan_up(request::initiator().as_ref(), &self.command)?;
+        let mut response = response(state.index, answer);
+        image::plan_pulls(&mut response.plan, &self.missing);
+        Ok(response)
+    }
+}
+
+/// The services that a request changes: the selected ones and their dependencies.
+fn affected_services<'a>(
+    server: &Server,
+    spec: &'a StackSpec,
+    chosen: &[String],
+    no_deps: bool,
+) -> Result<Vec<(&'a str, &'a ServiceSpec)>, Refused> {
+    let selected = server.control.read(|state| orch_core::plan::selected_services(state, spec, chosen, no_deps))?;
+    let found = spec.services.iter().filter(|(name, _)| selected.contains(*name));
+    Ok(found.map(|(name, service)| (name.as_str(), service)).collect())
+}
+
+pub(super) async fn plan(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<ApplyRequest>,
+) -> Reply<ApplyResponse> {
+    let Json(request) = body?;
+    let up = Up::check(&server, &name, request).await?;
+    let mut response = server.control.read(|state| up.plan(state))?;
+    if server.control.read(State::has_releases) {
+        // A fresh snapshot does not count: another command has taken it, and it may lack writes.
+        let stacks = server.control.snapshots_before(&Command::ApplyStack(up.command));
+        response.needs_snapshot = Some(!stacks.is_empty());
+    }
+    Ok(Json(response))
+}
+
+pub(super) async fn plan_takeover(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<TakeoverRequest>,
+) -> Reply<ApplyResponse> {
+    let Json(TakeoverRequest { apply, networks }) = body?;
+    let up = Up::check(&server, &name, apply).await?;
+    let state = server.control.read(|state| state.without_networks(&networks));
+    Ok(Json(up.plan(&state)?))
+}
+
+pub(super) async fn apply(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<ApplyRequest>,
+) -> Reply<ApplyResponse> {
+    let Json(request) = body?;
+    let goal = request.goal.clone();
+    let up = Up::check(&server, &name, request).await?;
+    image::refuse_missing(&up.missing)?;
+    let shared = crate::shared_binds::shared_path(&server.control, &up.command.spec, true);
+    let mut response = up.checked.propose(goal).await?.into_response();
+    if !up.command.options.share_binds
+        && let Some((path, other)) = shared
+    {
+        response.warnings.push(format!("stack {other} can write to {path}, too"));
+    }
+    response.warnings.extend(server.control.read(|state| crate::snapshot_view::backup_problems(state, &name)));
+    Ok(Json(response))
+}
+
+pub(super) async fn run(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<RunRequest>,
+) -> Reply<RunResponse> {
+    let Json(request) = body?;
+    let plannable = Plannable::wait(&server, &name).await;
+    let mut services = vec![(request.service.as_str(), &*request.spec)];
+    if let Some(spec) = &request.stack {
+        let others = affected_services(&server, spec, std::slice::from_ref(&request.service), request.no_deps)?;
+        services.extend(others.into_iter().filter(|(service, _)| *service != request.service));
+    }
+    let Resolved { images, missing } = image::resolve(&server, services.into_iter()).await;
+    let command = RunOneOff {
+        spec: request.stack,
+        stack: name,
+        files: request.files,
+        service: request.service,
+        one_off: request.spec,
+        container_name: request.container_name,
+        start: request.start,
+        no_deps: request.no_deps,
+        use_aliases: request.use_aliases,
+        remove_orphans: request.remove_orphans,
+        ignore_orphans: request.ignore_orphans,
+        remove_ended: request.remove_ended,
+        images,
+    };
+    let checked = plannable.check(Command::RunOneOff(command)).await?;
+    image::refuse_missing(&missing)?;
+    let proposed = checked.propose(request.goal).await?;
+    let answer = proposed.answer;
+    let Some(task) = answer.task else { return Err(ErrorDetail::new(ErrorCode::Failed, "no task was created").into()) };
+    let container_name = server.control.read(|state| state.tasks.get(&task).map(|it| it.container_name.clone()));
+    Ok(Json(RunResponse {
+        index: proposed.index,
+        task: task.to_string(),
+        container_name: container_name.unwrap_or_default(),
+        plan: crate::plan_view::plan(&answer.plan),
+        warnings: answer.warnings,
+        request: answer.tracked,
+    }))
+}
