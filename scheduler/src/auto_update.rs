@@ -186,7 +186,7 @@ impl Due {
             // The tag may have returned to an image from before the present rules, which is not pulled again.
             source.verify(&self.revision.spec.image, &found.digest, logins).await?;
             let (_turn, command) = (checks.turn.lock().await, self.command(AutoUpdateStep::Found(found)));
-            data.snapshots_before(&command).await?;
+            data.snapshots_before(&command, false, None).await?;
             return data.control().propose(command).await.map(drop).map_err(refused);
         }
         self.propose(data, AutoUpdateStep::Found(found)).await

@@ -13,6 +13,7 @@ pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
         repeated: answer.repeated.is_some(),
         lacks_plan: answer.repeated == Some(Repeated::WithoutPlan),
         needs_snapshot: None,
+        snapshots: Vec::new(),
         created_repository: None,
     }
 }

@@ -19,6 +19,7 @@ use orch_spec::task::{DesiredTask, PortAssignment, TaskState, TaskStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::job::JobView;
+use crate::snapshot_view::SnapshotView;
 pub use network::{AddressRequest, AddressResponse, NetworkConnect, NetworkCreate, NetworkView};
 pub use operation::OperationAction;
 pub use orch_spec::request::{Action, Goal, UpOptions};
@@ -51,6 +52,9 @@ pub struct ApplyRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<crate::schema::Goal>"))]
     pub goal: Option<Goal>,
+    /// If the change needs a snapshot, take a new one. Otherwise one that the caller has just taken serves.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub new_snapshot: bool,
 }
 
 /// An `up` that follows the removal of a project that Docker Compose has made.
@@ -86,6 +90,9 @@ pub struct ApplyResponse {
     /// For `plan`: whether a snapshot is taken first. Absent if the managers are of a version without releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs_snapshot: Option<bool>,
+    /// The snapshots that were taken for `undo` before the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub snapshots: Vec<SnapshotView>,
     /// The repository of backups that it has created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_repository: Option<String>,

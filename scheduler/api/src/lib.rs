@@ -43,6 +43,7 @@ pub mod routes;
 mod schema;
 pub mod service;
 pub mod snapshot;
+mod snapshot_view;
 pub mod status;
 pub mod stream;
 pub mod tls;

@@ -4,6 +4,7 @@ mod released;
 
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, RequestResult, Services};
 
+pub use self::released::SnapshotNeed;
 use crate::change::{ChangeRequest, ChangeResponse, ImageRemovalPlan, ProgressQuery, RequestEnd, RequestLine};
 use crate::client::{Client, ClientError, Lines, broken};
 use crate::control::{ApplyRequest, ApplyResponse, TakeoverRequest};

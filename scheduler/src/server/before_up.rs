@@ -2,6 +2,7 @@
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
+use orch_api::snapshot::SnapshotView;
 use orch_core::plan::Verb;
 use orch_core::{Answer, ApplyStack, Command, Initiator, PutService, State};
 use orch_spec::model::{MountSource, StackSpec};
@@ -9,6 +10,7 @@ use orch_spec::role::Role;
 
 use super::Server;
 use crate::request;
+use crate::stack_snapshots::job::Job;
 use crate::stack_snapshots::{Creation, Data};
 
 /// The services whose containers a plan replaces. A refused request has no plan, and its entry then says why.
@@ -153,21 +155,24 @@ pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Res
     data.try_repository(&command.spec.name, &settings, &nodes).await
 }
 
-/// Takes the snapshots that a command needs, unless its client has just done so. Returns warnings.
-pub(super) async fn take_snapshots(server: &Server, command: &Command) -> Result<Vec<String>, ErrorDetail> {
-    let Some(data) = &server.data else { return Ok(Vec::new()) };
-    match data.snapshots_before(command).await {
-        // It leaves the data alone, and is needed most when something is broken.
-        Err(error)
-            if matches!(
-                command,
-                Command::RollbackStack { .. }
-                    | Command::RollbackService { .. }
-                    | Command::PutService(PutService { is_rollback: true, .. })
-            ) =>
-        {
-            Ok(vec![format!("the rollback has no snapshot: {}", error.message)])
-        }
-        taken => taken.map(|()| Vec::new()),
+/// Takes the snapshots that a command needs. Returns them, and warnings.
+pub(super) async fn take_snapshots(
+    server: &Server,
+    command: &Command,
+    must_be_new: bool,
+    parent: Option<&Job>,
+) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
+    let Some(data) = &server.data else { return Ok((Vec::new(), Vec::new())) };
+    let is_rollback = matches!(
+        command,
+        Command::RollbackStack { .. }
+            | Command::RollbackService { .. }
+            | Command::PutService(PutService { is_rollback: true, .. })
+    );
+    match data.snapshots_before(command, must_be_new, parent).await {
+        Ok(snapshots) => Ok((snapshots, Vec::new())),
+        // A rollback leaves the data alone, and is needed most when something is broken.
+        Err(error) if is_rollback => Ok((Vec::new(), vec![format!("the rollback has no snapshot: {}", error.message)])),
+        Err(error) => Err(error),
     }
 }

@@ -7,14 +7,13 @@ use axum::body::Body as Stream;
 use axum::extract::{Path, Query, State as Inject};
 use axum::http::Response;
 use orch_api::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestEnd, RequestLine};
-use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::{Answer, Command, State, TrackedRequest};
 use orch_spec::request::{Action, Effect, Goal, RequestResult};
 use tokio::sync::mpsc;
 
 use super::tail::StackTail;
-use super::{Asked, Body, Injected, ROUTES_TIMEOUT, Refused, Reply, Server, propose_with, response, stream};
-use crate::control::Reader;
+use super::{Asked, Body, Injected, ROUTES_TIMEOUT, Refused, Reply, Server, propose_with, response, rules, stream};
 use crate::{lines, request};
 
 /// How long a manager waits for the entry of a request that another one has answered.
@@ -27,7 +26,7 @@ pub(super) async fn change(
 ) -> Reply<ChangeResponse> {
     let Json(ChangeRequest { change, goal }) = body?;
     let control = &server.control;
-    require_support(control)?;
+    rules::require_route(control, State::tracks_requests)?;
     let starts = matches!(change.effect, Effect::Act(Action::Start, _));
     let (index, answer) =
         propose_with(&server, Command::Change { stack: stack.clone(), change: Box::new(change) }, goal).await?;
@@ -44,7 +43,7 @@ pub(super) async fn plan(
 ) -> Reply<ChangeResponse> {
     let Json(request) = body?;
     let initiator = request::initiator();
-    require_support(&server.control)?;
+    rules::require_route(&server.control, State::tracks_requests)?;
     let (index, answer) =
         server.control.read(|state| (state.index, state.plan_change(initiator.as_ref(), &stack, &request.change)));
     let mut response = change_response(index, answer?);
@@ -55,15 +54,6 @@ pub(super) async fn plan(
         response.ending = server.control.read(|state| state.ending_holders(&stack, services, options.volumes));
     }
     Ok(Json(response))
-}
-
-/// The client takes the former routes after this refusal.
-fn require_support(control: &Reader) -> Result<(), ErrorDetail> {
-    if control.read(State::tracks_requests) {
-        return Ok(());
-    }
-    let detail = ErrorDetail::new(ErrorCode::Conflict, "a manager of an older version does not know this route");
-    Err(detail.with_reason(Reason::UnknownRoute))
 }
 
 fn change_response(index: u64, mut answer: Answer) -> ChangeResponse {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::ErrorDetail;
-use orch_api::snapshot::WorkResult;
+use orch_api::snapshot::{SnapshotView, WorkResult};
 use orch_core::{Answer, Command, RestoreTarget, State};
 use orch_spec::id::NodeId;
 use orch_spec::request::Effect;
@@ -109,7 +109,7 @@ impl<'s> Plannable<'s> {
     /// Changes nothing.
     pub(super) async fn check(self, command: Command) -> Result<Checked<'s>, Refused> {
         let existing_volumes = checks::run(self.server, &command).await?;
-        Ok(Checked { server: self.server, command, existing_volumes })
+        Ok(Checked { server: self.server, command, existing_volumes, new_snapshot: false })
     }
 }
 
@@ -120,6 +120,8 @@ pub(super) struct Checked<'s> {
     command: Command,
     /// The volumes that nodes have without a record, and that the command takes over.
     existing_volumes: Vec<String>,
+    /// See [`ApplyRequest::new_snapshot`](orch_api::control::ApplyRequest::new_snapshot).
+    pub(super) new_snapshot: bool,
 }
 
 /// What the leader has found and done before an entry.
@@ -127,12 +129,14 @@ pub(super) struct Checked<'s> {
 struct Preparation {
     existing_volumes: Vec<String>,
     repository: Creation,
+    snapshots: Vec<SnapshotView>,
     warnings: Vec<String>,
 }
 
 impl Preparation {
     fn add_to(self, response: &mut ApplyResponse) {
         response.warnings.extend(self.warnings);
+        response.snapshots = self.snapshots;
         self.repository.add_to(response);
         volume::mark_existing(response, &self.existing_volumes);
     }
@@ -157,7 +161,7 @@ impl Checked<'_> {
     pub(super) async fn propose(self, goal: Option<Goal>) -> Result<Proposed, Refused> {
         let starts_containers =
             matches!(impact(&self.command), Impact::Deploys(_)) && matches!(goal, Some(Goal::Started | Goal::Ready));
-        let mut preparation = self.prepare().await?;
+        let mut preparation = self.prepare(None).await?;
         let (index, mut answer) = self.server.log.0.propose_with(self.command, goal).await?;
         answer.warnings.append(&mut preparation.warnings);
         if starts_containers && let Some(targets) = &answer.targets {
@@ -180,7 +184,7 @@ impl Checked<'_> {
         let preparation = if dry_run {
             Preparation { existing_volumes: self.existing_volumes.clone(), ..Preparation::default() }
         } else {
-            self.prepare().await?
+            self.prepare(Some(job)).await?
         };
         let (Command::ApplyStack(up), Some(data)) = (self.command, &self.server.data) else {
             unreachable!("only the routes of snapshots call it, for an `up`");
@@ -191,12 +195,13 @@ impl Checked<'_> {
     }
 
     /// The steps that leave something behind, and so follow all checks: a new repository of backups, and the snapshots for `undo`.
-    async fn prepare(&self) -> Result<Preparation, ErrorDetail> {
+    async fn prepare(&self, job: Option<&Job>) -> Result<Preparation, ErrorDetail> {
         let repository = match &self.command {
             Command::ApplyStack(up) => before_up::try_repository(self.server, up).await?,
             _ => Creation::default(),
         };
-        let warnings = before_up::take_snapshots(self.server, &self.command).await?;
-        Ok(Preparation { existing_volumes: self.existing_volumes.clone(), repository, warnings })
+        let (snapshots, warnings) =
+            before_up::take_snapshots(self.server, &self.command, self.new_snapshot, job).await?;
+        Ok(Preparation { existing_volumes: self.existing_volumes.clone(), repository, snapshots, warnings })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_core::State;
 
 use crate::control::Reader;
@@ -27,4 +27,13 @@ pub(super) async fn require_versions(control: &Reader) -> Result<(), ErrorDetail
     // A single host gets its refusal from the state machine.
     let is_known = |state: &State| state.has_versions() || !state.is_cluster();
     require(control, is_known, "no versions of services, nodes, secrets and configs").await
+}
+
+/// Refuses a route as an older agent does, until a rule is in force. The client then takes the former routes.
+pub(super) fn require_route(control: &Reader, rule: fn(&State) -> bool) -> Result<(), ErrorDetail> {
+    if control.read(rule) {
+        return Ok(());
+    }
+    let detail = ErrorDetail::new(ErrorCode::Conflict, "a manager of an older version does not know this route");
+    Err(detail.with_reason(Reason::UnknownRoute))
 }

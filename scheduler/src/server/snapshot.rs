@@ -42,6 +42,7 @@ pub fn routes(data: Data, nodes: Nodes, images: Arc<dyn ImageResolver>) -> Route
         .serve(&routes::SNAPSHOTS, list)
         .serve(&routes::SNAPSHOT_WORK, begin)
         .serve(&routes::AWAIT_WORK, wait)
+        .serve(&routes::SNAPSHOT_PROGRESS, progress)
         .serve(&routes::RENEW_STACK, renew)
         .layer(DefaultBodyLimit::max(MAX_JSON_BYTES))
         .with_state(Arc::new(Snapshots { server, data }))
@@ -91,6 +92,11 @@ async fn wait(Inject(own): Injected, Path((stack, id)): Path<(String, String)>) 
         data.resume(&job).await
     });
     Ok(Json(job.view().await?))
+}
+
+async fn progress(Inject(own): Injected, Path(stack): Path<String>) -> Reply<Option<WorkView>> {
+    super::rules::require_route(&own.server.control, State::has_releases)?;
+    Ok(Json(own.data.progress_before_change(&stack)))
 }
 
 impl Snapshots {

@@ -23,7 +23,7 @@ pub(super) struct Up<'s> {
 
 impl<'s> Up<'s> {
     pub(super) async fn check(server: &'s Server, name: &str, request: ApplyRequest) -> Result<Self, Refused> {
-        let ApplyRequest { spec, files, options, .. } = request;
+        let ApplyRequest { spec, files, options, new_snapshot, .. } = request;
         if spec.name != name {
             let message = format!("the stack in the path is {name}, that of the body {}", spec.name);
             return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
@@ -35,7 +35,8 @@ impl<'s> Up<'s> {
         // An image that has yet to be pulled has no ID.
         images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
         let command = ApplyStack { spec, files, options, images };
-        let checked = plannable.check(Command::ApplyStack(command.clone())).await?;
+        let mut checked = plannable.check(Command::ApplyStack(command.clone())).await?;
+        checked.new_snapshot = new_snapshot;
         Ok(Self { checked, command, missing })
     }
 

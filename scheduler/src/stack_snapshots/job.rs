@@ -28,7 +28,10 @@ pub(crate) struct Job {
     /// Also the id of the folder that it fills.
     pub(crate) id: String,
     stack: String,
-    step: Mutex<(String, Amounts)>,
+    /// The job takes a snapshot that a change of the stack waits for.
+    precedes_change: bool,
+    /// Shared with a job that waits for this one.
+    step: Arc<Mutex<(String, Amounts)>>,
     /// Why a volume of its restore has got no data.
     pub(super) unfilled: Mutex<Option<ErrorDetail>>,
     result: watch::Sender<Option<Result<WorkResult, ErrorDetail>>>,
@@ -48,10 +51,17 @@ impl Job {
     pub(crate) async fn view(&self) -> Result<WorkView, ErrorDetail> {
         let _ = tokio::time::timeout(ANSWER_DELAY, self.result.subscribe().wait_for(Option::is_some)).await;
         let result = self.result.borrow().clone().transpose()?;
+        Ok(WorkView { result, ..self.progress() })
+    }
+
+    fn progress(&self) -> WorkView {
         let (step, nodes) = &*self.step.lock();
-        let (done, total) =
-            nodes.values().fold((0_u64, 0_u64), |sum, one| (sum.0.saturating_add(one.0), sum.1.saturating_add(one.1)));
-        Ok(WorkView { id: self.id.clone(), step: step.clone(), done, total, result })
+        let mut view = WorkView { id: self.id.clone(), step: step.clone(), ..WorkView::default() };
+        for (done, total) in nodes.values() {
+            view.done = view.done.saturating_add(*done);
+            view.total = view.total.saturating_add(*total);
+        }
+        view
     }
 }
 
@@ -106,9 +116,24 @@ impl Data {
 
     /// A job without a client, which ends when it is dropped.
     pub(super) fn fill(&self) -> Filling {
-        let job = Arc::new(Job { id: format!("{:016x}", random()), ..Job::default() });
+        self.fill_as(Job::default())
+    }
+
+    /// The job of a snapshot before a change. The client of `parent`, if there is one, sees its progress.
+    pub(super) fn fill_before_change(&self, stack: &str, parent: Option<&Job>) -> Filling {
+        let step = parent.map(|parent| parent.step.clone()).unwrap_or_default();
+        self.fill_as(Job { stack: stack.to_owned(), precedes_change: true, step, ..Job::default() })
+    }
+
+    fn fill_as(&self, job: Job) -> Filling {
+        let job = Arc::new(Job { id: format!("{:016x}", random()), ..job });
         self.0.jobs.lock().insert(job.id.clone(), job.clone());
         Filling { data: self.clone(), job }
+    }
+
+    pub(crate) fn progress_before_change(&self, stack: &str) -> Option<WorkView> {
+        let jobs = self.0.jobs.lock();
+        jobs.values().find(|job| job.precedes_change && job.stack == stack).map(|job| job.progress())
     }
 
     pub(crate) fn stack_of_job(&self, id: &str) -> Option<String> {

@@ -6,6 +6,7 @@ use axum::body::to_bytes;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::VolumeView;
 use orch_api::routes;
+use orch_api::snapshot::SnapshotView;
 use orch_core::{Command, DataCommand, Naming, SnapshotPart, StackData, StackSnapshot};
 use orch_spec::snapshot::{Cause, Policy};
 
@@ -15,21 +16,28 @@ use crate::refused::MAX_JSON_BYTES;
 use crate::request;
 
 impl Data {
-    /// Takes the snapshots for `undo` that a command needs.
-    pub(crate) async fn snapshots_before(&self, command: &Command) -> Result<(), ErrorDetail> {
+    /// Takes the snapshots for `undo` that a command needs. Unless they `must_be_new`, one that was taken a moment ago serves.
+    /// `parent` is the job that waits for them.
+    pub(crate) async fn snapshots_before(
+        &self,
+        command: &Command,
+        must_be_new: bool,
+        parent: Option<&Job>,
+    ) -> Result<Vec<SnapshotView>, ErrorDetail> {
         let max_pause_ms =
             if let Command::ApplyStack(up) = command { up.spec.snapshot_policy().max_pause_ms } else { None };
-        for (stack, _) in self.control().snapshots_before(command).into_iter().filter(|(_, is_taken)| !is_taken) {
-            self.snapshot_for_undo(&stack, max_pause_ms).await?;
+        let mut taken = Vec::new();
+        for (stack, has_fresh_one) in self.control().snapshots_before(command) {
+            if has_fresh_one && !must_be_new {
+                continue;
+            }
+            let filling = self.fill_before_change(&stack, parent);
+            let naming = Naming { cause: Cause::Up, ..Naming::default() };
+            let creation = self.create(&filling.job, &stack, naming, max_pause_ms, false);
+            // The snapshot's entries are not those of the request: a repeated request takes another snapshot, or none.
+            taken.extend(request::within(request::Number::new(), request::initiator(), creation).await?.snapshots);
         }
-        Ok(())
-    }
-
-    async fn snapshot_for_undo(&self, stack: &str, max_pause_ms: Option<u64>) -> Result<(), ErrorDetail> {
-        let naming = Naming { cause: Cause::Up, ..Naming::default() };
-        // Its entries are not those of the request: a repeated one may find the snapshot done, and must keep its own numbers.
-        let creation = async { self.create(&self.fill().job, stack, naming, max_pause_ms, false).await.map(drop) };
-        request::within(request::Number::new(), request::initiator(), creation).await
+        Ok(taken)
     }
 
     /// Runs the schedule of a stack, or repeats its failed run, if that is due.

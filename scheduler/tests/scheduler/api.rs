@@ -159,7 +159,13 @@ fn spec(images: [&str; 2]) -> Arc<StackSpec> {
 }
 
 fn request(images: [&str; 2]) -> ApplyRequest {
-    ApplyRequest { spec: spec(images), files: vec!["/shop.yaml".to_owned()], options: UpOptions::default(), goal: None }
+    ApplyRequest {
+        spec: spec(images),
+        files: vec!["/shop.yaml".to_owned()],
+        options: UpOptions::default(),
+        goal: None,
+        new_snapshot: false,
+    }
 }
 
 fn test(work: impl Future<Output = ()>) {

@@ -79,6 +79,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "POST /v1/stacks/{name}/plan",
             "POST /v1/stacks/{name}/takeover/plan",
             "POST /v1/stacks/{name}/change/plan",
+            "POST /v1/stacks/{name}/work",
             "POST /v1/nodes/{id}/plan",
             "POST /v1/missing-paths",
             "POST /v1/image/removal/plan",

@@ -323,3 +323,38 @@ fn update_of_a_service_gets_the_check_of_paths() {
     host.orch(&["service", "update", "--force", "shop_db"]).fails().says(&[refusal]);
     assert_eq!(host.exec("db", "ls /source"), "file");
 }
+
+#[test]
+fn one_request_takes_a_new_snapshot_and_its_repetition_takes_none() {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.up();
+    // A snapshot of a moment ago lacks the writes since then.
+    let action = json!({"create": {"name": null, "max_pause_ms": null, "before_up": true}});
+    let mut work = call(&host, "POST", "/v1/stacks/shop/snapshots", &json!({"action": action}));
+    while work["result"].is_null() {
+        work = call(&host, "POST", &format!("/v1/stacks/shop/work/{}", work["id"].as_str().unwrap()), &Value::Null);
+    }
+    host.exec("db", "echo later >/data/f");
+    let created = ["Created (1 volume", "To return to the former version and its data: orch undo"];
+    host.orch(&["up", "--wait", "--snapshot", "--force-recreate", "-t", "0"]).ok().says(&created);
+    host.exec("db", "rm /data/f");
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "later");
+
+    let db = json!({"image": "busybox", "init": true, "command": ["sleep", "infinity"]});
+    let options = json!({"force_recreate": true, "snapshot": true});
+    let body = json!({"spec": {"name": "shop", "services": {"db": db}}, "options": options, "new_snapshot": true});
+    let send = || {
+        let socket = host.path("/run/orch/orch.sock");
+        let header = ["orch-request: once".to_owned()];
+        let route = ["POST", "/v1/stacks/shop/apply"];
+        let answer = call_at_socket(&socket, route, &header, &body.to_string(), WAIT_TIMEOUT).unwrap();
+        serde_json::from_str::<Value>(&answer.body).unwrap()
+    };
+    assert_eq!(send()["snapshots"][0]["cause"], "up");
+    let snapshots = || call(&host, "GET", "/v1/snapshots", &Value::Null);
+    let before = snapshots();
+    assert_eq!(send()["repeated"], true);
+    assert_eq!(snapshots(), before);
+}

@@ -199,7 +199,13 @@ async fn start_dependencies(
     }
     let options =
         UpOptions { services: dependencies.clone(), ignore_orphans: true, incidental: true, ..UpOptions::default() };
-    let request = ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: None };
+    let request = ApplyRequest {
+        spec: loaded.spec.clone(),
+        files: loaded.files.clone(),
+        options,
+        goal: None,
+        new_snapshot: false,
+    };
     let apply = async || super::stack::data::apply(settings, client, &request, &Default::default()).await;
     let applied = images.provide(settings, client, apply).await?;
     printer::warnings(&applied.warnings);

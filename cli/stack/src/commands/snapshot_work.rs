@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use orch_api::client::{Client, ClientError};
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::routes;
-use orch_api::snapshot::{SnapshotAction, SnapshotRequest, SnapshotView, WorkResult};
+use orch_api::snapshot::{SnapshotAction, SnapshotRequest, SnapshotView, WorkResult, WorkView};
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_console::units::size;
@@ -16,6 +16,80 @@ use crate::progress::{ProgressWriter, Step};
 const SILENT_TIME: Duration = Duration::from_millis(900);
 /// Without a terminal, each report is a line.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the progress of a snapshot is read while a change waits for it.
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Shows the progress of work that takes long.
+struct WorkProgress {
+    writer: ProgressWriter,
+    is_terminal: bool,
+    resource: String,
+    began: Instant,
+    /// The last step that was shown, and when.
+    shown: Option<(String, Instant)>,
+}
+
+impl WorkProgress {
+    fn new(settings: &Settings, stack: &str) -> Self {
+        Self {
+            writer: ProgressWriter::of(settings),
+            is_terminal: settings.progress == Progress::Tty,
+            resource: format!("data of {stack}"),
+            began: Instant::now(),
+            shown: None,
+        }
+    }
+
+    fn show(&mut self, work: &WorkView) {
+        let is_news = self.shown.as_ref().is_none_or(|(step, at)| *step != work.step || at.elapsed() > LINE_INTERVAL);
+        if self.began.elapsed() <= SILENT_TIME || !(is_news || self.is_terminal) {
+            return;
+        }
+        let mut word = work.step.clone();
+        if work.total > 0 {
+            word += &format!(": {} of {}", size(work.done), size(work.total));
+        }
+        self.writer.show(&Step { resource: self.resource.clone(), word, ..Step::default() });
+        self.shown = Some((work.step.clone(), Instant::now()));
+    }
+
+    fn finish(mut self, failed: bool) {
+        if self.shown.is_some() && self.is_terminal {
+            let word = if failed { "Failed" } else { "Done" }.to_owned();
+            self.writer.show(&Step { resource: self.resource, word, settled: true, failed, ..Step::default() });
+        }
+        self.writer.finish();
+    }
+}
+
+/// Waits for the answer to a change, and shows the progress of the snapshot that the leader takes for it.
+pub(crate) async fn show_snapshot_during<T>(
+    settings: &Settings,
+    client: &Client,
+    stack: &str,
+    change: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let mut progress = WorkProgress::new(settings, stack);
+    let mut change = Box::pin(change);
+    let answer = loop {
+        let poll = async {
+            tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
+            client.call(&routes::SNAPSHOT_PROGRESS, [stack], &()).await
+        };
+        tokio::select! {
+            biased;
+            answer = &mut change => break answer,
+            work = poll => {
+                // The answer to the change reports any failure.
+                if let Ok(Some(work)) = work {
+                    progress.show(&work);
+                }
+            }
+        }
+    };
+    progress.finish(answer.is_err());
+    answer
+}
 
 /// Carries out an action for a stack.
 pub(crate) async fn run(
@@ -25,43 +99,19 @@ pub(crate) async fn run(
     action: SnapshotAction,
 ) -> Result<WorkResult, ClientError> {
     let request = SnapshotRequest { action, dry_run: settings.dry_run };
-    let began = Instant::now();
+    let mut progress = WorkProgress::new(settings, stack);
     let mut work = client.call(&routes::SNAPSHOT_WORK, [stack], &request).await.map_err(explain_old_agent)?;
-    let mut progress = ProgressWriter::of(settings);
-    let mut shown: Option<(String, Instant)> = None;
-    let resource = format!("data of {stack}");
     let result = loop {
         if let Some(result) = work.result {
             break Ok(result);
         }
-        let is_news = shown.as_ref().is_none_or(|(step, at)| *step != work.step || at.elapsed() > LINE_INTERVAL);
-        if began.elapsed() > SILENT_TIME && (is_news || settings.progress == Progress::Tty) {
-            let amount =
-                if work.total > 0 { format!(": {} of {}", size(work.done), size(work.total)) } else { String::new() };
-            progress.show(&Step {
-                resource: resource.clone(),
-                word: format!("{}{amount}", work.step),
-                settled: false,
-                failed: false,
-                ..Step::default()
-            });
-            shown = Some((work.step, Instant::now()));
-        }
+        progress.show(&work);
         work = match client.call(&routes::AWAIT_WORK, [stack, &work.id], &()).await {
             Ok(work) => work,
             Err(error) => break Err(error),
         };
     };
-    if shown.is_some() && settings.progress == Progress::Tty {
-        progress.show(&Step {
-            resource,
-            word: if result.is_ok() { "Done" } else { "Failed" }.to_owned(),
-            settled: true,
-            failed: result.is_err(),
-            ..Step::default()
-        });
-    }
-    progress.finish();
+    progress.finish(result.is_err());
     result.inspect(|result| {
         show_created_repository(settings, result.created_repository.as_deref());
         printer::warnings(&result.warnings);

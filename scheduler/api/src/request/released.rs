@@ -1,10 +1,12 @@
 //! Requests to agents of former versions, and to clusters that still have such a manager.
 
 mod change;
+mod snapshot;
 mod volume;
 mod watch;
 
 pub(super) use self::change::change;
+pub use self::snapshot::SnapshotNeed;
 pub(super) use self::volume::Remote;
 pub(super) use self::watch::Watch;
 use crate::access::Access;

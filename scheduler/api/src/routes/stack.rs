@@ -63,6 +63,8 @@ routes! {
     SNAPSHOT_WORK: POST "/v1/stacks/{name}/snapshots", Json<SnapshotRequest> => WorkView, Deploy, Stack, ControlPlane;
     /// Waits a moment for the end of work on snapshots.
     AWAIT_WORK: POST "/v1/stacks/{name}/work/{id}", () => WorkView, Deploy, Stack, ControlPlane;
+    /// The progress of the snapshot that a change of the stack waits for; null if there is none.
+    SNAPSHOT_PROGRESS: POST "/v1/stacks/{name}/work", () => Option<WorkView>, Deploy, Stack, ControlPlane;
     /// Services.
     SERVICES: GET "/v1/services", Query<ServiceQuery> => Vec<ServiceView>, Read, Listed("/stack"), ControlPlane;
     /// One service with its tasks.

@@ -71,7 +71,13 @@ pub(crate) fn scales(texts: &[String]) -> Result<BTreeMap<String, u32>, Failure>
 pub(crate) fn apply_request(loaded: &Loaded, options: UpOptions, goal: Goal) -> Result<ApplyRequest, Failure> {
     loaded.chosen(&options.services, false)?;
     loaded.chosen(&options.scale.keys().cloned().collect::<Vec<_>>(), false)?;
-    Ok(ApplyRequest { spec: loaded.spec.clone(), files: loaded.files.clone(), options, goal: Some(goal) })
+    Ok(ApplyRequest {
+        spec: loaded.spec.clone(),
+        files: loaded.files.clone(),
+        options,
+        goal: Some(goal),
+        new_snapshot: false,
+    })
 }
 
 /// Images of these services and their dependencies.

@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, ApplyResponse, OperationAction, StackSummary, StackView};
+use orch_api::control::{ApplyRequest, ApplyResponse, StackSummary, StackView};
 use orch_api::error::ErrorCode;
+use orch_api::request::SnapshotNeed;
 use orch_api::routes;
-use orch_api::snapshot::{SnapshotAction, SnapshotQuery, WorkResult};
+use orch_api::snapshot::{SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
 use orch_console::args::UpData;
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_console::units::size;
-use orch_spec::model::MountSource;
+use orch_spec::model::{MountSource, StackSpec};
 
 use crate::commands::snapshot_work::{self, show};
 
@@ -40,22 +41,48 @@ pub(crate) async fn apply(
             .map_err(snapshot_work::explain_old_agent)?;
     }
     crate::commands::versions::require_agent_for(client, &request.spec).await?;
+    let mut request = request.clone();
     // `run`, `create`, `scale` and `watch` apply the changes of the file, too.
     if data.snapshot || request.spec.snapshot_policy().before_up {
-        take_snapshot(settings, client, request).await?;
+        request.new_snapshot = !settings.dry_run && client.leader_shows_snapshots(stack).await?;
+        if !request.new_snapshot {
+            take_snapshot(settings, client, &request).await?;
+        }
     }
-    let Some(from) = &data.from else { return client.apply(request).await };
-    let from = match of_main_checkout(client, request).await {
-        Some(main) if !from.contains('/') => format!("{main}/{from}"),
-        _ => from.clone(),
+    if let Some(from) = &data.from {
+        return apply_from(settings, client, &request, from).await;
+    }
+    let response = if request.new_snapshot {
+        snapshot_work::show_snapshot_during(settings, client, stack, client.apply(&request)).await?
+    } else {
+        client.apply(&request).await?
     };
-    let action = SnapshotAction::Up { from: from.clone(), request: Box::new(request.clone()) };
-    let result = snapshot_work::run(settings, client, stack, action).await?;
-    show_filled(settings, &from, &result);
-    Ok(result.applied.unwrap_or_default())
+    show_snapshots(settings, &request, &response.snapshots);
+    Ok(response)
 }
 
-/// Says which volumes `--from` has filled, and which not.
+/// `up --from`.
+async fn apply_from(
+    settings: &Settings,
+    client: &Client,
+    request: &ApplyRequest,
+    from: &str,
+) -> Result<ApplyResponse, ClientError> {
+    let mut from = from.to_owned();
+    if !from.contains('/')
+        && let Some(main) = of_main_checkout(client, request).await
+    {
+        from = format!("{main}/{from}");
+    }
+    let action = SnapshotAction::Up { from: from.clone(), request: Box::new(request.clone()) };
+    let mut result = snapshot_work::run(settings, client, &request.spec.name, action).await?;
+    let response = result.applied.take().unwrap_or_default();
+    show_snapshots(settings, request, &response.snapshots);
+    show_filled(settings, &from, &result);
+    Ok(response)
+}
+
+/// Names the volumes that `up --from` has filled, and those that it has not.
 fn show_filled(settings: &Settings, from: &str, result: &WorkResult) {
     for source in &result.snapshots {
         for volume in &source.volumes {
@@ -103,66 +130,57 @@ async fn of_main_checkout(client: &Client, request: &ApplyRequest) -> Option<Str
     stacks.into_iter().find(is_main).map(|stack| stack.name)
 }
 
-/// Takes the snapshot for `undo`, if the planner wants one. The leader would take it too, but could not show its progress.
+/// Asks for the snapshot for `undo` by a request of its own, if the planner wants one: in a dry run, and of a released agent.
 pub(super) async fn take_snapshot(
     settings: &Settings,
     client: &Client,
     request: &ApplyRequest,
 ) -> Result<(), ClientError> {
     let stack = &request.spec.name;
-    let ApplyResponse { plan, needs_snapshot, .. } = match client.call(&routes::PLAN_STACK, [stack], request).await {
-        // A new stack needs no snapshot. Its request names missing images first, which the takeover of a project must have.
-        Err(ClientError::Refused(_)) if find(client, stack).await?.is_none() => return Ok(()),
-        planned => planned?,
-    };
-    // Without its images the request is refused, and sent again after the pull.
-    if plan.operations.iter().any(|operation| operation.action == OperationAction::Pull) && !settings.dry_run {
-        return Ok(());
-    }
-    let is_needed = match needs_snapshot {
-        Some(is_needed) => is_needed,
-        None => !(plan.operations.is_empty() && plan.settings.is_empty()) && is_deployed(client, stack).await?,
-    };
-    if !is_needed {
-        return Ok(());
-    }
-    let mounts = request.spec.services.values().flat_map(|service| &service.volumes).filter(|mount| !mount.read_only);
-    let volumes = mounts.filter_map(|mount| match &mount.source {
-        MountSource::Volume { name, .. } => request.spec.volumes.get(name.as_ref()?),
-        _ => None,
-    });
-    let written: Vec<_> = volumes.collect();
-    let action = SnapshotAction::Create {
-        name: None,
-        force: false,
-        max_pause_ms: request.spec.snapshot_policy().max_pause_ms,
-        before_up: true,
-    };
-    for snapshot in snapshot_work::run(settings, client, stack, action).await?.snapshots {
-        snapshot_work::show_created(settings, &snapshot);
-        let mut named: BTreeSet<&String> = snapshot.volumes.iter().map(|volume| &volume.name).collect();
-        named.extend(snapshot.skipped.iter().map(|skipped| &skipped.source));
-        let external: BTreeSet<&String> =
-            written.iter().filter(|volume| volume.external).map(|volume| &volume.name).collect();
-        for name in external.difference(&named) {
-            printer::message(&format!(
-                "warning: not in the snapshot: {name} (external volume that the stack does not mount yet)"
-            ));
+    match client.plan_snapshot(request, settings.dry_run).await? {
+        SnapshotNeed::NotNeeded => {}
+        SnapshotNeed::StackIsDown => printer::message(&format!(
+            "warning: no snapshot of the volumes is taken: stack {stack} is down, so there is no version to return to"
+        )),
+        SnapshotNeed::Needed => {
+            let max_pause_ms = request.spec.snapshot_policy().max_pause_ms;
+            let action = SnapshotAction::Create { name: None, force: false, max_pause_ms, before_up: true };
+            let result = snapshot_work::run(settings, client, stack, action).await?;
+            show_snapshots(settings, request, &result.snapshots);
         }
-    }
-    if !settings.dry_run {
-        printer::message("To return to the former version and its data: orch undo");
     }
     Ok(())
 }
 
-/// Whether managers of a version without releases can take a snapshot of a stack. Warns if they cannot, and it has volumes.
-async fn is_deployed(client: &Client, stack: &str) -> Result<bool, ClientError> {
-    let exists = find(client, stack).await?.is_some();
-    if !exists && client.call(&routes::VOLUMES, [], &()).await?.iter().any(|volume| volume.stack == stack) {
-        printer::message(&format!(
-            "warning: no snapshot of the volumes is taken: stack {stack} is down, so there is no version to return to"
-        ));
+/// Prints the snapshots that were taken before an `up`, and what they lack.
+fn show_snapshots(settings: &Settings, request: &ApplyRequest, snapshots: &[SnapshotView]) {
+    for snapshot in snapshots {
+        snapshot_work::show_created(settings, snapshot);
+        for name in written_external_volumes(&request.spec) {
+            let is_named = snapshot.volumes.iter().any(|it| it.name == *name)
+                || snapshot.skipped.iter().any(|it| it.source == *name);
+            if !is_named {
+                printer::message(&format!(
+                    "warning: not in the snapshot: {name} (external volume that the stack does not mount yet)"
+                ));
+            }
+        }
     }
-    Ok(exists)
+    if !snapshots.is_empty() && !settings.dry_run {
+        printer::message("To return to the former version and its data: orch undo");
+    }
+}
+
+fn written_external_volumes(spec: &StackSpec) -> BTreeSet<&String> {
+    let mut names = BTreeSet::new();
+    for mount in spec.services.values().flat_map(|service| &service.volumes) {
+        if !mount.read_only
+            && let MountSource::Volume { name: Some(key), .. } = &mount.source
+            && let Some(volume) = spec.volumes.get(key)
+            && volume.external
+        {
+            names.insert(&volume.name);
+        }
+    }
+    names
 }
