@@ -11,6 +11,7 @@ mod definition;
 mod encryption;
 mod image;
 mod ingress;
+mod network_prune;
 mod node;
 mod object;
 mod placement;
@@ -133,6 +134,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .serve(&routes::CREATE_NETWORK, create_network)
         .serve(&routes::NETWORK, network)
         .serve(&routes::REMOVE_NETWORK, remove_network)
+        .serve(&routes::PRUNE_NETWORKS, network_prune::prune)
         .serve(&routes::VOLUMES, volumes)
         .serve(&routes::CREATE_VOLUME, create_volume)
         .serve(&routes::VOLUME, volume)

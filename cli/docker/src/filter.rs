@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use orch_api::prune::PruneFilter;
+pub(crate) use orch_api::prune::has_label;
 use regex_lite::Regex;
 use serde::Deserialize;
 
@@ -96,31 +98,28 @@ impl Filters {
         self.get("label").iter().all(has) && !self.get("label!").iter().any(has)
     }
 
-    /// Whether a time, in seconds since the epoch, is before the `until` filter: a duration ago, a Unix time or RFC 3339.
-    pub(crate) fn until(&self, created: i64) -> Result<bool, Refusal> {
-        Ok(self.limit()?.is_none_or(|until| Timestamp::from_second(created).unwrap_or_default() < until))
-    }
-
     /// The `until` filter of a prune, which does not guess which of several limits is meant.
     pub(crate) fn limit(&self) -> Result<Option<Timestamp>, Refusal> {
         let parse = |text| moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")));
         self.single("until")?.map(parse).transpose()
     }
 
-    /// As [`Self::until`], for an exact time and any number of values.
+    /// The filters of a prune, for the owner of the objects.
+    pub(crate) fn for_prune(&self) -> Result<PruneFilter, Refusal> {
+        Ok(PruneFilter {
+            labels: self.get("label").to_vec(),
+            without_labels: self.get("label!").to_vec(),
+            until_ms: self.limit()?.map(|until| u64::try_from(until.as_millisecond()).unwrap_or(0)),
+            ..PruneFilter::default()
+        })
+    }
+
+    /// Whether a time is before all values of the `until` filter.
     pub(crate) fn is_before_until(&self, created: Timestamp) -> Result<bool, Refusal> {
         self.get("until").iter().try_fold(true, |is_before, text| {
             let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
             Ok(is_before && created < until)
         })
-    }
-}
-
-/// Whether labels match `KEY` or `KEY=VALUE`.
-pub(crate) fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
-    match wanted.split_once('=') {
-        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-        None => labels.contains_key(wanted),
     }
 }
 
@@ -199,6 +198,6 @@ mod tests {
         let filters = Filters::parse(Some(r#"{"until":["20","10"]}"#), &["until"]).unwrap();
         let is_listed = |second| filters.is_before_until(Timestamp::from_second(second).unwrap()).unwrap();
         assert!(is_listed(5) && !is_listed(15));
-        assert!(filters.until(5).is_err());
+        assert!(filters.for_prune().is_err());
     }
 }

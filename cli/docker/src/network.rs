@@ -473,18 +473,16 @@ pub(crate) async fn remove(State(docker): State<Arc<Docker>>, Path(reference): P
 /// `POST /networks/prune`.
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["label", "label!", "until"])?;
-    let containers = docker.container_views().await?;
+    let mut filter = filters.for_prune()?;
+    filter.except.extend(BUILT_IN.iter().map(|(name, _)| (*name).to_owned()));
+    // A worker has only the networks that its containers use.
+    let is_worker = docker.cluster().await.is_some_and(|cluster| cluster.role != "manager");
+    let removed = if is_worker { Vec::new() } else { docker.orch.prune_networks(&filter).await? };
     let mut deleted = Vec::new();
-    for network in docker.networks().await? {
-        let is_used = containers.iter().any(|view| view.networks.contains_key(&network.name));
-        let created = i64::try_from(network.created_at / 1000).unwrap_or(0);
-        let kept = is_used || network.declared || is_built_in(&network) || !network.stack.is_empty();
-        if kept || !filters.labels(&network.labels) || !filters.until(created)? {
-            continue;
-        }
-        if docker.remove_network(&network).await.is_ok() {
-            deleted.push(network.name);
-        }
+    for network in removed {
+        docker.connections.forget(&network.name);
+        docker.network_event("destroy", &network, None);
+        deleted.push(network.name);
     }
     Ok(Json(json!({ "NetworksDeleted": deleted })).into_response())
 }

@@ -160,20 +160,12 @@ fn is_anonymous(volume: &VolumeView) -> bool {
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>, version: Version, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["all", "label", "label!"])?;
     let all = filters.flag("all")?.unwrap_or(version < Version(42));
-    let sizes = docker.sizes().await?;
-    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
-    for volume in docker.volumes().await? {
-        if !(all || is_anonymous(&volume)) || !filters.labels(&volume.labels) {
-            continue;
-        }
-        match docker.remove_volume(&volume.name).await {
-            Ok(()) => {
-                reclaimed += sizes.volume(&volume.name);
-                deleted.push(volume.name);
-            }
-            Err(refusal) if refusal.status == StatusCode::SERVICE_UNAVAILABLE => return Err(refusal),
-            Err(_) => {}
-        }
+    // Only this API knows all labels of a volume: those of its node, of its record and of Compose. So it selects by names.
+    let mut selected = docker.volumes().await?;
+    selected.retain(|volume| (all || is_anonymous(volume)) && filters.labels(&volume.labels));
+    let pruned = docker.orch.prune_volumes(selected.into_iter().map(|volume| volume.name).collect()).await?;
+    for name in &pruned.removed {
+        docker.volume_event("destroy", name);
     }
-    Ok(Json(json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed })).into_response())
+    Ok(Json(json!({ "VolumesDeleted": pruned.removed, "SpaceReclaimed": pruned.reclaimed })).into_response())
 }

@@ -10,6 +10,7 @@ mod image;
 mod ingress;
 mod log;
 mod network;
+mod prune;
 mod registry;
 mod session;
 mod snapshot;
@@ -61,7 +62,10 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::EMPTY_PATHS, system::empty_paths)
         .serve(&routes::PROBE_TUNNEL, system::probe_tunnel)
         .serve(&routes::DISK_USE, system::disk_use)
-        .serve(&routes::PRUNE, system::prune)
+        .serve(&routes::PRUNE, prune::all)
+        .serve(&routes::PRUNE_CONTAINERS, prune::containers)
+        .serve(&routes::PRUNE_VOLUMES, prune::volumes)
+        .serve(&routes::REMOVE_IMAGES, prune::images)
         .serve(&routes::CONTAINERS, container::list)
         .serve(&routes::CREATE_CONTAINER, container::create)
         .serve(&routes::RUN_CONTAINER, container::run)

@@ -1,5 +1,6 @@
 //! The removal of this node's volumes on request, with the holders that the engine cannot know.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::Pruned;
 use orch_assignment::{Assignment, VolumeReports};
 use orch_engine::holds::Holder;
-use orch_engine::volume::{Removal, VolumeError};
+use orch_engine::volume::{Removal, VolumeError, VolumeInfo};
 
 use crate::refusal::volume_detail;
 use crate::{Shared, copies};
@@ -79,8 +80,34 @@ pub(crate) async fn remove(shared: &Arc<Shared>, name: &str, why: Removal) -> Re
 /// Removes the volumes that nothing needs: anonymous ones, or `all`.
 pub(crate) async fn prune(shared: &Arc<Shared>, all: bool, pruned: &mut Pruned) -> Result<(), ErrorDetail> {
     wait_until(shared, || knows_holders(shared, !all)).await;
-    let volumes = shared.blocking(|shared| shared.engine.volumes().list()).await?.map_err(|e| volume_detail(&e))?;
-    for volume in volumes.into_iter().filter(|volume| all || volume.anonymous) {
+    prune_selected(shared, |volume| all || volume.anonymous, pruned).await?;
+    for name in if all { shared.control.uncreated_volumes() } else { Vec::new() } {
+        if shared.engine.volumes().inspect(&name).is_err()
+            && shared.control.prune_volume(name.clone()).await?.is_empty()
+        {
+            pruned.removed.push(name);
+        }
+    }
+    records_are_gone(shared, &pruned.removed).await
+}
+
+/// Removes those of these volumes that nothing needs.
+pub(crate) async fn prune_named(shared: &Arc<Shared>, names: &BTreeSet<String>) -> Result<Pruned, ErrorDetail> {
+    wait_until(shared, || knows_holders(shared, false)).await;
+    let mut pruned = Pruned::default();
+    prune_selected(shared, |volume| names.contains(&volume.name), &mut pruned).await?;
+    records_are_gone(shared, &pruned.removed).await?;
+    Ok(pruned)
+}
+
+async fn prune_selected(
+    shared: &Arc<Shared>,
+    is_selected: impl Fn(&VolumeInfo) -> bool,
+    pruned: &mut Pruned,
+) -> Result<(), ErrorDetail> {
+    let mut volumes = shared.blocking(|shared| shared.engine.volumes().list()).await?.map_err(|e| volume_detail(&e))?;
+    volumes.retain(is_selected);
+    for volume in volumes {
         let name = volume.name.clone();
         // Measuring a large one takes long.
         let is_held = !holders(shared, &name).is_empty();
@@ -97,14 +124,7 @@ pub(crate) async fn prune(shared: &Arc<Shared>, all: bool, pruned: &mut Pruned) 
             Err(error) => return Err(volume_detail(&error)),
         }
     }
-    for name in if all { shared.control.uncreated_volumes() } else { Vec::new() } {
-        if shared.engine.volumes().inspect(&name).is_err()
-            && shared.control.prune_volume(name.clone()).await?.is_empty()
-        {
-            pruned.removed.push(name);
-        }
-    }
-    records_are_gone(shared, &pruned.removed).await
+    Ok(())
 }
 
 /// Reports the anonymous volumes that have a record, and are gone.

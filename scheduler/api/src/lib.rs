@@ -31,6 +31,7 @@ pub mod object;
 pub mod operation;
 pub mod placement;
 pub mod plane;
+pub mod prune;
 pub mod query;
 pub mod quorum;
 pub mod registry;

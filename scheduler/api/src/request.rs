@@ -2,13 +2,17 @@
 
 mod released;
 
+use std::collections::BTreeSet;
+
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, RequestResult, Services};
 
 pub use self::released::SnapshotNeed;
 use crate::change::{ChangeRequest, ChangeResponse, ImageRemovalPlan, ProgressQuery, RequestEnd, RequestLine};
 use crate::client::{Client, ClientError, Lines, broken};
-use crate::control::{ApplyRequest, ApplyResponse, TakeoverRequest};
+use crate::control::{ApplyRequest, ApplyResponse, NetworkView, TakeoverRequest};
+use crate::node::Pruned;
 use crate::placement::{VolumeRemoval, VolumeRemoved};
+use crate::prune::{ImageRemoval, PruneFilter};
 use crate::{routes, volume};
 
 /// What a client waits for after a change.
@@ -106,6 +110,50 @@ impl Client {
             Err(error) if released::lacks_route(&error) => {
                 Ok(volume::remove(&released::Remote::of(self).await?, name, what).await?)
             }
+            answer => answer,
+        }
+    }
+
+    /// Removes the stopped standalone containers that match.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn prune_containers(&self, filter: &PruneFilter) -> Result<Pruned, ClientError> {
+        match self.call(&routes::PRUNE_CONTAINERS, [], filter).await {
+            Err(error) if released::lacks_route(&error) => released::prune::containers(self, filter).await,
+            answer => answer,
+        }
+    }
+
+    /// Removes those of these volumes that nothing needs.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn prune_volumes(&self, names: BTreeSet<String>) -> Result<Pruned, ClientError> {
+        match self.call(&routes::PRUNE_VOLUMES, [], &names).await {
+            Err(error) if released::lacks_route(&error) => released::prune::volumes(self, names).await,
+            answer => answer,
+        }
+    }
+
+    /// Removes the unused networks that match, and returns them.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn prune_networks(&self, filter: &PruneFilter) -> Result<Vec<NetworkView>, ClientError> {
+        match self.call(&routes::PRUNE_NETWORKS, [], filter).await {
+            Err(error) if released::lacks_route(&error) => released::prune::networks(self, filter).await,
+            answer => answer,
+        }
+    }
+
+    /// Removes those of these images that nothing needs.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn remove_images(&self, names: Vec<String>) -> Result<Vec<ImageRemoval>, ClientError> {
+        match self.call(&routes::REMOVE_IMAGES, [], &names).await {
+            Err(error) if released::lacks_route(&error) => released::prune::images(self, names).await,
             answer => answer,
         }
     }

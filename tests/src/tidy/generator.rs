@@ -214,6 +214,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "POST /v1/nodes/{id}",
             "POST /v1/tasks/{id}/move",
             "DELETE /v1/image",
+            "POST /v1/prune/*",
             "POST /v1/node/volumes",
             "PUT /v1/node/volumes/{name}/archive",
             "POST /v1/networks",

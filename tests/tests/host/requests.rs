@@ -358,3 +358,62 @@ fn one_request_takes_a_new_snapshot_and_its_repetition_takes_none() {
     assert_eq!(send()["repeated"], true);
     assert_eq!(snapshots(), before);
 }
+
+/// Prunes with Docker's filters, and `down --rmi`.
+fn prune_as_docker(host: &Host) {
+    let docker = |line: &str| host.invoke(&line.split(' ').collect::<Vec<_>>()).called("docker").run().ok();
+    for line in [
+        "network create --label old freed",
+        "network create --label old used",
+        "network create other",
+        "volume create --label old loose",
+        "volume create --label old mounted",
+        "volume create other",
+        "run --name exited --label old --network freed busybox dd if=/dev/zero of=/f bs=1000 count=100",
+        "create --name kept --label old --label keep=yes --network used -v mounted:/m busybox",
+        "create --name other busybox",
+        "run -d --init --name running --label old busybox sleep 1000",
+    ] {
+        docker(line);
+    }
+    let listed = |line: &str| {
+        let mut names = Vec::from_iter(docker(line).stdout.lines().map(str::to_owned));
+        names.sort();
+        names
+    };
+    docker("system prune -f --filter until=1h");
+    assert_eq!(listed("ps -aq").len(), 4);
+    assert_eq!(listed("network ls -q --filter type=custom").len(), 3);
+
+    let exited = docker("inspect -f {{.Id}} exited").stdout;
+    let pruned =
+        docker("system prune -f --filter label=old --filter label!=keep=yes").prints(&[exited.trim(), "freed"]);
+    assert!(!pruned.stdout.contains("space: 0B"), "{}", pruned.stdout);
+    assert_eq!(listed("ps -a --format {{.Names}}"), ["kept", "other", "running"]);
+    assert_eq!(listed("network ls --filter type=custom --format {{.Name}}"), ["other", "used"]);
+    docker("volume prune -af --filter label=old").prints(&["loose"]);
+    assert_eq!(listed("volume ls -q"), ["mounted", "other"]);
+
+    docker("commit other own");
+    host.stack("name: shop\nservices: {a: {image: own, command: 'true'}, b: {image: busybox:latest, command: 'true'}}");
+    host.orch(&["create"]).ok();
+    host.orch(&["down", "--rmi", "all"]).ok().says(&["image own  Removed"]);
+    host.orch(&["image", "inspect", "own"]).fails();
+    assert_eq!(listed("ps -q").len(), 1);
+}
+
+#[test]
+fn owners_judge_the_prunes_of_docker() {
+    prune_as_docker(&Host::with_busybox());
+}
+
+#[test]
+fn prunes_of_docker_work_with_an_agent_of_the_latest_release() {
+    let Some(former) = released::binary(released::LATEST) else { return };
+    let host = Host::new();
+    host.set_program(Some(&former));
+    host.start_agent();
+    host.load("busybox");
+    host.set_program(None);
+    prune_as_docker(&host);
+}

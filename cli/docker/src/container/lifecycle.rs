@@ -19,7 +19,7 @@ use orch_spec::request::{ActOptions, Action};
 use serde_json::{Value, json};
 
 use super::create::{check_name, name_taken};
-use super::list::{is_alive, seconds, state};
+use super::list::{is_alive, state};
 use super::missing;
 use super::request::HostConfig;
 use crate::Docker;
@@ -297,19 +297,11 @@ impl Docker {
 /// `POST /containers/prune`.
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["label", "label!", "until"])?;
-    let sizes = docker.sizes().await?;
-    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
-    for (view, _) in docker.filtered_containers(&filters).await? {
-        if is_alive(&view) || !view.stack.is_empty() || !filters.until(seconds(&view.created_at))? {
-            continue;
-        }
-        // Another client may have started or removed it meanwhile.
-        if docker.remove_container(&view, false, false).await.is_ok() {
-            reclaimed += sizes.of(&view).0;
-            deleted.push(view.id);
-        }
+    let pruned = docker.orch.prune_containers(&filters.for_prune()?).await?;
+    for id in &pruned.removed {
+        docker.records.forget(id);
     }
-    Ok(Json(json!({ "ContainersDeleted": deleted, "SpaceReclaimed": reclaimed })).into_response())
+    Ok(Json(json!({ "ContainersDeleted": pruned.removed, "SpaceReclaimed": pruned.reclaimed })).into_response())
 }
 
 /// `POST /containers/{id}/rename`.

@@ -74,11 +74,6 @@ impl Docker {
         Ok(detailed.into_iter().filter_map(|(view, details)| Some((view, details.ok()?))).collect())
     }
 
-    /// The containers that match these filters.
-    pub(crate) async fn filtered_containers(&self, filters: &Filters) -> Answer<Vec<Detailed>> {
-        self.matching(&self.containers().await?, filters).await
-    }
-
     async fn matching(&self, all: &[Detailed], filters: &Filters) -> Answer<Vec<Detailed>> {
         filters.one_of("status", STATES)?;
         filters.one_of("health", HEALTHS)?;

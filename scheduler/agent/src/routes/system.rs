@@ -1,4 +1,4 @@
-//! The host: information, disk usage, prune.
+//! The host: information and disk usage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,19 +8,14 @@ use axum::extract::{Path, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::node::{DiskUse, Info, PruneRequest, Pruned};
+use orch_api::node::{DiskUse, Info};
 use orch_api::{routes, unenforced};
-use orch_engine::engine::EngineError;
-use orch_engine::image::PruneFilter;
 use orch_engine::privilege::Privilege;
-use orch_spec::id::{NodeId, TaskId};
-use orch_spec::task::{DesiredTask, TaskState};
+use orch_spec::id::NodeId;
 
 use super::{Answer, blocking};
-use crate::image::needs;
 use crate::network::underlay;
-use crate::task::ContainerState;
-use crate::{Shared, facts, local, view, volume_removal};
+use crate::{Shared, facts, view};
 
 pub(super) async fn description() -> Response {
     ([(CONTENT_TYPE, "application/json")], routes::openapi_document()).into_response()
@@ -174,75 +169,4 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
         }))
     })
     .await
-}
-
-pub(super) async fn prune(State(shared): State<Arc<Shared>>, Json(request): Json<PruneRequest>) -> Answer<Pruned> {
-    let now = jiff::Timestamp::now().as_millisecond();
-    let filter = PruneFilter::parse(request.all_images, &request.image_filters, now)
-        .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
-    // A refusal comes before the first removal.
-    if request.images && request.containers {
-        needs::find(&shared, false).await?;
-    }
-    let mut pruned = Pruned { kept: Some(BTreeMap::new()), ..Pruned::default() };
-    if request.containers {
-        for id in retire_stopped(&shared) {
-            // Saves the record, unless the container is gone already.
-            let _ = local::change_task(&shared, &id, |_| {}).await;
-            let mut version = shared.version.subscribe();
-            // The record outlives the container for a moment, and holds its image and its volumes.
-            while shared.lock().locals.contains_key(&id) {
-                if version.changed().await.is_err() {
-                    break;
-                }
-            }
-            pruned.removed.push(id.to_string());
-        }
-    }
-    let needs = if request.images { Some(needs::find(&shared, false).await?) } else { None };
-    let outer = shared.clone();
-    let mut pruned = blocking(move || {
-        if let Some(needs) = needs {
-            let images = shared.engine.images().prune_matching(&needs, &filter)?;
-            pruned.kept = Some(images.kept.into_iter().map(|(id, holders)| (id.to_string(), holders)).collect());
-            pruned.reclaimed += images.bytes;
-            pruned.removed.extend(images.untagged);
-            pruned.removed.extend(images.deleted.iter().map(ToString::to_string));
-        }
-        if request.build_cache
-            && let Ok(builder) = shared.builder()
-        {
-            pruned.reclaimed +=
-                builder.prune(std::time::Duration::from_secs(request.build_cache_unused)).map_err(EngineError::from)?;
-        }
-        Ok(pruned)
-    })
-    .await?;
-    if request.volumes {
-        volume_removal::prune(&outer, request.all_volumes, &mut pruned).await?;
-    }
-    Ok(Json(pruned))
-}
-
-/// Marks the standalone containers for removal that are not running, are not about to, and have no operation in progress. Returns them.
-fn retire_stopped(shared: &Shared) -> Vec<TaskId> {
-    let (mut state, now) = (shared.lock(), crate::now_ms());
-    let is_stopped = |id: &&TaskId| {
-        let Some((task, seen)) = state.task(id).zip(state.observed.tasks.get(*id)) else { return false };
-        seen.activity.is_none()
-            && seen
-                .container
-                .as_ref()
-                .is_some_and(|it| matches!(it.state, ContainerState::Exited | ContainerState::Created))
-            && crate::task::state(task, seen, now) != TaskState::Restarting
-            && !state.is_starting(id)
-    };
-    let stopped: Vec<TaskId> = state.locals.keys().filter(is_stopped).cloned().collect();
-    // Under the same lock, so that no start comes in between.
-    state
-        .locals
-        .iter_mut()
-        .filter(|(id, _)| stopped.contains(id))
-        .for_each(|(_, it)| it.task.desired = DesiredTask::Removed);
-    stopped
 }

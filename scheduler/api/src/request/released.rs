@@ -1,6 +1,7 @@
 //! Requests to agents of former versions, and to clusters that still have such a manager.
 
 mod change;
+pub(super) mod prune;
 mod snapshot;
 mod volume;
 mod watch;

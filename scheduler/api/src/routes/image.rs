@@ -22,6 +22,8 @@ routes! {
     IMAGE_HELD_BY: GET "/v1/image/holders", Query<ImageQuery> => crate::node::Held, Read, Closed, CalledNode;
     /// Removes an image, or one of its names; returns what was removed.
     REMOVE_IMAGE: DELETE "/v1/image", Query<ImageRemovalQuery> => Vec<String>, Deploy, Closed, CalledNode;
+    /// Removes those of the named images that nothing needs, and says why each other one stays.
+    REMOVE_IMAGES: POST "/v1/prune/images", Json<Vec<String>> => Vec<crate::prune::ImageRemoval>, Deploy, Closed, CalledNode;
     /// Refuses as the removal of an image would after a change.
     PLAN_IMAGE_REMOVAL: POST "/v1/image/removal/plan", Json<ImageRemovalPlan> => (), Read, Closed, CalledNode;
     /// The files of an image.

@@ -28,6 +28,10 @@ routes! {
     DISK_USE: GET "/v1/df", () => DiskUse, Read, Closed, NamedNode;
     /// Removes unused objects.
     PRUNE: POST "/v1/prune", Json<PruneRequest> => Pruned, Admin, Closed, NamedNode;
+    /// Removes the stopped containers that match and belong to no stack; returns their IDs.
+    PRUNE_CONTAINERS: POST "/v1/prune/containers", Json<crate::prune::PruneFilter> => Pruned, Deploy, Closed, CalledNode;
+    /// Removes those of the named volumes that nothing needs.
+    PRUNE_VOLUMES: POST "/v1/prune/volumes", Json<std::collections::BTreeSet<String>> => Pruned, Deploy, Closed, CalledNode;
     /// Whether Docker's clients are served, and where.
     DOCKER_SOCKET: GET "/v1/docker-socket", () => DockerSocket, Socket, Closed, CalledNode;
     /// Switches the socket for Docker's clients on or off.

@@ -18,6 +18,8 @@ routes! {
     NETWORK: GET "/v1/networks/{name}", () => NetworkView, Read, Listed("/stack"), ControlPlane;
     /// Removes a network outside of stacks.
     REMOVE_NETWORK: DELETE "/v1/networks/{name}", () => IndexResponse, Deploy, Network, ControlPlane;
+    /// Removes the unused networks that match and belong to no stack; returns them.
+    PRUNE_NETWORKS: POST "/v1/prune/networks", Json<crate::prune::PruneFilter> => Vec<NetworkView>, Deploy, Closed, ControlPlane;
     /// Reserves an address for a standalone container.
     RESERVE_ADDRESS: POST "/v1/networks/{name}/addresses", Json<AddressRequest> => AddressResponse,
         Socket, Closed, ControlPlane;

@@ -4,8 +4,7 @@ use anyhow::Result;
 use orch_api::change::{ChangeResponse, ImageRemovalPlan};
 use orch_api::client::{Client, ClientError};
 use orch_api::error::ErrorCode;
-use orch_api::query::ImageRemovalQuery;
-use orch_api::routes;
+use orch_api::prune::ImageRemoval;
 use orch_console::args::Down;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
@@ -19,41 +18,50 @@ use crate::stack_file::outline;
 
 /// Removes a stack and waits until it is gone.
 pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
+    let (stack, change) = change_of(settings, &args)?;
+    let Some(client) = connect::connect_existing(settings)? else {
+        warn_of_nothing(&stack);
+        return Ok(Exit::Done);
+    };
+    compose_project::refuse_while_served(&client, &stack).await?;
+    if settings.dry_run {
+        let response = change::send(&client, &stack, change, None).await?;
+        print_plan(&client, &stack, &response, args.volumes).await;
+        return Ok(Exit::Done);
+    }
+    let (what, images) = change::make(&client, &stack, change, Goal::Removed).await?;
+    if let Some(what) = what {
+        follow(&client, settings, &what).await?;
+    } else {
+        compose_project::refuse(&client, &stack).await?;
+        refuse_copy_of_copy(settings, &client, &stack).await?;
+        warn_of_nothing(&stack);
+    }
+    remove_images(&client, &images).await;
+    Ok(Exit::Done)
+}
+
+/// The stack, and what the user means to remove of it.
+fn change_of(settings: &Settings, args: &Down) -> Result<(String, Change)> {
     let images = match args.rmi.as_deref() {
         None => None,
         Some("all") => Some(Images::All),
         Some("local") => Some(Images::Local),
         Some(other) => return Err(Failure::usage(format!("--rmi {other}: use `all` or `local`")).into()),
     };
-    let orphans = match args.remove_orphans.or(settings.remove_orphans.then_some(true)) {
-        None => Orphans::RemoveContainers,
+    let orphans = match args.remove_orphans {
         Some(true) => Orphans::Remove,
         Some(false) => Orphans::Keep,
+        None if settings.remove_orphans => Orphans::Remove,
+        None => Orphans::RemoveContainers,
     };
     let (stack, selection) = outline::select(settings, Services::of(&args.services), args.volumes)?;
-    let nothing = || printer::message(&format!("warning: nothing to remove for stack {stack}"));
-    let Some(client) = connect::connect_existing(settings)? else {
-        nothing();
-        return Ok(Exit::Done);
-    };
-    compose_project::refuse_while_served(&client, &stack).await?;
     let effect = Effect::Down(DownOptions { volumes: args.volumes, images, timeout: args.timeout });
-    let change = Change::new(Selection { orphans, ..selection }, effect);
-    if settings.dry_run {
-        print_plan(&client, &stack, &change::send(&client, &stack, change, None).await?, args.volumes).await;
-        return Ok(Exit::Done);
-    }
-    let (what, images) = change::make(&client, &stack, change, Goal::Removed).await?;
-    match what {
-        Some(what) => drop(follow(&client, settings, &what).await?),
-        None => {
-            compose_project::refuse(&client, &stack).await?;
-            refuse_copy_of_copy(settings, &client, &stack).await?;
-            nothing();
-        }
-    }
-    remove_images(&client, &images).await;
-    Ok(Exit::Done)
+    Ok((stack, Change::new(Selection { orphans, ..selection }, effect)))
+}
+
+fn warn_of_nothing(stack: &str) {
+    printer::message(&format!("warning: nothing to remove for stack {stack}"));
 }
 
 /// Refuses `-p` with the full name of a copy, where the environment selects that copy too: the user means the stack that `ls` shows.
@@ -74,21 +82,36 @@ async fn print_plan(client: &Client, stack: &str, response: &ChangeResponse, wit
         response.applied.plan.operations.iter().partition(|it| !it.task.is_empty());
     let with = if with_volumes { ", with their anonymous volumes" } else { "" };
     printer::message(&format!("would remove {} containers of stack {stack}{with}", containers.len()));
-    others.iter().for_each(|operation| printer::message(&format!("would remove {}", operation.resource)));
+    for operation in others {
+        printer::message(&format!("would remove {}", operation.resource));
+    }
     for name in &response.images {
-        match client.plan_image_removal(&ImageRemovalPlan { name: name.clone(), ending: response.ending.clone() }).await
-        {
+        let plan = ImageRemovalPlan { name: name.clone(), ending: response.ending.clone() };
+        match client.plan_image_removal(&plan).await {
             Ok(()) => printer::message(&format!("would remove image {name}")),
             Err(error) => warn_of_image(name, "would not be", &error),
         }
     }
 }
 
+/// Asks the connected node to remove the images of a stack that is gone. An image that stays is no failure of the command.
 pub(super) async fn remove_images(client: &Client, images: &[String]) {
-    for name in images {
-        match client.call(&routes::REMOVE_IMAGE, [], &ImageRemovalQuery { name: name.clone(), force: false }).await {
-            Ok(_) => printer::message(&format!("image {name}  Removed")),
-            Err(error) => warn_of_image(name, "was not", &error),
+    if images.is_empty() {
+        return;
+    }
+    let removals = match client.remove_images(images.to_vec()).await {
+        Ok(removals) => removals,
+        Err(error) => {
+            for name in images {
+                warn_of_image(name, "was not", &error);
+            }
+            return;
+        }
+    };
+    for ImageRemoval { name, refusal } in removals {
+        match refusal {
+            None => printer::message(&format!("image {name}  Removed")),
+            Some(refusal) => warn_of_image(&name, "was not", &refusal.into()),
         }
     }
 }
