@@ -168,9 +168,11 @@ impl Output<'_> {
 pub(super) async fn run(
     settings: &Settings,
     client: &Client,
-    (args, loaded): (&Up, &Loaded),
+    args: &Up,
+    loaded: &Loaded,
     services: &BTreeSet<String>,
-    (before, what): (Before, Follow),
+    before: Before,
+    what: Follow,
 ) -> Result<Exit> {
     let stack = &loaded.spec.name;
     let plan = &what.expected.applied.plan;

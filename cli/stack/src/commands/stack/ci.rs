@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::apply::{apply_request, apply_with_data, images, options};
 use super::follow::{Follow, follow};
-use super::{change, environment, host_check, report, up};
+use super::{change, environment, host_check, outcome, plan, report};
 use crate::stack_file::Loaded;
 
 /// The time to live, milliseconds: several renewals may fail while managers elect a leader.
@@ -74,7 +74,7 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         if data.from.is_some() {
             drop(super::data::apply(settings, &client, &request, &data).await?);
         }
-        up::print_plan(&up::planned(&client, &request, &images).await?, false)?;
+        plan::print_plan(&plan::planned(&client, &request, &images).await?, false)?;
         return Ok(Exit::Done);
     }
     let response = apply_with_data(settings, &client, &request, &images, &data).await?;
@@ -90,7 +90,7 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let renewing = tokio::spawn(renew(client.clone(), stack.clone(), renewal.clone()));
     let what = Follow::new(stack, services, Goal::Ready, response).within(args.wait_timeout).showing_plan();
     let started = tokio::select! {
-        followed = up::follow_and_report(&client, settings, &loaded, &what) => followed.map(drop),
+        followed = outcome::follow_and_report(&client, settings, &loaded, &what) => followed.map(drop),
         signal = signals.next() => Err(Failure::reported(Exit::Code(128 + signal as i32)).into()),
     };
     let exit = match started {

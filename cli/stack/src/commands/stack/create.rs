@@ -1,0 +1,29 @@
+//! `create`.
+
+use anyhow::Result;
+use orch_api::control::{Goal, UpOptions};
+use orch_console::args::Create;
+use orch_console::exit::Exit;
+use orch_console::settings::Settings;
+
+use super::apply::{apply, apply_request, images, options};
+use super::follow::{Follow, follow};
+use super::plan::{planned, print_plan};
+use super::{host_check, local_files};
+
+/// Creates the containers of a stack, and starts none.
+pub async fn run(settings: &Settings, args: Create) -> Result<Exit> {
+    let (loaded, client) = local_files::load(settings, &args.services).await?;
+    let options = UpOptions { no_start: true, ..options(&loaded, &args.common, &args.services)? };
+    let request = apply_request(&loaded, options, Goal::Created)?;
+    let images = images(&loaded, &args.common, &args.services)?;
+    let services = loaded.chosen(&args.services, !args.common.no_deps)?;
+    host_check::check(settings, &client, &loaded, services.as_ref()).await?;
+    if settings.dry_run {
+        print_plan(&planned(&client, &request, &images).await?, false)?;
+        return Ok(Exit::Done);
+    }
+    let applied = apply(settings, &client, &request, &images).await?;
+    follow(&client, settings, &Follow::new(&loaded.spec.name, services, Goal::Created, applied)).await?;
+    Ok(Exit::Done)
+}
