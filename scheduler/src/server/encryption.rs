@@ -76,8 +76,9 @@ fn has_link(node: &Node) -> bool {
 
 /// `links`: the number of nodes that have one.
 fn node_view(state: &State, id: &NodeId, node: &Node, links: usize) -> NodeEncryption {
-    let (encryption, can_encrypt) = (&state.encryption, node.has_ability(NodeFacts::ENCRYPTION));
-    let report = node.encryption.as_ref().filter(|_| can_encrypt);
+    let encryption = &state.encryption;
+    let can_encrypt = node.has_ability(NodeFacts::ENCRYPTION);
+    let report = if can_encrypt { node.encryption.as_ref() } else { None };
     let link = report.filter(|report| report.error.is_none());
     let down = node.state == NodeState::Down;
     let reached = link.filter(|link| !down && link.index > 0).map(|link| {

@@ -126,10 +126,10 @@ fn binding(id: String, key: Option<String>) -> Result<Option<ExternalAccount>, S
         return Ok(None);
     }
     let text = key.unwrap_or_default().trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
-    let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok().filter(|key| (1..=MAX_BINDING_BYTES).contains(&key.len()));
-    let key = key
-        .filter(|_| id.len() <= MAX_BINDING_BYTES)
-        .ok_or("an external account needs its key ID, and its HMAC key in Base64")?;
+    let key = BASE64_URL_SAFE_NO_PAD.decode(text).unwrap_or_default();
+    if key.is_empty() || key.len() > MAX_BINDING_BYTES || id.len() > MAX_BINDING_BYTES {
+        return Err("an external account needs its key ID, and its HMAC key in Base64".to_owned());
+    }
     Ok(Some(ExternalAccount { id, key: ContentBytes(key) }))
 }
 

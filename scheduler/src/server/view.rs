@@ -171,7 +171,7 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
         lacks_restart_policy: tasks.iter().any(|task| state.lacks_restart_policy(task)),
         sent_files: spec.volumes.iter().filter_map(sent_files).collect(),
         auto_update: revision.updates_itself,
-        auto_update_error: service.auto_update_failure().filter(|_| revision.updates_itself),
+        auto_update_error: if revision.updates_itself { service.auto_update_failure() } else { None },
         health_check: spec
             .healthcheck
             .as_ref()
@@ -296,7 +296,10 @@ pub(crate) fn task(state: &State, task: &Task) -> TaskView {
         slot: task.slot,
         one_off: task.one_off,
         node: task.node.as_ref().map(|n| n.0.clone()).unwrap_or_default(),
-        hostname: task.node.as_ref().filter(|_| state.is_cluster()).map(|it| hostname(state, it)).unwrap_or_default(),
+        hostname: match &task.node {
+            Some(node) if state.is_cluster() => hostname(state, node),
+            _ => String::new(),
+        },
         is_unreachable,
         last_crash: task.crashes_of_this_start().next_back().map(|crash| orch_api::status::CrashView {
             exit_code: crash.exit_code,
@@ -351,7 +354,8 @@ pub(crate) fn network(state: &State, network: &Network) -> NetworkView {
 
 pub(super) fn network_without_endpoints(state: &State, network: &Network) -> NetworkView {
     let pool = |pool: &Option<orch_core::Pool>| pool.as_ref().map(|p| (p.subnet.to_string(), p.gateway));
-    let (pool4, pool6) = (pool(&network.pool4), pool(&network.pool6));
+    let pool4 = pool(&network.pool4);
+    let pool6 = pool(&network.pool6);
     let driver = &network.definition.driver;
     // Without a parent interface, or when a former version created it, the network is a bridge.
     let is_bridge = network.lan.is_none() && orch_spec::lan::is_lan_driver(driver);
