@@ -13,7 +13,7 @@ use orch_spec::task::DesiredTask;
 fn stopped(state: &State) -> BTreeMap<String, Vec<TaskId>> {
     let mut stacks: BTreeMap<String, Vec<TaskId>> = BTreeMap::new();
     let tasks = state.tasks.values().filter(|task| !state.has_swarm_defaults() && task.is_replica());
-    for task in tasks.filter(|task| task.desired == DesiredTask::Stopped) {
+    for task in tasks.filter(|task| task.desired() == DesiredTask::Stopped) {
         if starts_at_boot(&state.revision(task.revision).spec) {
             stacks.entry(task.stack.clone()).or_default().push(task.id.clone());
         }

@@ -6,12 +6,14 @@ use orch_core::{JobRun, Service, Task};
 use orch_spec::model::ServiceSpec;
 use orch_spec::task::TaskState;
 
-use super::{again, count};
+use super::count;
 
 /// The progress of a job.
 pub(super) fn view(name: &str, service: &Service, spec: &ServiceSpec, tasks: &[&Task]) -> JobView {
     let has_stopped = |task: &&&Task| {
-        !task.status.again && !again(task) && matches!(task.status.state, TaskState::Exited | TaskState::Failed)
+        !task.status.again
+            && !task.awaits_restart()
+            && matches!(task.status.state, TaskState::Exited | TaskState::Failed)
     };
     let ended = tasks.iter().filter(has_stopped).count();
     let has_completed = |task: &&&Task| task.status.state == TaskState::Exited && task.status.exit_code == Some(0);
