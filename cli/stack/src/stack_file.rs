@@ -277,11 +277,14 @@ fn bounded(from: impl Read, limit: usize) -> Result<Vec<u8>, ReadError> {
     if bytes.len() > limit { Err(ReadError::TooLarge(limit)) } else { Ok(bytes) }
 }
 
+/// The variables of this process that are UTF-8. A stack file cannot contain others.
+fn text_variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+}
+
 fn request(settings: &Settings) -> Result<LoadRequest> {
     let working_dir = current_folder()?;
-    // Stack files cannot contain variables that are not UTF-8.
-    let environment: BTreeMap<String, String> =
-        std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))).collect();
+    let environment: BTreeMap<String, String> = text_variables().collect();
     Ok(LoadRequest {
         files: settings.files.clone(),
         working_dir,
@@ -572,7 +575,7 @@ pub fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
         project_directory: Some(folder.clone()),
         working_dir: folder,
         // An env_file entry without a value is taken from the environment.
-        environment: std::env::vars().filter(|(name, _)| name == "HOME" || !source.env_files.is_empty()).collect(),
+        environment: text_variables().filter(|(name, _)| name == "HOME" || !source.env_files.is_empty()).collect(),
         ..LoadRequest::default()
     };
     let mut loaded = load_spec(&request, &source);
