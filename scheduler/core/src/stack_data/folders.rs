@@ -161,7 +161,7 @@ impl State {
 
     /// Whether the only node has a folder that was `found` on no node, because no container writes to it.
     fn needs_only_node(&self, found: &BTreeSet<&NodeId>) -> bool {
-        if !self.follows(crate::rules::UNWRITTEN_FOLDERS) {
+        if former::cluster_saves_no_unwritten_folder(self) {
             return !self.is_cluster();
         }
         found.is_empty() && !self.has_several_nodes()

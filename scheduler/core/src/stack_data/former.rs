@@ -77,3 +77,8 @@ pub(super) fn forgets_clock_at_down(state: &State) -> bool {
 pub(super) fn ignores_late_runs(state: &State) -> bool {
     !state.follows(rules::LATE_RUNS)
 }
+
+/// A cluster of one node did not save an included folder that no container wrote to.
+pub(super) fn cluster_saves_no_unwritten_folder(state: &State) -> bool {
+    !state.follows(rules::UNWRITTEN_FOLDERS)
+}
