@@ -306,14 +306,18 @@ impl State {
             return Err(Refusal::Alive { node: node.facts.hostname.clone() });
         }
         let node = node.facts.hostname.clone();
-        if force {
-            self.give_up_only_copies(id);
-        } else if let Some(task) = self.leased_task(id) {
+        if !force && let Some(task) = self.leased_task(id) {
             return Err(Refusal::MayRun { node, container: task.container_name.clone() });
+        }
+        if force && former::gives_up_volumes_before_refusal(self) {
+            self.give_up_only_copies(id);
         }
         // Also revokes its membership, unless it is the last manager.
         if self.security.members.contains_key(id) {
             self.change_security(moment, &SecurityCommand::Remove { node: id.clone() }, changes)?;
+        }
+        if force {
+            self.give_up_only_copies(id);
         }
         self.drop_node(moment, id, changes);
         Ok(())

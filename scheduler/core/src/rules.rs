@@ -128,6 +128,8 @@ pub(crate) const CLUSTER_WORK: u32 = 24;
 pub(crate) const BATCHES: u32 = 27;
 /// The number of nodes has a limit.
 pub(crate) const NODE_LIMIT: u32 = 27;
+/// A refused removal of a node gives up none of its volumes.
+pub(crate) const REFUSED_REMOVALS: u32 = 28;
 
 // Guards and the rights of clients
 

@@ -37,3 +37,8 @@ pub(super) fn encrypts_with_any_mtu(state: &State) -> bool {
 pub(super) fn names_all_peers(state: &State) -> bool {
     !state.follows(rules::BATCHES)
 }
+
+/// A forced removal of the last manager was refused, and still dropped the records of its volumes' data.
+pub(super) fn gives_up_volumes_before_refusal(state: &State) -> bool {
+    !state.follows(rules::REFUSED_REMOVALS)
+}

@@ -159,7 +159,9 @@ impl State {
 
     /// Notes a new snapshot, and returns the IDs of the older ones that go for it.
     pub(crate) fn list_for_undo(&mut self, id: &str, stack: &str) -> Vec<String> {
-        if !former::has_no_releases(self) && self.snapshots.get(id).is_some_and(|it| it.cause == Cause::Up && !it.is_imported) {
+        if !former::has_no_releases(self)
+            && self.snapshots.get(id).is_some_and(|it| it.cause == Cause::Up && !it.is_imported)
+        {
             self.releases.entry(stack.to_owned()).or_default().fresh_snapshot = Some((id.to_owned(), self.time));
         }
         let mut all = self.undo_snapshots(stack);

@@ -360,3 +360,17 @@ fn move_does_not_wait_for_a_paused_task_whose_replacement_has_no_node() {
     move_alone(&mut fleet, "web_data", "n1", "n2");
     assert_eq!(fleet.running("db"), [(1, "n2".into())]);
 }
+
+#[test]
+fn refused_removal_of_the_last_manager_gives_up_no_volume() {
+    use orch_core::security::{Candidate, SecretBytes, SecurityCommand};
+    let mut fleet = Fleet::new(1);
+    let first = Candidate { node: "n1".into(), key: "key".to_owned(), address: "n1:7373".to_owned() };
+    let open = SecurityCommand::Open { authority: vec![1], key: SecretBytes(vec![2]), certificate_life: 0, first };
+    fleet.apply(Command::Security(open)).result.expect("the cluster is new");
+    crate::cluster::up(&mut fleet, "services: {db: {image: db, volumes: ['data:/data']}}\nvolumes: {data: {}}");
+    let before = fleet.state.volumes.clone();
+    assert!(before["web_data"].data.is_some());
+    fleet.apply(Command::RemoveNode { node: "n1".into(), force: true }).result.expect_err("it is the last manager");
+    assert_eq!(fleet.state.volumes, before);
+}
