@@ -28,6 +28,9 @@ mod summary;
 /// The same oracle as in the tests of the state machine.
 #[path = "../core/tests/core/oracle.rs"]
 mod tasks;
+#[expect(dead_code, reason = "the tests of the state machine ask it more")]
+#[path = "../core/tests/core/witness.rs"]
+mod witness;
 #[path = "simulation/world.rs"]
 mod world;
 

@@ -12,6 +12,7 @@ use orch_spec::id::NodeId;
 
 use crate::oracle::Oracle;
 use crate::simulated_disk::SimulatedDisk;
+use crate::witness::Change;
 use crate::world::{Desk, is_unreadable};
 
 /// States are compared at every multiple of this index.
@@ -164,7 +165,7 @@ impl Up {
                     let looked = if self.twisted { None } else { oracle.looks_at(&self.state, &entry) };
                     let batch = machine::apply(&mut self.state, vec![entry]).expect("entries are of this version");
                     if let Some((before, command)) = looked {
-                        crate::tasks::check(&before, &self.state, &command);
+                        oracle.check_tasks(Change { before: &before, state: &self.state, command: &command });
                         oracle.heard(&before, &self.state, &command);
                     }
                     if !self.twisted {

@@ -32,11 +32,14 @@ use orch_spec::task::TaskStatus;
 use raft::eraftpb::MessageType;
 
 use crate::endpoints::Assigned;
+use crate::witness::{Change, Witness};
 use crate::world::{EventLog, Programs};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
+    /// What an observer knows of the tasks, by the index of the last entry that it has seen.
+    witnesses: BTreeMap<u64, Witness>,
     /// Leaders by term.
     pub(crate) leaders: BTreeMap<u64, u64>,
     /// Terms and contents by index.
@@ -132,6 +135,15 @@ impl Oracle {
         self.looked = entry.index;
         let entry: orch_core::Entry = serde_json::from_slice(data).ok()?;
         Some((state.clone(), entry.command))
+    }
+
+    /// Checks the invariants of the state machine after an entry that [`Oracle::looks_at`].
+    pub(crate) fn check_tasks(&mut self, change: Change<'_>) {
+        let nothing = Witness::default();
+        let knew = self.witnesses.values().next_back().unwrap_or(&nothing);
+        let knows = knew.after(change);
+        crate::tasks::check(change, knew, &knows);
+        self.witnesses.insert(change.state.index, knows);
     }
 
     /// A node sends a report for the first time.
@@ -269,6 +281,7 @@ impl Oracle {
             self.contents.remove(&content);
         }
         self.states.split_off(&(last + 1));
+        self.witnesses.split_off(&(last + 1));
         self.latest_index = self.latest_index.min(last);
         self.looked = self.looked.min(last);
         self.event_log.forget(last);
