@@ -23,7 +23,6 @@ pub const SEVERAL: &[(&str, &[&str])] = &[
             "image.rs run",
             "image/trust.rs run",
             "ingress.rs run",
-            "network.rs run",
             "network.rs connect",
             "network.rs leave",
             "notify.rs run",
