@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use orch_core::{ApplyStack, Command, UpOptions};
+use orch_core::{ApplyStack, Command, Hint, UpOptions};
 use orch_spec::model::{CopyOf, StackSpec};
 use orch_spec::request::{
     ActOptions, Action, Change, DownOptions, Effect, FileView, Images, Orphans, Outline, OutlinedService, Precondition,
@@ -145,9 +145,13 @@ fn down_spares_the_stack_or_copy_of_another_project_with_the_same_name() {
                 ..Outline::default()
             });
             let change = Change::new(Selection { file, ..Services::All.into() }, down(true));
-            let answer = fleet.state.plan_change(None, name, &change).expect("it is accepted");
-            let names_the_way = answer.warnings.iter().any(|it| it.contains(&format!("`orch -p {name} down`")));
-            assert_eq!((answer.plan.operations().is_empty(), names_the_way), (stays, stays), "{name} from {folder}");
+            match fleet.state.plan_change(None, name, &change) {
+                Ok(answer) => assert!(!stays && !answer.plan.operations().is_empty(), "{name} from {folder}"),
+                Err(refusal) => {
+                    assert!(stays, "{name} from {folder}: {refusal}");
+                    assert_eq!(refusal.hint(), Some(format!("`orch -p {name} down` removes it")));
+                }
+            }
         }
     }
 }

@@ -368,6 +368,7 @@ fn refused_removal_of_the_last_manager_gives_up_no_volume() {
     let first = Candidate { node: "n1".into(), key: "key".to_owned(), address: "n1:7373".to_owned() };
     let open = SecurityCommand::Open { authority: vec![1], key: SecretBytes(vec![2]), certificate_life: 0, first };
     fleet.apply(Command::Security(open)).result.expect("the cluster is new");
+    fleet.report(&"n1".into(), orch_assignment::NodeReport::Volumes { all: true, copies: BTreeMap::new() });
     crate::cluster::up(&mut fleet, "services: {db: {image: db, volumes: ['data:/data']}}\nvolumes: {data: {}}");
     let before = fleet.state.volumes.clone();
     assert!(before["web_data"].data.is_some());
