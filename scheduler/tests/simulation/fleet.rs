@@ -674,7 +674,8 @@ impl World {
             }
             // A task does not start when a user removes what it waits for. The last `up` starts all such tasks, except orphans.
             let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
-            if task.desired() == DesiredTask::Created && !task.is_told_to_run() && service.is_some_and(|it| it.orphan) {
+            let is_only_created = task.desired() == DesiredTask::Created && !task.is_assigned_to_run();
+            if is_only_created && service.is_some_and(|it| it.orphan) {
                 continue;
             }
             let agent = self.fleet.agents.iter().find(|agent| Some(&agent.name) == task.node.as_ref());

@@ -311,7 +311,7 @@ impl Model {
     }
 
     /// A drain warns of an anonymous volume once, and the replacement may wait for several steps. The permission of a command lasts as
-    /// long as the container that it has told to go.
+    /// long as the container that it removes.
     fn note_given_up(&mut self, done: &Done, before: &Observation, after: &Observation) {
         let earlier = std::mem::take(&mut self.given_up);
         for View { store, container, .. } in views(after) {

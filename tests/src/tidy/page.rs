@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::File;
 use super::promise::quoted;
 
-/// Top folders of any Linux machine; a page that names another one names somebody's own machine. The rest are routes of the API and
+/// Top folders of any Linux machine; a page that names another one names the machine of its author. The rest are routes of the API and
 /// folders inside the examples' containers.
 const KNOWN_ROOTS: &[&str] = &[
     "bin",

@@ -92,7 +92,7 @@ fn rank(TaskInputs { task, stack, .. }: &TaskInputs) -> Option<Rank> {
             Serving::Ready => Some(Rank::Healthy),
         };
     }
-    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused) && task.is_told_to_run();
+    let runs = matches!(task.status.state, TaskState::Running | TaskState::Paused) && task.is_assigned_to_run();
     if !runs {
         return None;
     }

@@ -43,7 +43,7 @@ pub(crate) fn serving(state: &State, task: &Task) -> Serving {
         Serving::No
     } else if task.draining().is_some() {
         if runs || task.status.state == TaskState::Stopping { Serving::Leaving } else { Serving::No }
-    } else if !runs || !task.is_told_to_run() {
+    } else if !runs || !task.is_assigned_to_run() {
         Serving::No
     } else if is_healthy(task) && node == NodeState::Ready {
         Serving::Ready
@@ -185,7 +185,7 @@ impl State {
         let mut unconfirmed = Vec::new();
         for task in self.tasks.values() {
             let ends_sooner = task.draining().is_some_and(|draining| draining.deadline < deadline);
-            let still_runs = task.is_told_to_run() && !task.is_start_under_way();
+            let still_runs = task.is_assigned_to_run() && !task.is_start_under_way();
             if ends_sooner && still_runs && !confirmations.has_drained(self, task) {
                 unconfirmed.push(task.id.clone());
             }

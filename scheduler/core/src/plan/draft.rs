@@ -351,7 +351,7 @@ impl<'s> Draft<'s> {
         }
     }
 
-    /// Whether a task has completed, and a replacement that nobody has asked to start can do without a container.
+    /// Whether a task has completed, and a replacement that no request has asked to start can do without a container.
     pub(crate) fn may_stay_completed(&self, id: &TaskId) -> bool {
         let Some(task) = self.state.tasks.get(id) else { return false };
         // A service with `volumes_from` needs a container of its source.

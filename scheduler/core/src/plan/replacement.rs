@@ -225,7 +225,8 @@ pub(crate) fn plan_end_of_evictions(state: &State, stack: &str, tasks: &[&Task],
 /// Whether `next` adds nothing to `task`, which runs: it has the same version, no user has restarted it, and no update waits for it.
 fn is_needless_copy(state: &State, task: &Task, next: &Task) -> bool {
     let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
-    let runs = task.is_told_to_run() && task.has_process() && task.draining().is_none() && !state.is_on_down_node(task);
+    let runs =
+        task.is_assigned_to_run() && task.has_process() && task.draining().is_none() && !state.is_on_down_node(task);
     let is_same =
         next.generation == task.generation && next.revision == task.revision && next.image_id == task.image_id;
     runs && is_same && next.is_wanted() && next.desired_generation() == 0 && service.is_some_and(|it| !it.is_rolling())

@@ -57,7 +57,7 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
     Ok(())
 }
 
-/// Gives the new tasks of completed jobs their results. They get no containers, like those whose volume has moved. They
+/// Gives the new tasks of completed one-shots their results. They get no containers, like those whose volume has moved. They
 /// still pass the gate, so their dependents start after their dependencies.
 pub(super) fn complete_jobs(draft: &mut Draft<'_>) {
     let replicas = draft.completed.iter().flat_map(|name| draft.tasks_of(name)).filter(|task| task.is_replica());

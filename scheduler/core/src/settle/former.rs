@@ -121,6 +121,6 @@ pub(super) fn rollback_is_judged_by_command(state: &State) -> bool {
 }
 
 /// The warnings of an automatic rollback were no events.
-pub(super) fn rollback_warns_nobody(state: &State) -> bool {
+pub(super) fn rollback_drops_warnings(state: &State) -> bool {
     !state.follows(rules::ADMISSION)
 }

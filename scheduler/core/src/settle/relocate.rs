@@ -209,7 +209,7 @@ fn is_finished(state: &State, task: &Task) -> bool {
     job::is_task(state, task) || task.desired() == DesiredTask::Running && !state.stack_tasks(&task.stack).any(inherits)
 }
 
-/// Keeps the tasks of a node that returns before their replacements exist.
+/// Keeps the tasks of a node that returns before another node has their replacements.
 fn keep_returned_tasks(state: &mut State, stack: &str) -> bool {
     // By replacement, the task that stays.
     let mut kept: BTreeMap<TaskId, TaskId> = BTreeMap::new();

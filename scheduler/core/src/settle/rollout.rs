@@ -101,7 +101,7 @@ impl Step<'_> {
             return self.rollout.pause(moment.now_ms, why);
         };
         // No command prints these warnings.
-        if !former::rollback_warns_nobody(self.state) {
+        if !former::rollback_drops_warnings(self.state) {
             let id = format!("{stack}_{service}");
             for text in answer.warnings {
                 self.state.event(moment, "service", "warning", &id, service, stack, &[("message", text)]);

@@ -50,7 +50,7 @@ pub struct Task {
     #[serde(default)]
     pub bound: Option<NodeId>,
 
-    // What users want, and how much of that the gate has told the node: see `Phase`.
+    // What users want, and how much of that the gate has assigned to the node: see `Phase`.
     #[serde(rename = "goal")]
     desired: DesiredTask,
     /// Grows with every requested start or restart.

@@ -15,7 +15,7 @@ pub(crate) const UNAVAILABLE_LIMIT_MS: u64 = 600_000;
 /// Whether a task is running and healthy (or has completed) on a ready node, and is neither drained nor about to restart.
 pub(crate) fn is_available(state: &State, task: &Task) -> bool {
     let answers = || task.node.as_ref().is_some_and(|node| state.node_state(node) == NodeState::Ready);
-    task.is_told_to_run() && task.is_ready() && task.draining().is_none() && !task.is_start_under_way() && answers()
+    task.is_assigned_to_run() && task.is_ready() && task.draining().is_none() && !task.is_start_under_way() && answers()
 }
 
 fn presence(state: &State, task: &Task) -> Presence {

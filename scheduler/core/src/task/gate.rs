@@ -1,4 +1,4 @@
-//! The gate: what a task's node is told now, and what the task waits for. It matches on the task's [`Phase`].
+//! The gate: what is assigned to a task's node now, and what the task waits for. It matches on the task's [`Phase`].
 //!
 //! * `start`: a task is created as soon as nothing holds its slot, name, ports and addresses, so that its image and mounts are ready. It
 //!   starts when its dependencies allow that (`readiness`).

@@ -63,7 +63,7 @@ impl State {
         }
     }
 
-    /// Whether unattended work may start a task anew. Any exit with success rules that out: a one-shot can share an anchor with a server,
+    /// Whether unattended work may start a task again. Any exit with success rules that out: a one-shot can share an anchor with a server,
     /// and so have its health check.
     pub(crate) fn is_running_server(&self, task: &Task) -> bool {
         let has_succeeded = self.prospect(task) == Prospect::Finished(Some(0));

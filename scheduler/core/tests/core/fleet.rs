@@ -426,7 +426,7 @@ fn drained_tasks_receive_no_connections(before: &State, fleet: &Fleet) {
         let stops = matches!(task.assigned(), Some(DesiredTask::Stopped | DesiredTask::Removed))
             || task.assigned_generation() > former.assigned_generation();
         let ended = !former.has_process() || !task.has_process();
-        if !former.is_told_to_run() || !stops || ended || task.endpoints().is_empty() {
+        if !former.is_assigned_to_run() || !stops || ended || task.endpoints().is_empty() {
             continue;
         }
         // Only `kill` sends a signal of its own here.

@@ -1,6 +1,6 @@
 //! Invariants of a cluster, checked after every log entry. The letters are those of the design's list of properties.
 //!
-//! They speak from outside: of commands, of what nodes are told and report, and of what users are shown. The planner's own fields are private.
+//! They speak from outside: of commands, of assignments and reports, and of what users are shown. The planner's own fields are private.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -104,10 +104,10 @@ fn jobs_respect_their_limits(before: &State, state: &State) {
             node.is_some_and(|node| node.state != NodeState::Down)
         };
         let running: Vec<&Task> =
-            tasks().filter(|task| task.is_told_to_run() && !has_ended(state, task) && is_up(task)).collect();
+            tasks().filter(|task| task.is_assigned_to_run() && !has_ended(state, task) && is_up(task)).collect();
         let starts = |task: &&&Task| {
             state.members.rules >= RULE_OF_JOBS
-                && before.tasks.get(&task.id).is_none_or(|former| !former.is_told_to_run())
+                && before.tasks.get(&task.id).is_none_or(|former| !former.is_assigned_to_run())
         };
         for task in running.iter().filter(starts) {
             // Tasks of former specifications have their own limit. One with a higher limit may start later in the same entry.
@@ -356,7 +356,7 @@ fn node_records_match_tasks(state: &State) {
 /// Whether a task has not started, and an older one of its slot is still there. It may then have that one's addresses, ports and resources.
 fn waits_in_slot(state: &State, task: &Task) -> bool {
     let mut slot = state.slot_tasks(&task.stack, &task.service, task.slot);
-    !task.is_told_to_run() && !task.has_process() && slot.any(|old| old.sequence < task.sequence)
+    !task.is_assigned_to_run() && !task.has_process() && slot.any(|old| old.sequence < task.sequence)
 }
 
 /// S1: no node is overcommitted.

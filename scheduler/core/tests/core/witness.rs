@@ -1,4 +1,4 @@
-//! What an observer remembers of each task. It sees the commands, what nodes are told and report, and what `ps` shows. It cannot read how
+//! What an observer remembers of each task. It sees the commands, the assignments and reports of nodes, and what `ps` shows. It cannot read how
 //! the planner keeps its books, so an oracle that asks it cannot repeat a mistake of the planner.
 
 use std::collections::BTreeMap;
@@ -192,14 +192,14 @@ pub(crate) fn waits_for_removal(next: &Task, old: &Task) -> bool {
     next.waits().iter().any(|wait| wait.kind == "former" && wait.on == old.container_name)
 }
 
-/// Whether load balancers are told to send the task no new connections.
+/// Whether load balancers are to send the task no new connections.
 pub(crate) fn is_drained(task: &Task) -> bool {
     task.serving() == Serving::Leaving || task.waits().iter().any(|wait| wait.kind == "endpoint")
 }
 
 /// Whether a task counts as a working replica.
 pub(crate) fn is_available(state: &State, task: &Task) -> bool {
-    task.is_told_to_run()
+    task.is_assigned_to_run()
         && !task.is_start_under_way()
         && task.is_ready()
         && !is_drained(task)

@@ -1,4 +1,4 @@
-//! The names by which the commands of one request are told apart.
+//! The names that distinguish the commands of one request.
 
 use super::{Command, DataCommand};
 

@@ -32,7 +32,7 @@ pub(crate) enum Phase {
 pub(crate) enum Start {
     /// No node knows the task. It waits for a node, its turn, its networks and data, and the removal of its predecessors.
     Pending,
-    /// The node creates the container, and no user wants it to run yet.
+    /// The node creates the container, and no user wants it to run: after `create`, or a `stop` before the first start.
     Created,
     /// The node creates the container. The start waits for dependencies, and for the task that this one takes over from.
     Held,
@@ -48,7 +48,8 @@ pub(crate) enum Stop {
     Cancelled,
     /// The task is to be removed, and has a result but no container; see [`Task::is_cleared`].
     Cleared,
-    /// The container goes on. The stop waits for the replacement, other replicas, dependents and load balancers, in this order.
+    /// The container goes on. The stop waits for the replacement; then for other replicas (`stop-first`) or, without a replacement, for
+    /// dependents; then for load balancers.
     Held,
     /// The node stops or removes the container. A removed task leaves the state when its node reports that, or is lost.
     Ordered,
@@ -254,22 +255,22 @@ impl Task {
 
 /// What the gate has decided.
 impl Task {
-    /// What the node was told; `None` = nothing yet.
+    /// What is assigned to the node; `None` = nothing yet.
     pub fn assigned(&self) -> Option<DesiredTask> {
         self.assigned
     }
 
-    /// The number of the last start that the node was told of.
+    /// The number of the last start that is assigned to the node.
     pub fn assigned_generation(&self) -> u64 {
         self.assigned_generation
     }
 
-    /// Whether the node was told to keep a process, running or paused.
-    pub fn is_told_to_run(&self) -> bool {
+    /// Whether the node has the order to keep a process, running or paused.
+    pub fn is_assigned_to_run(&self) -> bool {
         matches!(self.assigned, Some(DesiredTask::Running | DesiredTask::Paused))
     }
 
-    /// Whether the node was told of a start that it has not reported.
+    /// Whether the node has the order for a start that it has not reported.
     pub fn is_start_under_way(&self) -> bool {
         self.assigned_generation > self.status.restart_generation
     }
@@ -284,7 +285,7 @@ impl Task {
         self.unconfirmed_stop.is_some()
     }
 
-    /// Whether the node was told all that is desired. Then only its reports and commands can change the task, and other tasks cannot.
+    /// Whether all that is desired is assigned to the node. Then only its reports and commands can change the task, and other tasks cannot.
     pub(crate) fn is_settled(&self) -> bool {
         let has_all_starts = match self.phase() {
             Phase::Start(_) => self.desired_generation == self.assigned_generation,

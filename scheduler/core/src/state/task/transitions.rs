@@ -193,7 +193,7 @@ pub(crate) enum Order {
 
 /// The fields that an [`Order`] writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Told {
+struct Assigned {
     state: Option<DesiredTask>,
     generation: u64,
     is_released: bool,
@@ -202,8 +202,8 @@ struct Told {
 
 /// The gate and placement.
 impl Task {
-    fn told(&self) -> Told {
-        Told {
+    fn assigned_now(&self) -> Assigned {
+        Assigned {
             state: self.assigned,
             generation: self.assigned_generation,
             is_released: self.released,
@@ -211,40 +211,40 @@ impl Task {
         }
     }
 
-    fn told_after(&self, order: Order) -> Told {
-        let told = match self.phase() {
-            Phase::Start(_) => Told { unconfirmed_stop: None, ..self.told() },
-            Phase::Stop(_) => self.told(),
+    fn assigned_after(&self, order: Order) -> Assigned {
+        let now = match self.phase() {
+            Phase::Start(_) => Assigned { unconfirmed_stop: None, ..self.assigned_now() },
+            Phase::Stop(_) => self.assigned_now(),
         };
         let created = self.assigned.or(Some(DesiredTask::Created));
         let desired = Some(self.desired);
         match order {
-            Order::Nothing => told,
-            Order::Create => Told { state: created, ..told },
-            Order::CreateAgain => Told { state: created, generation: self.desired_generation, ..told },
-            Order::Start => Told { state: desired, generation: self.desired_generation, is_released: true, ..told },
-            Order::FollowPause | Order::Stop => Told { state: desired, ..told },
-            Order::Unpause => Told { state: Some(DesiredTask::Running), ..told },
-            Order::StopAndConfirm { index } => Told { state: desired, unconfirmed_stop: Some(index), ..told },
+            Order::Nothing => now,
+            Order::Create => Assigned { state: created, ..now },
+            Order::CreateAgain => Assigned { state: created, generation: self.desired_generation, ..now },
+            Order::Start => Assigned { state: desired, generation: self.desired_generation, is_released: true, ..now },
+            Order::FollowPause | Order::Stop => Assigned { state: desired, ..now },
+            Order::Unpause => Assigned { state: Some(DesiredTask::Running), ..now },
+            Order::StopAndConfirm { index } => Assigned { state: desired, unconfirmed_stop: Some(index), ..now },
         }
     }
 
     /// Whether [`Task::give_order`] would write anything.
     pub(crate) fn is_changed_by(&self, order: Order) -> bool {
-        self.told_after(order) != self.told()
+        self.assigned_after(order) != self.assigned_now()
     }
 
     /// Whether the order would change something that other tasks may wait for.
     pub(crate) fn is_advanced_by(&self, order: Order) -> bool {
-        Told { unconfirmed_stop: self.unconfirmed_stop, ..self.told_after(order) } != self.told()
+        Assigned { unconfirmed_stop: self.unconfirmed_stop, ..self.assigned_after(order) } != self.assigned_now()
     }
 
     pub(crate) fn give_order(&mut self, order: Order) {
-        let told = self.told_after(order);
-        self.assigned = told.state;
-        self.assigned_generation = told.generation;
-        self.released = told.is_released;
-        self.unconfirmed_stop = told.unconfirmed_stop;
+        let next = self.assigned_after(order);
+        self.assigned = next.state;
+        self.assigned_generation = next.generation;
+        self.released = next.is_released;
+        self.unconfirmed_stop = next.unconfirmed_stop;
     }
 
     /// See [`Task::waits`] and [`Task::blocked`].

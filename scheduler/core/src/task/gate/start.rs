@@ -49,7 +49,7 @@ fn restart(state: &State, task: &Task, cache: &mut Cache) -> Gate {
 fn order_while_held(state: &State, task: &Task) -> Order {
     if former::held_task_is_only_created(state) {
         Order::Create
-    } else if task.is_told_to_run() {
+    } else if task.is_assigned_to_run() {
         // This start has overtaken a stop, so the former process is still there.
         Order::FollowPause
     } else if task.status.state == TaskState::Failed && place::replaced(state, task).is_some() {

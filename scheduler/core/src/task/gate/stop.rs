@@ -78,7 +78,7 @@ fn needs_confirmation(state: &State, task: &Task) -> bool {
     if former::stops_are_not_confirmed(state) {
         return false;
     }
-    let may_start = task.is_told_to_run() && !task.has_process() && (task.may_live() || task.is_start_under_way());
+    let may_start = task.is_assigned_to_run() && !task.has_process() && (task.may_live() || task.is_start_under_way());
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
     may_start && node.is_some_and(|node| node.state == NodeState::Ready && node.has_ability(NodeFacts::CONFIRMED_STOPS))
 }
