@@ -10,11 +10,14 @@ use std::collections::BTreeMap;
 use orch_api::tls::digest;
 use orch_core::{Command, Initiator, State};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::random::random;
 
 tokio::task_local! {
     static CURRENT_REQUEST: Current;
+    /// The sender lives as long as the client waits for the answer.
+    static CLIENT: watch::Receiver<()>;
 }
 
 /// The request whose handler runs.
@@ -98,6 +101,16 @@ impl std::str::FromStr for Number {
 pub(crate) async fn within<F: Future>(number: Number, initiator: Option<Initiator>, handler: F) -> F::Output {
     let numbering = Mutex::new(Numbering { request: number, counts: BTreeMap::new() });
     CURRENT_REQUEST.scope(Current { numbering, initiator }, handler).await
+}
+
+/// Runs a handler that goes on when its client disconnects, and lets it ask [`is_abandoned`].
+pub(crate) async fn for_client<F: Future>(client: watch::Receiver<()>, handler: F) -> F::Output {
+    CLIENT.scope(client, handler).await
+}
+
+/// Whether the client of the present request has disconnected.
+pub(crate) fn is_abandoned() -> bool {
+    CLIENT.try_with(|client| client.has_changed().is_err()).unwrap_or(false)
 }
 
 /// Numbers a command of the present request; `None` outside of a request.

@@ -289,8 +289,10 @@ impl Change {
     /// completion even when the client disconnects: it may consist of several commands, and half of them would leave an unwanted state.
     async fn carry_out(&self) -> Result<Response, ErrorDetail> {
         let request = Request::from_parts(self.parts.clone(), Body::from(self.body.clone()));
-        let carrying_out =
-            tokio::spawn(request::within(self.number, self.initiator.clone(), self.next.clone().run(request)));
+        let handler = request::within(self.number, self.initiator.clone(), self.next.clone().run(request));
+        // A disconnect drops this future, and the sender with it.
+        let (_waiting, client) = tokio::sync::watch::channel(());
+        let carrying_out = tokio::spawn(request::for_client(client, handler));
         match carrying_out.await {
             Ok(response) => check_leader(response).await,
             Err(_) => Ok(Refused::from(ErrorDetail::new(ErrorCode::Failed, "the request broke off inside the agent"))

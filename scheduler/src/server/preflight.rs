@@ -8,7 +8,7 @@ mod checks;
 use std::time::Duration;
 
 use orch_api::control::{ApplyResponse, Goal};
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::{SnapshotView, WorkResult};
 use orch_core::{Answer, Command, RestoreTarget, State};
 use orch_spec::id::NodeId;
@@ -162,6 +162,11 @@ impl Checked<'_> {
         let starts_containers =
             matches!(impact(&self.command), Impact::Deploys(_)) && matches!(goal, Some(Goal::Started | Goal::Ready));
         let mut preparation = self.prepare(None).await?;
+        // A snapshot takes long. A user who has interrupted it expects no change, and may have sent the next command by now.
+        if !preparation.snapshots.is_empty() && crate::request::is_abandoned() {
+            let why = "the client has disconnected during the snapshot, so nothing was changed";
+            return Err(ErrorDetail::new(ErrorCode::Failed, why).into());
+        }
         let (index, mut answer) = self.server.log.0.propose_with(self.command, goal).await?;
         answer.warnings.append(&mut preparation.warnings);
         if starts_containers && let Some(targets) = &answer.targets {
