@@ -28,7 +28,7 @@ pub(super) fn kept_version(
         ));
     }
     // A new restriction needs no new container, and must not wait for one.
-    kept.take_routes_of(&planned, planned.routes.clone());
+    kept.take_routes_with_own_ports(&planned);
     Some((kept, running.image_id))
 }
 

@@ -158,6 +158,12 @@ impl Revision {
         if self.has_restrictions_of(present) {
             return false;
         }
+        self.take_routes_with_own_ports(present);
+        true
+    }
+
+    /// Takes the routes of `present`. A route that this revision has, too, keeps its port and protocol: they belong to the container.
+    pub(super) fn take_routes_with_own_ports(&mut self, present: &Self) {
         let with_own_port = |route: &Route| {
             let is_same = |own: &&Route| own.place() == route.place() && own.redirect == route.redirect;
             let own = self.routes.iter().find(is_same).unwrap_or(route);
@@ -170,11 +176,10 @@ impl Revision {
             kept
         };
         self.take_routes_of(present, present.routes.iter().map(with_own_port).collect());
-        true
     }
 
     /// Takes these routes, with the secrets that `other` has for them.
-    pub(super) fn take_routes_of(&mut self, other: &Self, routes: Vec<Route>) {
+    fn take_routes_of(&mut self, other: &Self, routes: Vec<Route>) {
         self.set_routes(routes);
         self.unmounted_secrets.extend(other.unmounted_secrets.clone());
         let used = self.spec.unmounted_secrets();

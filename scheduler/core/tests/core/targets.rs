@@ -348,3 +348,11 @@ fn restore_leaves_a_volume_that_only_another_stack_mounts() {
         assert_eq!(fleet.state.restores["replaced"].exchanges.len(), usize::from(!is_deployed), "{case:?}");
     }
 }
+
+#[test]
+fn kept_container_keeps_the_port_of_its_route() {
+    let mut fleet = deployed(Fleet::single_host(), 2, "x-ingress: {host: a.test, tls: none, port: 80}");
+    up_with(&mut fleet, &file(3, "x-ingress: {host: a.test, tls: none, port: 81, allow: [10.0.0.0/8]}"), no_recreate());
+    let route = fleet.state.routes().next().expect("the route stays").route;
+    assert_eq!((route.port, route.is_restricted()), (Some(80), true));
+}
