@@ -70,7 +70,7 @@ pub(crate) const PROBLEMS: u32 = 27;
 pub(crate) const RETURNED_NODES: u32 = 28;
 /// The deadline of an eviction ends when its node is neither drained nor faulty any more.
 pub(crate) const ENDED_EVICTIONS: u32 = 28;
-/// A one-shot that has completed does not run again for a new secret, an automatic update, or a service that it follows.
+/// A tool that has completed does not run again for a new secret, an automatic update, or a service that it follows.
 pub(crate) const COMPLETED_TASKS: u32 = 28;
 
 // Jobs

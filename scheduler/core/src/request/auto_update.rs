@@ -8,6 +8,7 @@ use crate::plan;
 use crate::state::{
     AutoUpdateCommand, AutoUpdateStep, AutoUpdates, Former, RolloutState, Service, Stack, State, TaggedImage,
 };
+use crate::task::one_shot::Intent;
 
 /// The initiator in the events of an automatic update.
 pub(crate) const INITIATOR: &str = "auto-update";
@@ -80,7 +81,7 @@ impl State {
             && stack.data.copy.is_none()
             && self.check_not_restoring(&stack.name).is_ok()
             && replicas().next().is_some()
-            && replicas().all(|task| self.is_running_server(task))
+            && replicas().all(|task| self.intent(task) == Intent::Run)
     }
 
     pub(crate) fn auto_update(

@@ -135,7 +135,7 @@ pub(super) fn restart_policy_shows_no_server(state: &State) -> bool {
     !state.follows(rules::COMPLETED_TASKS)
 }
 
-/// A task that had completed counted as one that is to run.
+/// A tool that had completed counted as one that is to run.
 pub(super) fn completed_task_wants_to_run(state: &State) -> bool {
     !state.follows(rules::COMPLETED_TASKS)
 }

@@ -21,11 +21,13 @@ enum Purpose {
     Unstated,
 }
 
-/// What users want of a task now. Unlike [`Task::desired`], this tells a one-shot that has done its work from a server.
+/// What users want of a task now. Unlike [`Task::desired`], this tells a tool that has done its work from a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Intent {
     Run,
-    /// The task was meant to exit, and has done so by itself, with success. Only a request that starts its service runs it again.
+    /// The task is of a tool that no service needs, and has exited with success. Only a request that starts the tool runs it again.
+    ///
+    /// Other one-shots run with every `up`. They prepare something for the present version, so a new secret or image must reach them.
     Completed,
     /// The task is created, paused, stopped or removed.
     Rest,
@@ -56,21 +58,22 @@ impl State {
     pub(crate) fn intent(&self, task: &Task) -> Intent {
         if task.desired() != DesiredTask::Running {
             Intent::Rest
-        } else if self.has_completed(task) && !former::completed_task_wants_to_run(self) {
+        } else if self.is_done(task) && !former::completed_task_wants_to_run(self) {
             Intent::Completed
         } else {
             Intent::Run
         }
     }
 
-    /// Whether unattended work may start a task again. Any exit with success rules that out: a one-shot can share an anchor with a server,
-    /// and so have its health check.
-    pub(crate) fn is_running_server(&self, task: &Task) -> bool {
-        let has_succeeded = self.prospect(task) == Prospect::Finished(Some(0));
-        self.intent(task) == Intent::Run && (!has_succeeded || former::completed_task_wants_to_run(self))
+    /// A health check shows no server here: a tool can share an anchor with one.
+    fn is_done(&self, task: &Task) -> bool {
+        self.revision(task.revision).has_profile()
+            && self.prospect(task) == Prospect::Finished(Some(0))
+            && self.stacks.get(&task.stack).is_some_and(|stack| !self.has_dependent(stack, &task.service))
     }
 
-    /// See [`Intent::Completed`]. A server exits with success, too, when its host shuts down, and a rollback must start it.
+    /// Whether a task was meant to exit, and has done so by itself, with success.
+    /// A server exits with success, too, when its host shuts down, and a rollback must start it.
     pub(crate) fn has_completed(&self, task: &Task) -> bool {
         if task.desired() != DesiredTask::Running || self.prospect(task) != Prospect::Finished(Some(0)) {
             return false;

@@ -1,20 +1,24 @@
-//! A one-shot that has completed runs again only for a request that starts its service.
+//! A tool, which is a one-shot with a profile, runs again only for a request that starts it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use orch_core::{ApplyStack, ChangeObject, Command, NewObject, ObjectKind, UpOptions};
-use orch_spec::model::ContentBytes;
+use orch_spec::model::{ContentBytes, StackSpec};
 use orch_spec::request::Action;
 use orch_spec::task::TaskState;
 
-use crate::cluster::file;
 use crate::fleet::Fleet;
+use crate::world::stack_with;
 
 const SECRET: &str = "secrets: {word: {external: true}}";
 
 fn content(text: &str) -> Arc<ContentBytes> {
     Arc::new(ContentBytes(text.as_bytes().to_vec()))
+}
+
+fn with_tools(text: &str) -> Arc<StackSpec> {
+    Arc::new(stack_with("web", text, &[("COMPOSE_PROFILES".to_owned(), "tools".to_owned())].into()))
 }
 
 /// Brings a stack up whose service `seed` exits with success.
@@ -23,7 +27,7 @@ fn seeded(mut fleet: Fleet, text: &str) -> Fleet {
     let secret = NewObject { kind, name, content: content("one"), labels: BTreeMap::new() };
     fleet.apply(Command::CreateObject(secret)).result.expect("it is new");
     fleet.ends.insert("seed".to_owned(), 0);
-    fleet.up(&file(text)).expect("it can be brought up");
+    fleet.up(&with_tools(text)).expect("it can be brought up");
     rest(&mut fleet);
     assert_eq!(runs(&fleet), 1);
     fleet
@@ -44,7 +48,7 @@ fn runs(fleet: &Fleet) -> usize {
 fn new_secret_reaches_a_completed_seed_without_running_it() {
     for fleet in [Fleet::single_host(), Fleet::new(2)] {
         let text = format!(
-            "services: {{seed: {{image: seed, secrets: [word]}}, app: {{image: app, secrets: [word]}}}}\n{SECRET}"
+            "services: {{seed: {{image: seed, profiles: [tools], secrets: [word]}}, app: {{image: app, secrets: [word]}}}}\n{SECRET}"
         );
         let mut fleet = seeded(fleet, &text);
         let server = fleet.tasks("app")[0].id.clone();
@@ -66,8 +70,7 @@ fn new_secret_reaches_a_completed_seed_without_running_it() {
 
 #[test]
 fn completed_seed_takes_no_automatic_update() {
-    let text =
-        "x-app: &app {image: app, x-auto-update: 1h, healthcheck: {test: 'true'}}\nservices: {seed: *app, app: *app}";
+    let text = "x-app: &app {image: app, x-auto-update: 1h, healthcheck: {test: 'true'}}\nservices: {seed: {<<: *app, profiles: [tools]}, app: *app}";
     let fleet = seeded(Fleet::new(1), text);
     let stack = &fleet.state.stacks["web"];
     let takes = ["seed", "app"].map(|name| fleet.state.takes_auto_updates(stack, name, &stack.services[name]));
@@ -76,13 +79,31 @@ fn completed_seed_takes_no_automatic_update() {
 
 #[test]
 fn completed_seed_follows_the_owner_of_its_network_without_running() {
-    let text =
-        |tag| format!("services: {{db: {{image: 'db:{tag}'}}, seed: {{image: seed, network_mode: 'service:db'}}}}");
+    let text = |tag| {
+        format!(
+            "services: {{db: {{image: 'db:{tag}'}}, seed: {{image: seed, profiles: [tools], network_mode: 'service:db'}}}}"
+        )
+    };
     let mut fleet = seeded(Fleet::single_host(), &text(1));
     let options = UpOptions { services: vec!["db".to_owned()], ..UpOptions::default() };
-    let request: ApplyStack = fleet.request(&file(&text(2)), options);
+    let request: ApplyStack = fleet.request(&with_tools(&text(2)), options);
     fleet.apply(Command::ApplyStack(request)).result.expect("it can be updated");
     rest(&mut fleet);
     assert_eq!(runs(&fleet), 1);
     assert_eq!(fleet.tasks("seed")[0].status.exit_code, Some(0));
+}
+
+#[test]
+fn one_shot_that_prepares_a_server_runs_again_with_a_new_secret() {
+    let needed = "depends_on: {seed: {condition: service_completed_successfully}}";
+    for (seed, app) in [("", ""), ("", needed), ("profiles: [tools]", needed)] {
+        let text = format!(
+            "services: {{seed: {{image: seed, secrets: [word], {seed}}}, app: {{image: app, {app}}}}}\n{SECRET}"
+        );
+        let mut fleet = seeded(Fleet::single_host(), &text);
+        let change = ChangeObject { kind: ObjectKind::Secret, name: "word".to_owned(), content: content("two") };
+        fleet.apply(Command::ChangeObject(change)).result.expect("it exists");
+        rest(&mut fleet);
+        assert_eq!(runs(&fleet), 2, "{text}");
+    }
 }

@@ -197,7 +197,7 @@ impl Task {
 
 /// What users want.
 impl Task {
-    /// The last request. A task that has completed is still `Running` here; `State::intent` tells it from a server.
+    /// The last request. A tool that has completed is still `Running` here; `State::intent` tells it from a server.
     pub fn desired(&self) -> DesiredTask {
         self.desired
     }
