@@ -229,7 +229,14 @@ fn is_needless_copy(state: &State, task: &Task, next: &Task) -> bool {
         task.is_assigned_to_run() && task.has_process() && task.draining().is_none() && !state.is_on_down_node(task);
     let is_same =
         next.generation == task.generation && next.revision == task.revision && next.image_id == task.image_id;
-    runs && is_same && next.is_wanted() && next.desired_generation() == 0 && service.is_some_and(|it| !it.is_rolling())
+    // Tasks that share a namespace have moved together, and one of them may be gone already.
+    let is_joined = state.stack_tasks(&task.stack).any(|other| other.namespace_parents().any(|id| *id == next.id));
+    let is_alone = task.namespace_parents().next().is_none() && !is_joined;
+    runs && is_same
+        && is_alone
+        && next.is_wanted()
+        && next.desired_generation() == 0
+        && service.is_some_and(|it| !it.is_rolling())
 }
 
 /// Adds one task of a global service per node.

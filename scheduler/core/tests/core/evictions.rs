@@ -77,3 +77,21 @@ fn log_of_rule_27_still_stops_the_replica_of_a_cancelled_drain() {
     fleet.pass(HOUR_MS);
     assert_eq!(serving(&fleet), []);
 }
+
+#[test]
+fn cancelled_drain_leaves_no_sidecar_without_the_owner_of_its_network() {
+    let mut fleet = Fleet::new(2);
+    up(
+        &mut fleet,
+        "services: {app: {image: app, healthcheck: {test: 'true'}}, side: {image: side, network_mode: 'service:app'}}",
+    );
+    let task = fleet.tasks("app")[0].clone();
+    let node = task.node.expect("it is placed");
+    fleet.sick.insert("app".to_owned());
+    set(&mut fleet, &node, Availability::Drain);
+    set(&mut fleet, &node, Availability::Active);
+    fleet.pass(HOUR_MS);
+    assert_eq!(serving(&fleet), [task.id]);
+    let sidecar = fleet.tasks("side")[0];
+    assert!(sidecar.namespace_parents().all(|owner| fleet.state.tasks.contains_key(owner)), "{sidecar:?}");
+}
