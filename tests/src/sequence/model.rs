@@ -463,13 +463,6 @@ fn check_snapshots_stay(done: &Done, before: &Observation, after: &Observation) 
 /// `undo` returns to the moment at which the last ready release was left, or takes back a later step. `releases`: the present one first.
 fn check_undo(snapshot: &Value, releases: &[Value]) -> Result<(), String> {
     let Some(present) = releases.first() else { return Ok(()) };
-    // A new password is no version to stop at.
-    if present["origin"] == "secret-update"
-        && present["result"] == "ready"
-        && check_undo(snapshot, &releases[1..]).is_ok()
-    {
-        return Ok(());
-    }
     let is_later = releases.iter().all(|it| it["snapshot"] != snapshot["name"])
         && text(snapshot, "created_at") > text(present, "created_at");
     let is_redo = snapshot["cause"] == "restore" && present["snapshot"] == snapshot["name"];

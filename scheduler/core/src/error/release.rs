@@ -20,6 +20,9 @@ pub enum ReleaseFault {
     /// `before`: the snapshot of the step before the removal.
     #[error("nothing to undo: the last change was the removal of {what}, which has no snapshot")]
     Removed { what: String, release: Option<u64>, before: Option<String> },
+    /// `own`: the snapshot from before the password; `earlier`: that from before the last other release.
+    #[error("the last change was a new password; `undo` could mean that, or the release before it with older data")]
+    Password { own: Option<String>, earlier: String },
     #[error("release {number} is undone already; it had failed, so `undo` does not redo it")]
     FailedRedo { number: u64, snapshot: String },
     #[error("snapshot {name} waits for a node that has some of its data")]
@@ -29,7 +32,9 @@ pub enum ReleaseFault {
 impl Hint for ReleaseFault {
     fn code(&self) -> &'static str {
         match self {
-            Self::VolumeGone { .. } | Self::FailedRedo { .. } | Self::Incomplete { .. } => "conflict",
+            Self::VolumeGone { .. } | Self::Password { .. } | Self::FailedRedo { .. } | Self::Incomplete { .. } => {
+                "conflict"
+            }
             _ => "not_found",
         }
     }
@@ -64,6 +69,13 @@ impl Hint for ReleaseFault {
             Self::NoSnapshot { older: None, .. } => format!("{rollback}; `orch up --snapshot` takes a snapshot first"),
             Self::NoSnapshot { older: Some(name), .. } => {
                 format!("{rollback}; `orch snapshot restore {name}` returns to the last snapshot, with its data")
+            }
+            Self::Password { own, earlier } => {
+                let password =
+                    own.as_ref().map_or("secret update".to_owned(), |name| format!("snapshot restore {name}"));
+                format!(
+                    "`orch {password}` takes back the password; `orch snapshot restore {earlier}` the release, with its data"
+                )
             }
             Self::FailedRedo { snapshot, .. } => {
                 format!("`orch snapshot restore {snapshot}` returns to it, with its data")

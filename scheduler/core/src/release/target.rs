@@ -17,7 +17,8 @@ use crate::error::{Missing, Refusal, ReleaseFault};
 use crate::operation::Moment;
 use crate::plan::{self, Difference};
 use crate::state::{
-    Former, Release, ReleaseResult, Releases, Revision, Service, ServiceSettings, ServiceVersion, StackSnapshot, State,
+    Former, Release, ReleaseOrigin, ReleaseResult, Releases, Revision, Service, ServiceSettings, ServiceVersion,
+    StackSnapshot, State,
 };
 
 /// What `undo` returns to.
@@ -209,12 +210,24 @@ impl State {
     /// anonymous volumes, is taken back first.
     ///
     /// # Errors
-    /// When that step has no snapshot, or the last change was a removal.
+    /// When that step has no snapshot, or the last change was a removal or a new password.
     pub fn undo(&self, stack: &str) -> Result<Undo<'_>, Refusal> {
         if !former::undo_ignores_removals(self) {
             self.check_not_removed(stack)?;
         }
-        Ok(self.last_step(stack, self.releases.get(stack))?)
+        let releases = self.releases.get(stack);
+        let step = self.last_step(stack, releases)?;
+        // The user may mean the password, or the release before it, whose data can be much older.
+        if let Some(present) = releases.and_then(Releases::present)
+            && present.origin == ReleaseOrigin::SecretUpdate
+            && present.is_ready()
+            && step.release.is_some_and(|number| number + 1 < present.number)
+            && !former::stops_at_every_entry(self)
+        {
+            let own = present.snapshot.as_ref().and_then(|id| self.snapshots.get(id)).map(|it| it.name.clone());
+            return Err(ReleaseFault::Password { own, earlier: step.snapshot.name.clone() }.into());
+        }
+        Ok(step)
     }
 
     /// The newest snapshot of a stack, without those of restores: a user has discarded their data.

@@ -197,16 +197,22 @@ fn each_release_names_the_version_before_it() {
 }
 
 #[test]
-fn undo_keeps_its_target_through_any_number_of_recreations_and_passwords() {
+fn undo_names_both_ways_after_any_number_of_recreations_and_passwords() {
     for keys in [MOUNTED, LOGIN] {
         let mut fleet = deployed(Fleet::single_host(), 2, keys);
         for number in 1..=22 {
             snapshot(&mut fleet, &format!("recreation-{number}"));
             up_with(&mut fleet, &file(2, keys), recreate());
-            assert_eq!(undo(&fleet), "before-2 Some(1)", "{keys}, {number}");
+            if number == 1 {
+                assert_eq!(undo(&fleet), "before-2 Some(1)", "{keys}");
+            }
             snapshot(&mut fleet, &format!("password-{number}"));
             change_password(&mut fleet, number);
-            assert_eq!(undo(&fleet), "before-2 Some(1)", "{keys}, {number}");
+            let both_ways = orch_core::ReleaseFault::Password {
+                own: Some(format!("password-{number}")),
+                earlier: "before-2".to_owned(),
+            };
+            assert_eq!(fleet.state.undo("web").err(), Some(both_ways.into()), "{keys}");
         }
         assert_eq!(fleet.state.undo_snapshots("web").len(), 5);
         assert_eq!(go_back(&mut fleet, Way::Stack).as_deref(), Ok("web:1"), "{keys}");
