@@ -137,6 +137,8 @@ fn retire_stopped(shared: &Shared, filter: &PruneFilter) -> Vec<TaskId> {
             && let Some(local) = state.locals.get_mut(&id)
         {
             local.task.desired = DesiredTask::Removed;
+            // A prune of containers takes no volumes, not even those of `--rm`.
+            local.task.remove_volumes = false;
             retired.push(id);
         }
     }
