@@ -293,8 +293,12 @@ fn tasks_move_forward(before: &State, state: &State, knew: &Witness) {
         let Some(former) = before.tasks.get(&task.id) else { continue };
         assert!(former.node.is_none() || former.node == task.node, "{} changed its node", task.container_name);
         let is_back = former.is_retiring() && !task.is_retiring();
+        // A task's stop may also have waited for dependents, while its replacement had no container yet.
+        let has_served_on = former.assigned() == Some(DesiredTask::Running)
+            && !is_drained(former)
+            && replacement(before, former).is_some_and(|next| next.assigned().is_none());
         assert!(
-            !is_back || knew.of(former).has_waited,
+            !is_back || knew.of(former).has_waited || has_served_on,
             "{} returned after its removal was decided",
             task.container_name
         );

@@ -543,6 +543,8 @@ const REGRESSIONS: &[(Kind, u64)] = &[
     // A job became a service and, by `up` or a rollback, a job again while its first tasks still waited for their replacements.
     (Kind::Jobs, 63),
     (Kind::Jobs, 106),
+    // An `up` took a replacement back while the old task waited for its dependents, which the oracle did not expect.
+    (Kind::Nodes, 39),
 ];
 
 fn try_seeds(seeds: u64, kind: Kind) {
