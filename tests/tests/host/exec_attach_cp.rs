@@ -82,7 +82,12 @@ fn exec_terminal_follows_the_window_size() {
         if terminal.screen().contains("40 100") { Ok(()) } else { Err(terminal.screen()) }
     });
     terminal.types("sleep 1000\r");
-    terminal.shows("sleep 1000", WAIT_TIMEOUT);
+    // The terminal shows the line before the shell has started the command, and a Ctrl-C at that time reaches only the shell.
+    let processes = host.processes();
+    eventually(WAIT_TIMEOUT, "the command runs", || {
+        let commands: Vec<String> = processes.all().into_iter().map(|p| processes.command(p)).collect();
+        if commands.iter().any(|c| c == "sleep 1000") { Ok(()) } else { Err(format!("{commands:?}")) }
+    });
     terminal.types("\u{3}");
     terminal.types("echo back at the prompt; exit 7\r");
     terminal.exits_within(WAIT_TIMEOUT).code(7);
