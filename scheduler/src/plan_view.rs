@@ -1,8 +1,8 @@
 //! A plan as the API shows it.
 
-use orch_api::control::{ApplyResponse, OperationAction, OperationView, PlanView};
+use orch_api::control::{ApplyResponse, ConsequenceView, OperationAction, OperationView, PlanView};
 use orch_core::plan::Verb;
-use orch_core::{Answer, Plan, Repeated};
+use orch_core::{Answer, Consequence, Plan, Repeated};
 
 pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
     ApplyResponse {
@@ -13,6 +13,7 @@ pub(crate) fn response(index: u64, answer: Answer) -> ApplyResponse {
         repeated: answer.repeated.is_some(),
         lacks_plan: answer.repeated == Some(Repeated::WithoutPlan),
         needs_snapshot: None,
+        has_consequences: None,
         snapshots: Vec::new(),
         created_repository: None,
     }
@@ -32,7 +33,16 @@ pub(crate) fn plan(plan: &Plan) -> PlanView {
             depends_on,
         })
         .collect();
-    PlanView { changes: operations.len(), operations, settings: plan.settings.clone() }
+    let consequences = plan.consequences.iter().map(consequence).collect();
+    PlanView { changes: operations.len(), operations, settings: plan.settings.clone(), consequences }
+}
+
+pub(crate) fn consequence(consequence: &Consequence) -> ConsequenceView {
+    ConsequenceView {
+        kind: consequence.kind().to_owned(),
+        service: consequence.service().cloned().unwrap_or_default(),
+        message: consequence.to_string(),
+    }
 }
 
 fn action(verb: Verb) -> OperationAction {

@@ -326,7 +326,7 @@ async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Resu
         Command::Rm(args) => act::remove(settings, args).await,
         Command::Wait(args) => act::wait(settings, args).await,
         Command::Ps(args) => list::ps(settings, args).await,
-        Command::Status(list) => status::run(settings, &list.format).await,
+        Command::Status(args) => status::run(settings, &args).await,
         Command::Why(args) => why::run(settings, &args).await,
         Command::Notify(command) => notify::run(settings, command).await,
         Command::PortForward(args) => port_forward::run(settings, &args).await,

@@ -43,7 +43,7 @@ pub use objects::{
     ImageCommand, NetworkCommand, ObjectCommand, SystemCommand, VolumeCommand,
 };
 use options::PULL_POLICIES;
-pub use options::{AttachOptions, ExecOptions, InspectFormat, ListFormat, LogSelection, ServiceWait};
+pub use options::{AttachOptions, ExecOptions, InspectFormat, ListFormat, LogSelection, ServiceWait, Status};
 pub use registry::{
     ImagePull, ImagePush, ImageSearch, Lock, Login, Logout, Outdated, StackPull, StackPush, TrustCommand,
 };
@@ -176,7 +176,7 @@ pub enum Command {
     /// List the stack's containers
     Ps(Ps),
     /// List the problems of the host or cluster; exit code 1 if there are any
-    Status(ListFormat),
+    Status(Status),
     /// Explain what is wrong with a service
     Why(Why),
     /// Show the logs of services
@@ -412,6 +412,9 @@ pub struct Up {
     /// Roll the whole stack back if this release fails or times out; implies --wait
     #[arg(long, conflicts_with = "no_start")]
     pub rollback: bool,
+    /// Change nothing if the plan has consequences for data, access, runs or backups
+    #[arg(long)]
+    pub refuse_consequences: bool,
     /// Create containers without starting them
     #[arg(long)]
     pub no_start: bool,

@@ -90,6 +90,9 @@ pub struct ApplyResponse {
     /// For `plan`: whether a snapshot is taken first. Absent if the managers are of a version without releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs_snapshot: Option<bool>,
+    /// For `plan`: whether it has consequences. Absent if a manager is of a version that does not look for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_consequences: Option<bool>,
     /// The snapshots that were taken for `undo` before the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<SnapshotView>,
@@ -109,6 +112,24 @@ pub struct PlanView {
     /// Changed settings of services that need no new container, such as `update_config`: a sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
+    /// What gets worse for data, access, runs or protection. Their messages are also the first warnings of the answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub consequences: Vec<ConsequenceView>,
+}
+
+/// Something that a change makes worse.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ConsequenceView {
+    /// `other-data`, `lost-mount`, `removed-service`, `shared-data`, `former-secret`, `open-port`, `open-path`, `unguarded-port`,
+    /// `unpublished-port`, `way-out`, `shared-network`, `host-right`, `runs-again`, `starts`, `unattended` or `less-protection`. Later
+    /// versions may have more.
+    pub kind: String,
+    /// Empty if it concerns a volume or the whole stack.
+    pub service: String,
+    /// One sentence.
+    pub message: String,
 }
 
 /// One act on one resource.

@@ -56,6 +56,9 @@ pub struct ReleaseView {
     pub earlier: Option<u64>,
     /// The keys that it has changed, with their services and without their values.
     pub changes: Vec<String>,
+    /// What it has made worse.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub consequences: Vec<crate::control::ConsequenceView>,
 }
 
 words! {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ProblemView {
-    /// `service-unavailable`, `crash-loop`, `out-of-memory`, `release-failed`, `job-failed`, `node-down`, `quorum-at-risk`, `disk-low`,
+    /// `service-unavailable`, `crash-loop`, `out-of-memory`, `consequence`, `release-failed`, `job-failed`, `node-down`, `quorum-at-risk`, `disk-low`,
     /// `backup`, `replica` or `certificate`. Later versions may have more.
     pub kind: String,
     /// Empty for a problem of a node or of the cluster.
@@ -25,6 +25,15 @@ pub struct ProblemView {
     pub message: String,
     /// The next command to type.
     pub hint: String,
+}
+
+/// Says that a person has seen the problems of the kind `consequence` of a stack.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ConfirmRequest {
+    /// The objects of those problems; empty = all.
+    pub objects: Vec<String>,
 }
 
 /// An exit of a container that no user has asked for.

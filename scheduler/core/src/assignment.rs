@@ -57,7 +57,7 @@ impl Assignments {
     /// Derives all assignments.
     pub fn new(state: &State) -> Self {
         let mut made = Self::default();
-        let changes = Changes { stacks: state.stacks.keys().cloned().collect(), objects: true };
+        let changes = Changes { stacks: state.stacks.keys().cloned().collect(), objects: true, ..Changes::default() };
         made.refresh(state, &changes);
         made
     }

@@ -1,11 +1,13 @@
 //! Why a command is refused. A refused command changes nothing.
 
+mod consequence;
 mod data;
 pub(crate) mod node_property;
 mod protection;
 mod release;
 mod unmet;
 
+pub use self::consequence::ConsequenceFault;
 pub use self::data::DataFault;
 pub use self::protection::ProtectionFault;
 pub use self::release::ReleaseFault;
@@ -53,6 +55,9 @@ pub enum Refusal {
     /// A snapshot, a copy or a time to live is not possible.
     #[error(transparent)]
     Data(#[from] DataFault),
+    /// The plan has consequences that must not happen.
+    #[error(transparent)]
+    Consequence(#[from] ConsequenceFault),
     /// There is no way back.
     #[error(transparent)]
     Release(#[from] ReleaseFault),
@@ -467,6 +472,7 @@ impl Hint for Refusal {
             Self::Clash(_) | Self::Volume(_) | Self::Unmet(_) => "conflict",
             Self::Security(fault) => fault.code(),
             Self::Data(fault) => fault.code(),
+            Self::Consequence(fault) => fault.code(),
             Self::Release(fault) => fault.code(),
             Self::Forbidden(_) => "forbidden",
             Self::Busy { .. } => "unavailable",
@@ -491,6 +497,7 @@ impl Hint for Refusal {
             Self::Clash(clash) => clash.hint(),
             Self::Volume(fault) => fault.hint(),
             Self::Data(fault) => fault.hint(),
+            Self::Consequence(fault) => fault.hint(),
             Self::Release(fault) => fault.hint(),
             Self::Security(fault) => fault.hint(),
             Self::Forbidden(_) => Some("the client is bound to stacks; ask an administrator of the cluster".to_owned()),

@@ -31,6 +31,7 @@ mod release;
 mod request;
 pub mod rules;
 mod settle;
+mod situation;
 pub mod stack_data;
 mod state;
 mod task;
@@ -38,7 +39,8 @@ mod volume;
 
 // The log: what the state machine takes, and what it answers.
 pub use error::{
-    Clash, DataFault, Forbidden, Hint, Missing, ProtectionFault, Refusal, ReleaseFault, SpecFault, Unmet, VolumeFault,
+    Clash, ConsequenceFault, DataFault, Forbidden, Hint, Missing, ProtectionFault, Refusal, ReleaseFault, SpecFault,
+    Unmet, VolumeFault,
 };
 pub use log::checksum::{CHECKSUM_INTERVAL, SOURCE_FINGERPRINT};
 pub use log::command::{Command, Entry, Outcome};
@@ -116,4 +118,5 @@ pub use state::{Encryption, EncryptionCommand, KeyStep};
 
 // Problems and notifications.
 pub use problem::Now;
+pub use state::{Consequence, Lifted, OpenPort, Opening, Protection, Store, Unconfirmed};
 pub use state::{Message, Notification, NotificationCommand, NotificationSettings, Problem, ProblemKind};

@@ -9,6 +9,8 @@ use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef;
 use serde::{Deserialize, Serialize};
 
+use crate::state::Consequence;
+
 /// What an operation does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -99,6 +101,8 @@ pub struct Plan {
     graph: DiGraph<Operation, ()>,
     /// Changed settings of services that need no new container, a sentence each.
     pub settings: Vec<String>,
+    /// What gets worse. Their sentences are also the first warnings of the answer.
+    pub consequences: Vec<Consequence>,
 }
 
 impl Plan {
@@ -276,6 +280,8 @@ pub struct Changes {
     pub stacks: BTreeSet<String>,
     /// Networks and volumes have changed, or nodes.
     pub objects: bool,
+    /// What the plans of the entry have announced, by stack. Its releases and its answer take them.
+    pub consequences: Vec<(String, Consequence)>,
 }
 
 impl Changes {

@@ -46,7 +46,7 @@ pub(crate) use auto_update::plan_auto_update;
 pub(crate) use blocked_update::{plan_after_pause, plan_before_relocation};
 pub(crate) use diff::changed_keys;
 pub use diff::explain_changes;
-pub(crate) use draft::Records;
+pub(crate) use draft::{Audience, Records};
 pub(crate) use effect::{Difference, are_other_images, difference};
 pub(crate) use left_behind::has_anonymous_volumes;
 pub(crate) use publish::service_keys;
@@ -93,11 +93,13 @@ pub fn up(state: &State, request: &ApplyStack, moment: Moment) -> Result<Answer,
 /// The plan of a write by a client of Swarm.
 pub(crate) fn plan_put(state: &State, request: &PutService, moment: Moment) -> Result<Planned, Refusal> {
     put::check(state, request)?;
-    if request.is_rollback && request.version.is_some() {
-        plan_way_back(state, WayBack::Settings(request), moment)
+    let mut planned = if request.is_rollback && request.version.is_some() {
+        plan_way_back(state, WayBack::Settings(request), moment)?
     } else {
-        put::plan(state, request, moment)
-    }
+        put::plan(state, request, moment)?
+    };
+    planned.records.audience = Audience::NoOne;
+    Ok(planned)
 }
 
 pub(crate) use act::plan as plan_act;

@@ -3,6 +3,7 @@
 //! This is the only judge of health. `status`, `why`, the listings, the web UI, the metrics and the notifications show its result. The judge reads
 //! the state and two clocks, and changes nothing.
 
+mod consequence;
 mod node;
 pub(crate) mod notification;
 mod release;
@@ -35,6 +36,7 @@ impl State {
             problems.extend(release::problems(self, stack, now));
             problems.extend(self.backup_problem(stack, now));
         }
+        problems.extend(consequence::problems(self));
         for volume in self.volumes.values().filter(|volume| !volume.users.is_empty()) {
             let Some(message) = self.replica_problem(volume, now.wall) else { continue };
             let hint = format!("orch volume inspect {}", volume.name);

@@ -59,6 +59,9 @@ impl Deployed {
 
 impl Releases {
     fn push(&mut self, mut release: Release) {
+        if std::mem::take(&mut self.keeps_last) {
+            self.drop_useless();
+        }
         if let Some(former) = self.kept.last_mut().filter(|former| !former.is_ready()) {
             release.unproved.clone_from(&former.unproved);
             if former.is_deploying() {
@@ -128,7 +131,7 @@ impl State {
         if former::has_no_releases(self) {
             return;
         }
-        let occasion = Occasion::new(&entry.command, answer);
+        let occasion = Occasion { consequences: &changes.consequences, ..Occasion::new(&entry.command, answer) };
         for name in &changes.stacks {
             let is_named = occasion.is_attempt && answer.targets.as_ref().is_some_and(|it| it.stack == *name);
             if is_named || self.stacks.get(name).is_some_and(|it| it.changed == self.index) {
@@ -265,6 +268,8 @@ impl State {
             }
             _ => present.changes.extend(changes::describe(&deployed.differences)),
         }
+        let announced = occasion.consequences.iter().filter(|(stack, _)| stack == name);
+        present.consequences.extend(announced.map(|(_, consequence)| consequence.clone()));
         present.unproved.extend(deployed.differences.keys().cloned());
         present.returns_to = returns_to.or(present.returns_to);
         deployed.store_in(present);
@@ -387,7 +392,9 @@ impl State {
             self.releases.entry(name.clone()).or_default().kept.push(release);
             if goes_back && let Some(answer) = self.roll_back_unattended(entry.moment(), &name, changes) {
                 let command = Command::RollbackStack { stack: name.clone(), release: None };
-                self.record_release(entry.moment(), &name, &Occasion::new(&command, &answer), &initiator);
+                let consequences = &std::mem::take(&mut changes.consequences);
+                let occasion = Occasion { consequences, ..Occasion::new(&command, &answer) };
+                self.record_release(entry.moment(), &name, &occasion, &initiator);
                 has_rolled_back = true;
             }
         }
@@ -456,7 +463,9 @@ impl State {
 
     /// Keeps what a way back needs of a stack that goes. Without its volumes, only releases with a snapshot are of use.
     pub(crate) fn leave_releases(&mut self, name: &str, has_volumes: bool) {
+        let keeps_last = !has_volumes && self.needs_last_restrictions(name);
         let (Some(stack), Some(releases)) = (self.stacks.get(name), self.releases.get_mut(name)) else { return };
+        releases.keeps_last = keeps_last;
         if !stack.services.is_empty() {
             releases.data = stack.data.clone();
             releases.files.clone_from(&stack.files);

@@ -152,6 +152,9 @@ pub(crate) const OWN_VOLUMES: u32 = 27;
 pub(crate) const BOUND_REPOSITORIES: u32 = 27;
 /// A client that is bound to stacks may deploy settings that an admin has deployed, as long as it leaves them unchanged.
 pub(crate) const GRANTED_SETTINGS: u32 = 27;
+/// Every plan is compared with the present situation of its stack, and one table judges its consequences. A way back keeps the addresses
+/// of ports. A new secret starts nothing that no other service needs.
+pub(crate) const CONSEQUENCES: u32 = 28;
 
 // Networks, ports and the ingress
 

@@ -5,6 +5,7 @@ mod authority;
 mod auto_update;
 mod backup;
 mod cluster;
+mod consequence;
 mod encryption;
 mod event;
 mod file_object;
@@ -43,6 +44,7 @@ use serde::{Deserialize, Serialize};
 pub use authority::{AuthorityCommand, Predecessor};
 pub use auto_update::{AutoUpdateCommand, AutoUpdateStep, AutoUpdates, TaggedImage};
 pub use backup::{BackupCommand, BackupFailure, BackupSchedule, Backups, MadeBackup};
+pub use consequence::{Consequence, Lifted, OpenPort, Opening, Protection, Store, Unconfirmed};
 pub use encryption::{Encryption, EncryptionCommand, KeyStep};
 pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
@@ -178,6 +180,9 @@ pub struct State {
     /// Where messages about problems go, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub notifications: BTreeMap<String, Notification>,
+    /// The consequences that wait for a person, by stack.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unconfirmed: BTreeMap<String, Vec<Unconfirmed>>,
     /// Recent requests, for deduplication.
     #[serde(default)]
     pub requests: Requests,

@@ -52,6 +52,8 @@ mod schedules;
 mod scripts;
 #[path = "core/selections.rs"]
 mod selections;
+#[path = "core/situations.rs"]
+mod situations;
 #[path = "core/stop_order.rs"]
 mod stop_order;
 #[path = "core/targets.rs"]

@@ -63,6 +63,9 @@ pub struct UpOptions {
     /// Roll the stack back if the release fails.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rollback: bool,
+    /// Refuse the change if it has consequences.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuse_consequences: bool,
     /// The release fails unless it is ready within this many milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_within_ms: Option<u64>,

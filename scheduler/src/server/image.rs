@@ -120,7 +120,7 @@ pub(super) fn plan_pulls(plan: &mut PlanView, missing: &[MissingImage]) {
         }
     }
     operations.append(&mut plan.operations);
-    *plan = PlanView { changes: operations.len(), operations, settings: std::mem::take(&mut plan.settings) };
+    *plan = PlanView { changes: operations.len(), operations, ..std::mem::take(plan) };
 }
 
 #[cfg(test)]

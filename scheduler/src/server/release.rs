@@ -50,6 +50,7 @@ fn view(state: &State, stack: &str, release: &Release) -> ReleaseView {
         returns_to: release.returns_to,
         earlier: state.release_before(stack, release).map(|it| it.number),
         changes: release.changes.clone(),
+        consequences: release.consequences.iter().map(crate::plan_view::consequence).collect(),
     }
 }
 

@@ -8,7 +8,7 @@ use orch_api::control::IndexResponse;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_api::status::{NotificationRequest, NotificationView, ProblemView};
+use orch_api::status::{ConfirmRequest, NotificationRequest, NotificationView, ProblemView};
 use orch_core::{Command, NotificationCommand, NotificationSettings, ProblemKind, State};
 use orch_spec::model::ContentBytes;
 
@@ -28,6 +28,7 @@ const MAX_HEARTBEAT_SECONDS: u64 = 86_400;
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .serve(&routes::PROBLEMS, problems)
+        .serve(&routes::CONFIRM, confirm)
         .serve(&routes::NOTIFICATIONS, list)
         .serve(&routes::ADD_NOTIFICATION, add)
         .serve(&routes::REMOVE_NOTIFICATION, remove)
@@ -42,6 +43,19 @@ async fn problems(Inject(server): Injected) -> Json<Vec<ProblemView>> {
         all.insert(0, problems::no_leader());
     }
     Json(all.iter().map(problems::view).collect())
+}
+
+async fn confirm(
+    Inject(server): Injected,
+    Path(stack): Path<String>,
+    body: Body<ConfirmRequest>,
+) -> Reply<IndexResponse> {
+    let Json(ConfirmRequest { objects }) = body?;
+    super::rules::require(&server.control, State::judges_consequences, "no consequences").await?;
+    if !server.control.read(|state| state.stacks.contains_key(&stack)) {
+        return Err(not_found("stack", &stack));
+    }
+    Ok(Json(IndexResponse { index: propose(&server, Command::Confirm { stack, objects }).await?.0 }))
 }
 
 async fn list(Inject(server): Injected) -> Json<Vec<NotificationView>> {

@@ -44,6 +44,9 @@ impl<'s> Up<'s> {
         let answer = state.plan_up(request::initiator().as_ref(), &self.command)?;
         let mut response = response(state.index, answer);
         image::plan_pulls(&mut response.plan, &self.missing);
+        if state.judges_consequences() {
+            response.has_consequences = Some(!response.plan.consequences.is_empty());
+        }
         Ok(response)
     }
 }

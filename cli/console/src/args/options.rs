@@ -16,6 +16,15 @@ pub struct ListFormat {
 }
 
 #[derive(Debug, Args)]
+pub struct Status {
+    #[command(flatten)]
+    pub list: ListFormat,
+    /// Confirm the consequences among the problems, which ends them
+    #[arg(long)]
+    pub confirm: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct InspectFormat {
     /// Output format: `json`, or a template such as `{{.State.Status}}` with the fields of orch and of Docker
     #[arg(short = 'f', long, value_name = "FORMAT")]

@@ -39,6 +39,7 @@ pub async fn run(settings: &Settings, command: ReleaseCommand) -> Result<Exit> {
 
 fn cells(release: &ReleaseView) -> Vec<String> {
     let returns = release.returns_to.map(|number| format!("{} to {number}", release.origin));
+    let consequences = release.consequences.iter().map(|it| it.message.clone());
     vec![
         release.number.to_string(),
         ago(milliseconds(&release.created_at)),
@@ -46,7 +47,7 @@ fn cells(release: &ReleaseView) -> Vec<String> {
         release.result.as_str().to_owned(),
         release.source.clone().unwrap_or_default(),
         if release.snapshot.is_some() { "snapshot" } else { "" }.to_owned(),
-        Vec::from_iter(returns.into_iter().chain(release.changes.clone())).join("; "),
+        Vec::from_iter(returns.into_iter().chain(release.changes.clone()).chain(consequences)).join("; "),
     ]
 }
 

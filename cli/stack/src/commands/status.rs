@@ -4,7 +4,8 @@ use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::error::Reason;
 use orch_api::routes;
-use orch_api::status::ProblemView;
+use orch_api::status::{ConfirmRequest, ProblemView};
+use orch_console::args::Status;
 use orch_console::cells::{ago, milliseconds};
 use orch_console::connect::connect_existing;
 use orch_console::exit::{Exit, Failure};
@@ -14,8 +15,8 @@ use orch_console::settings::Settings;
 use crate::stack_file;
 
 /// `status`.
-pub async fn run(settings: &Settings, format: &str) -> Result<Exit> {
-    let format = Format::parse(format)?;
+pub async fn run(settings: &Settings, args: &Status) -> Result<Exit> {
+    let format = Format::parse(&args.list.format)?;
     let is_selected = settings.project_name.is_some() || !settings.files.is_empty() || settings.copy.is_some();
     let stack = if is_selected { Some(stack_file::name(settings)?) } else { None };
     let mut problems = Vec::new();
@@ -34,6 +35,9 @@ pub async fn run(settings: &Settings, format: &str) -> Result<Exit> {
             client.call(&routes::STACK, [stack], &()).await?;
             problems.retain(|problem| problem.stack == *stack);
         }
+        if args.confirm {
+            problems = confirm(settings, &client, problems).await?;
+        }
     }
     if format != Format::Table || settings.quiet {
         printer::listing(&format, settings.quiet, &problems, &[], |_| Vec::new(), |problem| problem.object.clone())?;
@@ -46,6 +50,20 @@ pub async fn run(settings: &Settings, format: &str) -> Result<Exit> {
     }
     printer::warnings(&warnings);
     Ok(if problems.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+/// Confirms the consequences among the problems, and returns the others.
+async fn confirm(settings: &Settings, client: &Client, problems: Vec<ProblemView>) -> Result<Vec<ProblemView>> {
+    let (consequences, others): (Vec<_>, Vec<_>) = problems.into_iter().partition(|it| it.kind == "consequence");
+    for ProblemView { stack, object, message, .. } in consequences {
+        if settings.dry_run {
+            printer::message(&format!("would confirm: {}", printer::inert(&message)));
+            continue;
+        }
+        client.call(&routes::CONFIRM, [&stack], &ConfirmRequest { objects: vec![object] }).await?;
+        printer::message(&format!("confirmed: {}", printer::inert(&message)));
+    }
+    Ok(others)
 }
 
 /// Prints a problem for people. The text is no row of a table, so no terminal cuts it.

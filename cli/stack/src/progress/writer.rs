@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn only_containers_that_the_command_starts_are_called_started() {
         let planned = OperationView { resource: "container planned".to_owned(), ..OperationView::default() };
-        let plan = PlanView { operations: vec![planned], changes: 1, settings: Vec::new() };
+        let plan = PlanView { operations: vec![planned], changes: 1, ..PlanView::default() };
         let mut writer = ProgressWriter::new(Progress::Quiet, false, Dialect::Orch).of_plan(&plan);
         let step = |resource: &str, word: &str| Step {
             resource: format!("container {resource}"),

@@ -2,11 +2,13 @@
 
 use crate::control::IndexResponse;
 use crate::route::Json;
-use crate::status::{NotificationRequest, NotificationView, ProblemView};
+use crate::status::{ConfirmRequest, NotificationRequest, NotificationView, ProblemView};
 
 routes! {
     /// All problems, the most urgent first.
     PROBLEMS: GET "/v1/problems", () => Vec<ProblemView>, Read, Listed("/stack"), ControlPlane;
+    /// Ends the problems of the kind `consequence` of a stack.
+    CONFIRM: POST "/v1/stacks/{name}/confirm", Json<ConfirmRequest> => IndexResponse, Deploy, Stack, ControlPlane;
     /// The notifications, without their URLs.
     NOTIFICATIONS: GET "/v1/notifications", () => Vec<NotificationView>, Read, Closed, ControlPlane;
     /// Adds a notification.

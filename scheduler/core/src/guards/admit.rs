@@ -1,10 +1,13 @@
 //! The one way into the state for plans.
 //!
 //! [`admit`] compares the records of a finished plan with the state, and never sees the command. [`State::copy_records`] takes only what it
-//! returns, so a new command, route or origin cannot skip a guard. A new guard belongs here, not in a planner or a handler.
+//! returns, so a new command, route or origin cannot skip a guard. What makes a stack's data, access, runs or protection worse needs
+//! no guard, but a place in [`crate::situation`]. Any other guard belongs here, not in a planner or a handler.
 
+mod consequences;
 mod data;
 mod former;
+mod keep;
 mod preview;
 mod protection;
 mod routes;
@@ -32,6 +35,8 @@ pub(crate) enum Origin {
     Connection,
     /// Any other request of a user.
     Request,
+    /// A user gives a secret or config another content, and names no service.
+    NewContent,
     /// A user restores a snapshot.
     Restore,
     /// A user asks for the former version of a service.
@@ -146,9 +151,19 @@ pub(crate) fn admit(
     if matches!(origin, Origin::Rollback | Origin::AutomaticRollback) {
         answer.warnings.extend(routes::drop_taken(state, &mut records));
     }
-    let effects = Effects { state, records: &records };
-    check(effects, origin, bound)?;
-    answer.warnings.extend(warnings(effects, origin));
+    if former::compares_no_situations(state) {
+        let effects = Effects { state, records: &records };
+        check(effects, origin, bound)?;
+        answer.warnings.extend(former::route_warnings(effects, origin));
+    } else {
+        answer.warnings.extend(consequences::keep_present(state, origin, &mut records));
+        // Before the consequences: a client without the rights must not learn them.
+        check(Effects { state, records: &records }, origin, bound)?;
+        consequences::judge(state, origin, &mut records)?;
+        answer.warnings.splice(0..0, records.consequences.iter().map(ToString::to_string));
+        answer.plan.consequences.clone_from(&records.consequences);
+    }
+    answer.warnings.extend(warnings(Effects { state, records: &records }, origin));
     Ok((Admitted(records), answer))
 }
 
@@ -185,15 +200,13 @@ fn check(effects: Effects<'_>, origin: Origin, bound: Option<&Bound>) -> Result<
     Ok(())
 }
 
-/// The warnings about an admitted plan.
+/// The warnings about an admitted plan that follow from the nodes.
 fn warnings(effects: Effects<'_>, origin: Origin) -> Vec<String> {
     match origin {
-        Origin::Rollback | Origin::AutomaticRollback if former::rolls_back_routes_silently(effects.state) => Vec::new(),
-        Origin::Specification | Origin::Request if former::ignores_effects(effects.state) => Vec::new(),
-        Origin::Restore | Origin::Rollback | Origin::AutomaticRollback => routes::lost_restrictions(effects),
+        _ if former::ignores_effects(effects.state) => Vec::new(),
         Origin::Specification => data::lost_failovers(effects).collect(),
-        Origin::Request => routes::opened_paths(effects).into_iter().chain(effects.unreachable_nodes()).collect(),
-        Origin::StackFile | Origin::Connection | Origin::Unattended | Origin::Continuation => Vec::new(),
+        Origin::Request | Origin::NewContent => effects.unreachable_nodes().into_iter().collect(),
+        _ => Vec::new(),
     }
 }
 

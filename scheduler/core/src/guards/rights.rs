@@ -7,7 +7,6 @@
 mod backup;
 mod former;
 mod granted;
-mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +19,7 @@ use orch_spec::network_option::BRIDGE_NAME;
 use crate::error::{Forbidden, Refusal};
 use crate::log::command::{ApplyStack, Command, DataCommand, Entry, RunOneOff};
 use crate::plan::Records;
+use crate::situation::host_rights;
 use crate::state::{AuthorityCommand, Initiator, Revision, SecurityCommand, SecurityFault, Stack, State};
 
 /// A client that is bound to stacks.
@@ -46,7 +46,7 @@ impl Bound {
     }
 
     fn check_service(&self, name: &str, spec: &ServiceSpec, has_log_drivers: bool) -> Result<(), Forbidden> {
-        match limits::beyond_container(spec, has_log_drivers) {
+        match host_rights::beyond_container(spec, has_log_drivers) {
             Some(setting) => Err(self.setting(format!("service {name}"), setting)),
             None => Ok(()),
         }
@@ -225,6 +225,7 @@ impl Bound {
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
             Command::Change { stack, .. } => self.check_present(state, stack),
             Command::RollbackStack { stack, .. } => self.check_release(state, stack),
+            Command::Confirm { stack, .. } => self.require_stack(stack),
             Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
             Command::Scale(request) => self.check_present(state, &request.stack),
@@ -291,7 +292,7 @@ impl Bound {
 
     fn check_one_off(&self, state: &State, request: &RunOneOff) -> Result<(), Forbidden> {
         self.check_service(&request.service, &request.one_off, !former::allows_log_drivers(state))?;
-        if request.container_name.as_deref().is_some_and(limits::is_like_id) {
+        if request.container_name.as_deref().is_some_and(host_rights::is_like_id) {
             return Err(self.setting(format!("service {}", request.service), "container_name"));
         }
         if let Some(spec) = &request.spec {

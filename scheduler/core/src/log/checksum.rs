@@ -108,6 +108,7 @@ impl State {
             ingress,
             trust,
             notifications,
+            unconfirmed,
             requests,
             tracked,
             releases,
@@ -139,6 +140,7 @@ impl State {
         sum.add_items(releases);
         sum.add_items(versions);
         sum.add_items(notifications);
+        sum.add_items(unconfirmed);
         sum.add_items(secrets);
         sum.add_items(configs);
         sum.add_items(nodes.iter());

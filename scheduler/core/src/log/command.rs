@@ -179,6 +179,12 @@ pub enum Command {
         /// The change.
         command: crate::NotificationCommand,
     },
+    /// A person has seen the consequences that were problems of a stack.
+    Confirm {
+        stack: String,
+        /// The objects of those problems; empty = all.
+        objects: Vec<String>,
+    },
     /// Change the scheduled backups.
     Backups(BackupCommand),
     /// Change the snapshots, the replicas or the time to live of a stack.

@@ -41,6 +41,8 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
         Draft::new(state, &request.stack, moment).check_services(&request.services)?;
     }
     let mut planned = plan_selected(state, &request.stack, &selected, &options, moment)?;
+    // Docker's clients remove services by this command.
+    planned.records.audience = super::Audience::NoOne;
     if !kept.is_empty() {
         let list = kept.join(", ");
         let text = format!(
@@ -60,7 +62,11 @@ fn check_exists(state: &State, stack: &str, with_volumes: bool) -> Result<(), Mi
     let exists = state.stacks.contains_key(stack)
         || with_volumes && own_volumes(state, stack).next().is_some()
         || with_volumes && state.anonymous_volumes(stack).any(|(.., it)| !it.removing)
-        || with_volumes && state.releases.get(stack).is_some_and(|it| it.kept.iter().any(|it| it.snapshot.is_none()))
+        || with_volumes
+            && state
+                .releases
+                .get(stack)
+                .is_some_and(|it| !it.is_reset && it.kept.iter().any(|it| it.snapshot.is_none()))
         || state.networks.values().any(|network| network.stack == stack);
     if exists { Ok(()) } else { Err(Missing::Stack(stack.to_owned())) }
 }

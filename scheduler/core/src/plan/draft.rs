@@ -12,7 +12,9 @@ use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
 use crate::error::Missing;
 use crate::operation::{Answer, Targets};
 use crate::state::identity;
-use crate::state::{Network, Phase, Revision, RevisionId, Service, Stack, State, Task, TaskIndex, Tasks, Volume};
+use crate::state::{
+    Consequence, Network, Phase, Revision, RevisionId, Service, Stack, State, Task, TaskIndex, Tasks, Volume,
+};
 use crate::task::gate;
 use crate::task::one_shot::Intent;
 
@@ -32,6 +34,24 @@ pub(crate) struct Records {
     pub(crate) removed_volumes: BTreeSet<String>,
     /// The anonymous volumes of former containers that go, with their nodes.
     pub(crate) removed_anonymous_volumes: BTreeSet<(NodeId, String)>,
+    /// The whole stack returns to a former version.
+    pub(crate) is_way_back: bool,
+    pub(crate) audience: Audience,
+    /// What `admit` has found to announce.
+    pub(crate) consequences: Vec<Consequence>,
+    /// Those of them that wait for a person.
+    pub(crate) unconfirmed: Vec<Consequence>,
+}
+
+/// Who gets the answer to a request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Audience {
+    #[default]
+    Person,
+    /// The work is unattended, or its client may drop warnings, as Docker's does.
+    NoOne,
+    /// A pipeline that wants no change with a consequence.
+    Pipeline,
 }
 
 impl Records {
@@ -85,7 +105,7 @@ pub(crate) struct Draft<'s> {
     pub(crate) replaces_data: bool,
     /// The services whose new tasks count as completed.
     pub(crate) completed: BTreeSet<String>,
-    /// The services that a restore does not start.
+    /// The services whose containers are only created.
     pub(crate) unstarted: BTreeSet<String>,
     /// No user watches this update, so it is monitored on a single host, too.
     pub(crate) is_automatic: bool,
@@ -361,12 +381,25 @@ impl<'s> Draft<'s> {
         self.state.intent(task) == Intent::Completed && !self.stack.services.values().any(inherits)
     }
 
-    /// Keeps a service completed if it is: the plan replaces its tasks, and runs nothing again.
-    pub(crate) fn keep_completed(&mut self, service: &str) {
-        let replicas = self.replicas_of(service);
-        if !replicas.is_empty() && replicas.iter().all(|id| self.may_stay_completed(id)) {
-            self.completed.insert(service.to_owned());
+    /// Lets a one-shot that has ended stay so, unless another service needs it: the plan replaces its tasks, and runs nothing again.
+    /// Returns whether the service is one.
+    pub(crate) fn keep_ended(&mut self, service: &str) -> bool {
+        let state = self.state;
+        let Some(record) = self.stack.services.get(service) else { return false };
+        if former::reruns_ended_services(state) || state.is_needed_by_others(&self.stack.name, service) {
+            return false;
         }
+        let replicas = self.tasks_of(service).into_iter().filter(|task| task.is_replica()).collect::<Vec<_>>();
+        let revision = state.revision(record.revision);
+        let has_completed = |task: &&Task| state.intent(task) == Intent::Completed || state.has_completed(task);
+        if !replicas.is_empty() && replicas.iter().all(has_completed) {
+            self.completed.insert(service.to_owned());
+        } else if revision.may_be_tool() && state.is_failed_tool(&self.stack, service, revision) {
+            self.unstarted.insert(service.to_owned());
+        } else {
+            return false;
+        }
+        true
     }
 
     /// Lets a timeout of 0 end the grace period of a task that is stopping already.

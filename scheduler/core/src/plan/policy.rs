@@ -1,17 +1,20 @@
 //! What goes back when a service returns to a former version, by a rollback or a restore.
 //!
-//! *Content* goes back. *Policy* stays as it is now: the restrictions and own certificates of routes, and the lease of a service with a
+//! *Content* goes back. *Policy* stays as it is now: the addresses of ports, the restrictions and own certificates of routes, and the lease of a service with a
 //! replicated volume. A stack's `x-snapshots`, and the `x-snapshot` and `x-replicate` of its volumes, are policy too; they are no part of a
 //! service, and only `up` writes them. Policy outlives `down`: the last release has it.
 
 mod former;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_spec::ingress::{Route, Tls};
+use orch_spec::model::PortSpec;
 
+use super::revision::with_new_hash;
 use crate::network::ingress::{ServedRoute, guard_above};
-use crate::state::{Release, Revision, State};
+use crate::state::{OpenPort, Release, Revision, State};
 
 impl State {
     /// The services of a stack's last release that `down` has removed.
@@ -48,7 +51,7 @@ pub(crate) fn carry_policy(
     if let Some(present) = present {
         // Without `..`, so that a new key must be judged here. A key of the stack file that the control plane acts on has a field.
         let Revision {
-            // Content: it belongs to the container, or to how that is updated.
+            // Content: it belongs to the container, or to how that is updated. The addresses of its ports are policy.
             spec: _,
             hash: _,
             networks: _,
@@ -58,7 +61,7 @@ pub(crate) fn carry_policy(
             updates_itself: _,
             needs_devices: _,
             sends_logs: _,
-            // Content, with a warning.
+            // Content, and a consequence.
             limits_egress: _,
             // Policy: they need no new container.
             routes: _,
@@ -66,7 +69,11 @@ pub(crate) fn carry_policy(
             // Policy as far as a volume needs it: the planner gives that lease to every specification.
             lease_ms: _,
         } = present;
-        warnings.extend(former.wider_egress(present));
+        if former::ports_and_egress_are_content(state) {
+            warnings.extend(former.wider_egress(present));
+        } else if keep_port_addresses(state, (stack, service), former, present) {
+            warnings.push("keeps the present addresses of its ports");
+        }
         let renamed = if former::keeps_renamed_hosts(state) { None } else { Some(present.with_hosts_of(former)) };
         if former.keep_restrictions(renamed.as_ref().unwrap_or(present)) {
             warnings.push("keeps its present routes, with their `allow`, `basic_auth` and `forward_auth`");
@@ -82,6 +89,46 @@ pub(crate) fn carry_policy(
         warnings.push("gets a route back with the restrictions that its requests have now");
     }
     warnings.into_iter().map(|text| format!("service {service} {text}")).collect()
+}
+
+/// Gives each port of a former version its present addresses, if it would open to more machines. Returns whether there was one.
+///
+/// An address that no ready release has had may be the reason for the way back.
+fn keep_port_addresses(
+    state: &State,
+    (stack, service): (&str, &str),
+    former: &mut Revision,
+    present: &Revision,
+) -> bool {
+    let Some(releases) = state.releases.get(stack) else { return false };
+    let ready = releases.present().filter(|it| it.is_ready()).or(releases.last_ready().map(|(ready, _)| ready));
+    let Some(proven) = ready.and_then(|it| it.services.get(service)).map(|it| state.revision(it.revision)) else {
+        return false;
+    };
+    let mut ports = Vec::new();
+    for port in &former.spec.ports {
+        let wanted = OpenPort::of(port);
+        let addresses = |of: &Revision| {
+            let same = Vec::from_iter(of.spec.ports.iter().map(OpenPort::of).filter(|it| it.is_same_as(&wanted)));
+            if same.iter().any(|it| it.is_as_open_as(&wanted)) {
+                return BTreeSet::new();
+            }
+            BTreeSet::from_iter(same.iter().map(|it| it.address))
+        };
+        let kept = addresses(present);
+        if kept.is_empty() || kept != addresses(proven) {
+            ports.push(port.clone());
+        } else {
+            ports.extend(kept.into_iter().map(|host_ip| PortSpec { host_ip, ..port.clone() }));
+        }
+    }
+    ports.dedup();
+    if ports == former.spec.ports {
+        return false;
+    }
+    Arc::make_mut(&mut former.spec).ports = ports;
+    *former = with_new_hash(state, std::mem::take(former));
+    true
 }
 
 /// Whether no ready release has replaced these routes of a service. What a failed release has closed was never meant to stay so.
@@ -220,6 +267,17 @@ impl Revision {
         let has_changed = routes != self.routes;
         self.set_routes(routes);
         has_changed
+    }
+
+    /// Gives a place that its route `open` serves a route of its own, with the restrictions of `guard`.
+    pub(crate) fn guard_place(&mut self, open: &Route, (host, path): (&str, &str), guard: ServedRoute<'_>) {
+        let strip_path = open.strip_path && open.path == path;
+        let mut route = Route { host: host.to_owned(), path: path.to_owned(), strip_path, ..open.clone() };
+        self.restrict_as(&mut route, guard);
+        let mut routes = self.routes.clone();
+        routes.retain(|it| it.place() != (host, path));
+        routes.push(route);
+        self.set_routes(routes);
     }
 
     fn restrict_as(&mut self, own: &mut Route, other: ServedRoute<'_>) {

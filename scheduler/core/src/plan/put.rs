@@ -1,5 +1,7 @@
 //! Creates or replaces one service. The other services and the settings of its stack stay as they are.
 
+mod former;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -79,7 +81,7 @@ impl<'s> Write<'s> {
         let revision = revision::resolve(state, &file, name, &file.services[name])?;
         let is_new = !draft.stack.services.contains_key(name);
         if is_new {
-            warn_of_lost_keys(&mut draft, name, &revision);
+            warn_of_lost_routes(&mut draft, name, &revision);
         }
         Ok(Self { request, file, is_new, draft, revision })
     }
@@ -148,16 +150,16 @@ impl<'s> Write<'s> {
     }
 }
 
-/// Warns if a new service lacks the protections of a removed one of its name.
-fn warn_of_lost_keys(draft: &mut Draft<'_>, name: &str, revision: &Revision) {
+/// Warns if a new service lacks the routes of a removed one of its name.
+fn warn_of_lost_routes(draft: &mut Draft<'_>, name: &str, revision: &Revision) {
     let state = draft.state;
     let Some(releases) = state.releases.get(&draft.stack.name) else { return };
     let Some(released) = releases.kept.iter().rev().find_map(|it| it.services.get(name)) else { return };
     let removed = state.revision(released.revision);
-    if !removed.routes.is_empty() || removed.limits_egress && !revision.limits_egress {
-        draft.warn(format!(
-            "service {name} had `x-ingress` or `x-egress` before its removal; `orch up` sets them again"
-        ));
+    if former::planner_warns(state) {
+        draft.warnings.extend(former::lost_keys(name, removed, revision));
+    } else if !removed.routes.is_empty() {
+        draft.warn(format!("service {name} had `x-ingress` before its removal; `orch up` sets it again"));
     }
 }
 
@@ -259,10 +261,11 @@ fn ensure_volumes(
             volume.stack.clear();
             volume.key.clone_from(name);
         }
-        if replicas > 1 && draft.volume(name).is_some_and(|it| it.driver_opts.is_empty()) {
-            draft.warn_once(format!(
-                "all replicas run on the node of volume {name}; in Swarm each node has a volume of its own"
-            ));
+        if former::planner_warns(state)
+            && replicas > 1
+            && draft.volume(name).is_some_and(|it| it.driver_opts.is_empty())
+        {
+            draft.warn_once(former::shared_volume(name));
         }
     }
     Ok(())

@@ -71,6 +71,7 @@ pub(super) fn complete_jobs(draft: &mut Draft<'_>) {
 /// Removes what a restore does not recreate, and records the volumes that it brings back, also external ones and those that no service mounts.
 pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &Restored<'_>) {
     let state = draft.state;
+    draft.records.is_way_back = true;
     draft.restored_images = Some(restored.images.clone());
     draft.unstarted = restored.unstarted.clone();
     let has_failed = |name: &&String| !state.service_tasks(&spec.name, name).any(Task::is_kept_stopped);
@@ -268,7 +269,7 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     if policy.schedule.is_some() && data.expires_at.is_some() {
         draft.warn(format!("`{}.schedule` has no effect in a stack with a time to live", snapshot::KEY));
     }
-    if old.schedule.is_some() && policy.schedule.is_none() {
+    if old.schedule.is_some() && policy.schedule.is_none() && former::warns_only_of_schedule(draft.state) {
         draft.warn(format!(
             "the scheduled snapshots of stack {} end: its file has no `{}.schedule`",
             spec.name,

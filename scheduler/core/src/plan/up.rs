@@ -50,6 +50,9 @@ pub(crate) fn plan_up_or_restore(
     if let Some(restored) = restored {
         stack_data::begin_restore(&mut draft, &spec, restored);
     }
+    if request.options.refuse_consequences {
+        draft.records.audience = super::Audience::Pipeline;
+    }
     draft.timeout = request.options.timeout;
     draft.ignores_orphans = request.options.ignore_orphans;
     check_options(&spec, &request.options)?;
@@ -548,7 +551,9 @@ pub(crate) fn plan_files(state: &State, stack: &str, name: &str, moment: Moment)
     let present = applied_service(state, stack, name)?;
     let mut draft = Draft::new(state, stack, moment);
     let revision = revision::refresh_files(state, state.revision(present.revision));
-    draft.keep_completed(name);
+    if draft.keep_ended(name) {
+        draft.warn(format!("service {name} of stack {stack} has ended, and gets the new content with its next start"));
+    }
     replan(&mut draft, name, revision, present.replicas, &present.image_id, false)?;
     stack_data::complete_jobs(&mut draft);
     Ok(draft.finish())
@@ -581,7 +586,7 @@ pub(super) fn replan(
         replicas,
         force,
         keep,
-        start: true,
+        start: !draft.unstarted.contains(name),
         ungated: false,
         renew_anonymous_volumes: false,
         awaited: false,

@@ -43,3 +43,8 @@ pub(super) fn spare_version_before_retries(all: &mut [&StackSnapshot]) {
         all.swap(0, 1);
     }
 }
+
+/// After `down -v`, a restore knew nothing of the restrictions that the stack had last.
+pub(super) fn forgets_restrictions_with_volumes(state: &State) -> bool {
+    !state.judges_consequences()
+}

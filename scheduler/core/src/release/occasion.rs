@@ -6,7 +6,7 @@ use orch_spec::request::{Action, Effect};
 
 use crate::log::command::{ApplyStack, Command, DataCommand, PutService, RestoreStack, RestoreTarget, UpOptions};
 use crate::operation::{Answer, Operation, ResourceKind, Verb};
-use crate::state::{Former, ReleaseOrigin, Stack};
+use crate::state::{Consequence, Former, ReleaseOrigin, Stack};
 
 #[derive(Default)]
 pub(super) struct Occasion<'e> {
@@ -28,6 +28,8 @@ pub(super) struct Occasion<'e> {
     pub(super) target: Option<u64>,
     /// The plan changes a network, or a setting that needs no new container.
     pub(super) changes_settings: bool,
+    /// What the plans of the entry have announced, by stack.
+    pub(super) consequences: &'e [(String, Consequence)],
 }
 
 impl<'e> Occasion<'e> {

@@ -8,7 +8,7 @@ use super::former;
 use super::occasion::Occasion;
 use crate::log::command::{ApplyStack, Command, Entry};
 use crate::operation::{Answer, Operation, Verb};
-use crate::state::{ReleaseOrigin, Releases, Stack, StackData, StackSnapshot, State};
+use crate::state::{Release, ReleaseOrigin, Releases, Stack, StackData, StackSnapshot, State};
 
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
@@ -17,7 +17,9 @@ const KEPT_FOR_UNDO: usize = 5;
 
 impl Releases {
     pub(super) fn drop_useless(&mut self) {
-        self.kept.retain(|release| !self.is_reset || release.snapshot.is_some());
+        let is_needed =
+            |release: &Release| release.snapshot.is_some() || self.keeps_last && release.number == self.count;
+        self.kept.retain(|release| !self.is_reset || is_needed(release));
     }
 }
 
@@ -35,6 +37,24 @@ fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack
 }
 
 impl State {
+    /// Whether a snapshot or backup can bring back the data of a stack, and its last release has restrictions that the snapshot may lack.
+    pub(super) fn needs_last_restrictions(&self, stack: &str) -> bool {
+        if former::forgets_restrictions_with_volumes(self) {
+            return false;
+        }
+        let has_snapshot = self.snapshots.values().any(|it| it.is_listed() && it.taker() == stack);
+        let has_backup = self.stack_backups.get(stack).is_some_and(|it| !it.newest.is_empty());
+        let Some(last) = self.releases.get(stack).and_then(Releases::present) else { return false };
+        let mut revisions = last.services.values().map(|version| self.revision(version.revision));
+        let is_restricted = last.networks.values().any(|network| network.internal)
+            || revisions.any(|it| {
+                it.limits_egress
+                    || it.routes.iter().any(|route| route.is_restricted())
+                    || it.spec.ports.iter().any(|port| port.host_ip.is_some())
+            });
+        (has_snapshot || has_backup) && is_restricted
+    }
+
     fn is_fresh(&self, snapshot_end: u64) -> bool {
         self.time < snapshot_end.saturating_add(FRESH_SNAPSHOT_MS)
     }
@@ -190,7 +210,9 @@ impl State {
 
     /// Takes a snapshot that goes out of the releases.
     pub(crate) fn forget_snapshot(&mut self, id: &str, stack: &str) {
+        let keeps_last = self.needs_last_restrictions(stack);
         let Some(releases) = self.releases.get_mut(stack) else { return };
+        releases.keeps_last &= keeps_last;
         let of_releases = releases.kept.iter_mut().map(|release| &mut release.snapshot);
         for own in of_releases.chain([&mut releases.later_snapshot]) {
             own.take_if(|own| own == id);

@@ -34,6 +34,8 @@ impl State {
         if let Ok(answer) = &mut result {
             self.advance_encryption(moment, &mut changes);
             self.record_releases(entry, answer, &changes);
+            // Some commands make an answer of their own, from several plans.
+            answer.plan.consequences = changes.consequences.drain(..).map(|(_, consequence)| consequence).collect();
             if let Some(goal) = &entry.goal
                 && let Some(targets) = &answer.targets
                 && !former::tracks_no_requests(self)
@@ -150,6 +152,11 @@ impl State {
             Command::Encryption(command) => self.change_encryption(*command, changes)?,
             Command::Backups(command) => self.change_backups(moment, command),
             Command::Notification { name, command } => self.change_notification(moment, name, command),
+            Command::Confirm { stack, objects } => {
+                self.confirm(stack, objects);
+                self.event(moment, "stack", "confirm", stack, stack, stack, &[]);
+                changes.stacks.insert(stack.clone());
+            }
             Command::Ingress(command) => {
                 self.change_ingress(moment, command)?;
                 changes.objects = true;
@@ -300,10 +307,18 @@ impl State {
         self.assign_vnis(&networks);
         let stack = records.stack?;
         let name = stack.name.clone();
+        let has_new_services = may_change_needs || !records.consequences.is_empty();
         self.store_stack(moment, action, stack, if may_change_needs { Some(of_tasks) } else { None });
         if may_change_needs {
             self.note_login_services(&name, changes);
         }
+        if has_new_services {
+            self.drop_ended_consequences();
+        }
+        for consequence in records.unconfirmed {
+            self.await_confirmation(&name, consequence, moment.now_ms);
+        }
+        changes.consequences.extend(records.consequences.into_iter().map(|consequence| (name.clone(), consequence)));
         for id in &unsettled_tasks {
             self.mark_unsettled(id);
         }

@@ -85,7 +85,7 @@ impl State {
                 continue;
             }
             let planned = plan::plan_files(self, &stack, &service, moment);
-            match planned.and_then(|planned| admit(self, Origin::Request, None, planned)) {
+            match planned.and_then(|planned| admit(self, Origin::NewContent, None, planned)) {
                 Ok((admitted, answer)) => {
                     warnings.extend(answer.warnings);
                     self.execute(moment, command, admitted, changes);

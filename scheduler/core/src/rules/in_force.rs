@@ -14,6 +14,11 @@ impl State {
         self.follows(rules::RIGHTS)
     }
 
+    /// Whether all managers compare the situation before and after each plan.
+    pub fn judges_consequences(&self) -> bool {
+        self.follows(rules::CONSEQUENCES)
+    }
+
     /// Whether all managers know how to move volumes.
     pub fn can_place_volumes(&self) -> bool {
         self.follows(rules::PLACE_VOLUMES)

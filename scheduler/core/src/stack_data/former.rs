@@ -82,3 +82,8 @@ pub(super) fn ignores_late_runs(state: &State) -> bool {
 pub(super) fn cluster_saves_no_unwritten_folder(state: &State) -> bool {
     !state.follows(rules::UNWRITTEN_FOLDERS)
 }
+
+/// The writes that a failover had lost were no problem: only the volume's record had them.
+pub(super) fn reports_no_lost_writes(state: &State) -> bool {
+    !state.judges_consequences()
+}

@@ -13,8 +13,8 @@ use super::{Due, former};
 use crate::error::{DataFault, Refusal};
 use crate::operation::{Changes, Moment};
 use crate::state::{
-    Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State,
-    Task, Volume,
+    Consequence, Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPart, SnapshotPhase,
+    StackSnapshot, State, Task, Volume,
 };
 
 /// Volumes that services mount together, which have one replica.
@@ -432,6 +432,7 @@ impl State {
                 volume.pin(&to, false);
             }
         }
+        self.report_lost_writes(&names, &failover);
         let attributes =
             [("from", failover.from), ("to", failover.to), ("lost_seconds", failover.lost_seconds.to_string())];
         for name in &names {
@@ -439,6 +440,18 @@ impl State {
         }
         changes.objects = true;
         self.settle_volumes(moment, &joined, changes);
+    }
+
+    fn report_lost_writes(&mut self, volumes: &BTreeSet<String>, failover: &Failover) {
+        if former::reports_no_lost_writes(self) {
+            return;
+        }
+        for name in volumes {
+            let Some(stack) = self.volumes.get(name).map(|volume| volume.stack.clone()) else { continue };
+            let Failover { from, at, lost_seconds, to: _ } = failover.clone();
+            let lost = Consequence::LostWrites { volume: name.clone(), hostname: from, seconds: lost_seconds, at };
+            self.await_confirmation(&stack, lost, at);
+        }
     }
 
     /// The parts for the data that a failover leaves on the former node of a group.

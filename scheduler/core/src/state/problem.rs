@@ -16,6 +16,8 @@ pub enum ProblemKind {
     CrashLoop,
     /// Fewer replicas are ready than wanted, or clients cannot reach them.
     ServiceUnavailable,
+    /// A change has made something worse, and no person has confirmed that.
+    Consequence,
     /// The last release has failed.
     ReleaseFailed,
     /// The last run of a job has failed.
@@ -39,6 +41,7 @@ impl ProblemKind {
             Self::OutOfMemory => "out-of-memory",
             Self::CrashLoop => "crash-loop",
             Self::ServiceUnavailable => "service-unavailable",
+            Self::Consequence => "consequence",
             Self::ReleaseFailed => "release-failed",
             Self::JobFailed => "job-failed",
             Self::DiskLow => "disk-low",
@@ -87,9 +90,11 @@ impl Problem {
 
     /// What stays the same for as long as it lasts.
     pub fn key(&self) -> String {
-        // Each failed release is news, also right after another one.
+        // Each failed release and each consequence is news, also right after another one.
         let release = match self.since {
-            Some(since) if self.kind == ProblemKind::ReleaseFailed => format!("/{since}"),
+            Some(since) if matches!(self.kind, ProblemKind::ReleaseFailed | ProblemKind::Consequence) => {
+                format!("/{since}")
+            }
             _ => String::new(),
         };
         format!("{}/{}/{}{release}", self.kind.as_str(), self.stack, self.object)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::model::NetworkSpec;
 use serde::{Deserialize, Serialize};
 
+use super::consequence::Consequence;
 use super::revision::RevisionId;
 use super::rollout::Former;
 use super::stack_data::StackData;
@@ -31,6 +32,9 @@ pub struct Releases {
     pub files: Vec<String>,
     /// `down -v` has removed its data, and no release has followed.
     pub is_reset: bool,
+    /// The last release stays although `is_reset`: a restore must not lift its restrictions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_last: bool,
     /// The services of the present release that a user has removed since the last step that `undo` can take back.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub removed: BTreeSet<String>,
@@ -73,6 +77,9 @@ pub struct Release {
     pub snapshot: Option<String>,
     /// The keys that it has changed, without their values.
     pub changes: Vec<String>,
+    /// What it has made worse.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub consequences: Vec<Consequence>,
     /// How it has ended.
     pub result: ReleaseResult,
     /// The version of each service.

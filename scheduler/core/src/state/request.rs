@@ -61,6 +61,8 @@ struct KeptPlan {
     /// As [`Plan::operations`] lists them: each with the numbers, from 1, of the earlier ones that it waits for.
     operations: Vec<(Operation, Vec<u32>)>,
     settings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    consequences: Vec<super::Consequence>,
     notes: Vec<String>,
     targets: Option<Targets>,
     is_whole: bool,
@@ -70,6 +72,7 @@ impl KeptPlan {
     /// Counts items and not bytes, because two builds may word a cause differently and must keep the same plans.
     fn size(answer: &Answer) -> usize {
         let mut size = answer.plan.len() + answer.plan.settings.len() + answer.notes.len();
+        size += answer.plan.consequences.len();
         if let Some(targets) = &answer.targets {
             size += 1 + targets.services.len() + targets.tasks.len() + targets.removals.len() + targets.volumes.len();
         }
@@ -81,6 +84,7 @@ impl KeptPlan {
         Self {
             operations: operations.map(|(_, operation, waits)| (operation.clone(), waits)).collect(),
             settings: answer.plan.settings.clone(),
+            consequences: answer.plan.consequences.clone(),
             notes: answer.notes.clone(),
             targets: answer.targets.clone(),
             is_whole: answer.is_whole,
@@ -90,6 +94,7 @@ impl KeptPlan {
     fn answer(&self) -> Answer {
         let mut plan = Plan::default();
         plan.settings.clone_from(&self.settings);
+        plan.consequences.clone_from(&self.consequences);
         let mut ids = BTreeMap::new();
         for (number, (operation, waits)) in (1_u32..).zip(&self.operations) {
             let id = plan.add(operation.clone());

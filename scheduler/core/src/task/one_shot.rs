@@ -27,7 +27,7 @@ pub(crate) enum Intent {
     Run,
     /// The task is of a tool that no service needs, and has exited with success. Only a request that starts the tool runs it again.
     ///
-    /// Other one-shots run with every `up`. They prepare something for the present version, so a new secret or image must reach them.
+    /// Other one-shots run with every `up`, and with an automatic update of their image.
     Completed,
     /// The task is created, paused, stopped or removed.
     Rest,
@@ -132,6 +132,13 @@ impl State {
                 desired => desired == DesiredTask::Created,
             })
             && !self.has_dependent(stack, name)
+    }
+
+    /// Whether another service waits for this one, or takes its mounts. Such a one-shot prepares something for the present version.
+    pub(crate) fn is_needed_by_others(&self, stack: &str, name: &str) -> bool {
+        let Some(stack) = self.stacks.get(stack) else { return false };
+        let inherits = |revision: &Revision| revision.spec.volumes_from.iter().any(|from| from.source == name);
+        self.has_dependent(stack, name) || self.file_services(stack).any(|(.., it)| inherits(it))
     }
 
     fn has_dependent(&self, stack: &Stack, name: &str) -> bool {

@@ -5,6 +5,7 @@
 //! at all; a hash of the entry's nonce breaks ties. Nodes are never overcommitted: a placed task counts until it is gone from its node.
 
 mod former;
+mod left_volumes;
 mod obstacle;
 mod spread;
 
@@ -614,6 +615,7 @@ impl State {
         let own = demand(&record.spec);
         let pinned: Vec<String> = local_volumes(self, &record).cloned().collect();
         for (id, home) in chosen {
+            self.report_left_volumes(id, home);
             self.unplaced.remove(id);
             let Some(task) = self.tasks.get_mut(id) else { continue };
             task.place_on(home.clone());

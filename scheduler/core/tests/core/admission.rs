@@ -253,7 +253,8 @@ impl Draw<'_> {
             Command::Trust(_) => {
                 Command::Notification { name: "team".to_owned(), command: orch_core::NotificationCommand::Remove }
             }
-            Command::Notification { .. } => Command::Backups(BackupCommand::End),
+            Command::Notification { .. } => Command::Confirm { stack: "web".to_owned(), objects: Vec::new() },
+            Command::Confirm { .. } => Command::Backups(BackupCommand::End),
             Command::Backups(_) => Command::Data(self.data()),
             Command::Data(_) => Command::Tick,
         }
@@ -421,7 +422,7 @@ fn removal_of_a_service_warns_of_the_path_that_it_opens() {
     up(&mut fleet, "web", text);
     let down = Down { stack: "web".into(), services: vec!["admin".into()], ..Down::default() };
     let warnings = fleet.apply(Command::RemoveStack(down)).result.expect("it exists").warnings;
-    assert_eq!(warnings, ["a.test/admin loses its restrictions: service web gets its requests"]);
+    assert_eq!(warnings, ["a.test/admin loses its `allow`, and opens to all addresses: service web gets its requests"]);
 }
 
 #[test]

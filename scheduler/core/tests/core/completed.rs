@@ -94,16 +94,20 @@ fn completed_seed_follows_the_owner_of_its_network_without_running() {
 }
 
 #[test]
-fn one_shot_that_prepares_a_server_runs_again_with_a_new_secret() {
+fn new_secret_runs_only_the_one_shots_again_that_a_server_needs_and_says_so() {
     let needed = "depends_on: {seed: {condition: service_completed_successfully}}";
-    for (seed, app) in [("", ""), ("", needed), ("profiles: [tools]", needed)] {
+    let again = "service seed has completed, and runs again";
+    let later = "service seed of stack web has ended, and gets the new content with its next start";
+    for (seed, app, count, warning) in
+        [("", "", 1, later), ("", needed, 2, again), ("profiles: [tools]", needed, 2, again)]
+    {
         let text = format!(
             "services: {{seed: {{image: seed, secrets: [word], {seed}}}, app: {{image: app, {app}}}}}\n{SECRET}"
         );
         let mut fleet = seeded(Fleet::single_host(), &text);
         let change = ChangeObject { kind: ObjectKind::Secret, name: "word".to_owned(), content: content("two") };
-        fleet.apply(Command::ChangeObject(change)).result.expect("it exists");
+        assert_eq!(fleet.apply(Command::ChangeObject(change)).result.expect("it exists").warnings, [warning]);
         rest(&mut fleet);
-        assert_eq!(runs(&fleet), 2, "{text}");
+        assert_eq!(runs(&fleet), count, "{text}");
     }
 }

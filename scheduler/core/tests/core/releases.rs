@@ -59,7 +59,11 @@ pub(crate) fn down(fleet: &mut Fleet, volumes: bool) {
 
 /// Takes a snapshot as the leader does before a release.
 pub(crate) fn snapshot(fleet: &mut Fleet, name: &str) {
-    let (id, naming) = (name.to_owned(), Naming { name: Some(name.to_owned()), cause: Cause::Up, force: false });
+    snapshot_by(fleet, name, Cause::Up);
+}
+
+pub(crate) fn snapshot_by(fleet: &mut Fleet, name: &str, cause: Cause) {
+    let (id, naming) = (name.to_owned(), Naming { name: Some(name.to_owned()), cause, force: false });
     let begin = DataCommand::Begin { id: id.clone(), stack: "web".to_owned(), naming: Some(naming) };
     let complete = DataCommand::Complete {
         folder_ids: std::collections::BTreeMap::new(),
@@ -296,7 +300,7 @@ fn rollback_over_two_renamed_hosts_opens_neither() {
 }
 
 #[test]
-fn rollback_takes_a_route_back_from_a_service_that_it_removes_and_warns_of_an_opened_path() {
+fn rollback_takes_a_route_back_from_a_service_that_it_removes_and_keeps_the_path_closed() {
     let service =
         |name, more| format!("{name}: {{image: web, x-ingress: {{port: 80, tls: none, host: a.test, {more}}}}}");
     let mut fleet = fleet_with_proxies();
@@ -306,8 +310,8 @@ fn rollback_takes_a_route_back_from_a_service_that_it_removes_and_warns_of_an_op
     let request = command(&fleet, &renamed, UpOptions { remove_orphans: true, ..UpOptions::default() });
     send(&mut fleet, request).expect("it is accepted");
     let warnings = roll_back(&mut fleet, None).expect("release 1 was ready").warnings;
-    assert_eq!(warnings, ["a.test/admin loses its `allow` or `basic_auth` with service admin"]);
-    assert_eq!(routes(&fleet), ["a.test 1"]);
+    assert_eq!(warnings, ["a.test/admin keeps its restrictions, now at service web"]);
+    assert_eq!(routes(&fleet), ["a.test 1", "a.test 1 restricted"]);
 }
 
 #[test]

@@ -34,6 +34,11 @@ impl Keep {
         Self(counts)
     }
 
+    /// Whether it may remove a snapshot that `other` keeps.
+    pub fn is_less_than(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).any(|(own, others)| own < others)
+    }
+
     pub(super) fn parse(value: &Data) -> Result<Self, String> {
         let count = |value: &Data| {
             let number = match value {

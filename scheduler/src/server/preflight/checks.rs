@@ -7,7 +7,7 @@ use orch_core::{ApplyStack, Command, PutService, RunOneOff, State, UpdateService
 use orch_spec::model::{StackSpec, VolumeSpec};
 
 use crate::server::placement::unknown_to_a_manager;
-use crate::server::{Refused, Server, before_up, encryption, image, ingress, stack_data, volume};
+use crate::server::{Refused, Server, before_up, encryption, image, ingress, rules, stack_data, volume};
 use crate::{request, shared_binds};
 
 /// Returns the volumes that nodes have without a record, and that an `up` takes over.
@@ -30,6 +30,9 @@ pub(super) async fn run(server: &Server, command: &Command) -> Result<Vec<String
 async fn check_up(server: &Server, up: &ApplyStack) -> Result<Vec<String>, Refused> {
     if up.options.rollback && !server.control.read(State::has_releases) {
         return Err(unknown_to_a_manager("releases"));
+    }
+    if up.options.refuse_consequences {
+        rules::require(&server.control, State::judges_consequences, "no consequences").await?;
     }
     let existing_volumes = check_stack_file(server, &up.spec, &up.options).await?;
     before_up::check_paths(server, up).await?;

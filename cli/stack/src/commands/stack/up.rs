@@ -107,6 +107,7 @@ impl<'a> Deployment<'a> {
             ttl_ms: args.data.ttl,
             snapshot: args.data.snapshot,
             rollback: args.rollback,
+            refuse_consequences: args.refuse_consequences,
             ..apply::options(loaded, &args.common, &args.services)?
         };
         if args.rollback {
@@ -122,10 +123,18 @@ impl<'a> Deployment<'a> {
         &self.loaded.spec.name
     }
 
-    /// Refuses `--rollback` for an agent of an older version, which would ignore it.
+    /// Refuses the options that an agent of an older version would ignore.
     async fn check_agent(&self) -> Result<()> {
         if self.args.rollback {
             rollback::require_releases(self.client, self.stack()).await?;
+        }
+        if self.args.refuse_consequences {
+            let planned = self.client.call(&routes::PLAN_STACK, [self.stack()], &self.request).await;
+            // Any other refusal comes again, where `up` can act on it.
+            if planned.is_ok_and(|it| it.has_consequences.is_none()) {
+                let failure = Failure::new(Exit::Failed, "the agent runs an older orch without --refuse-consequences");
+                return Err(failure.hint("upgrade it first: `orch cluster upgrade` for servers").into());
+            }
         }
         Ok(())
     }

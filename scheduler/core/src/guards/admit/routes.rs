@@ -7,7 +7,7 @@ use orch_spec::ingress::{KEY, Route, host};
 
 use super::Effects;
 use crate::error::{Clash, Refusal, SpecFault};
-use crate::network::ingress::{ServedRoute, check_ports, guard_above, is_open, routes_of};
+use crate::network::ingress::{ServedRoute, check_ports, is_open, routes_of};
 use crate::plan::Records;
 use crate::state::{Revision, Stack, State};
 
@@ -110,52 +110,6 @@ pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
         let id = records.revise(state, id, revision);
         if let Some(service) = records.stack.as_mut().and_then(|stack| stack.services.get_mut(&name)) {
             service.revision = id;
-        }
-    }
-    warnings
-}
-
-/// For a way back that removes a route, or adds one: another one of its host may then get the requests that a route has refused.
-pub(super) fn lost_restrictions(effects: Effects<'_>) -> Vec<String> {
-    let Some(stack) = &effects.records.stack else { return Vec::new() };
-    let planned = || routes_of(stack, |id| effects.revision(id));
-    let stays = |route: &Route| planned().any(|it| it.route.place() == route.place());
-    let is_renamed = |lost: &ServedRoute<'_>| {
-        let is_guarded = |it: ServedRoute<'_>| {
-            it.service == lost.service && it.route.path == lost.route.path && it.route.is_restricted()
-        };
-        planned().all(|it| it.route.host != lost.route.host) && planned().any(is_guarded)
-    };
-    let present = || effects.state.policy_routes(&stack.name);
-    let mut warnings = Vec::new();
-    for lost in present().filter(|it| it.route.is_restricted() && !stays(it.route) && !is_renamed(it)) {
-        let ServedRoute { service, route, .. } = lost;
-        let keys = if route.forward_auth.is_some() { "`forward_auth`" } else { "`allow` or `basic_auth`" };
-        warnings.push(format!("{}{} loses its {keys} with service {service}", route.host, route.path));
-    }
-    for ServedRoute { route, .. } in planned() {
-        if let Some(ServedRoute { route: guard, .. }) = guard_above(route, present())
-            && guard.restrictions() != route.restrictions()
-        {
-            let Route { host, path, .. } = route;
-            warnings.push(format!("{host}{path} is back, without the restrictions of {}{}", guard.host, guard.path));
-        }
-    }
-    warnings
-}
-
-/// For the removal of a service with a restricted route: an open route may get its requests.
-pub(super) fn opened_paths(effects: Effects<'_>) -> Vec<String> {
-    let Some(stack) = &effects.records.stack else { return Vec::new() };
-    let planned = || routes_of(stack, |id| effects.revision(id));
-    let is_lost = |it: &ServedRoute<'_>| it.route.is_restricted() && !stack.services.contains_key(it.service);
-    let mut warnings = Vec::new();
-    for ServedRoute { route, .. } in effects.state.stack_routes(&stack.name).filter(is_lost) {
-        if let Some(open) = planned().find(|it| it.route.covers(route))
-            && guard_above(route, planned()).is_none()
-        {
-            let Route { host, path, .. } = route;
-            warnings.push(format!("{host}{path} loses its restrictions: service {} gets its requests", open.service));
         }
     }
     warnings

@@ -48,6 +48,7 @@ impl Command {
             Self::AutoUpdate(_) => "auto_update",
             Self::Trust(_) => "trust",
             Self::Notification { .. } => "notification",
+            Self::Confirm { .. } => "confirm",
             Self::Backups(_) => "backups",
             Self::Data(_) => "data",
             Self::Tick => "tick",

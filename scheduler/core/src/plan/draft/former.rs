@@ -29,3 +29,8 @@ pub(super) fn hand_over_outlives_slot(state: &State) -> bool {
 pub(super) fn grace_period_is_final(state: &State) -> bool {
     !state.follows(rules::CONFIRMED_STOPS)
 }
+
+/// A new secret ran a service again that had completed or failed.
+pub(super) fn reruns_ended_services(state: &State) -> bool {
+    !state.follows(rules::CONSEQUENCES)
+}

@@ -11,3 +11,8 @@ pub(super) fn keeps_renamed_hosts(state: &State) -> bool {
 pub(super) fn takes_certificates_back(state: &State) -> bool {
     !state.has_releases()
 }
+
+/// A way back brought back the former addresses of ports, and warned only of a wider `x-egress`.
+pub(super) fn ports_and_egress_are_content(state: &State) -> bool {
+    !state.judges_consequences()
+}

@@ -17,3 +17,8 @@ pub(super) fn restores_exclusions(state: &State) -> bool {
 pub(super) fn forgets_schedule_changes(state: &State) -> bool {
     !state.follows(rules::BACKUP_RECORDS)
 }
+
+/// Before [`rules::CONSEQUENCES`], the planner itself warned of the end of a schedule, and of no other protection.
+pub(super) fn warns_only_of_schedule(state: &State) -> bool {
+    !state.follows(rules::CONSEQUENCES)
+}

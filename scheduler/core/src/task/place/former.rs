@@ -32,3 +32,8 @@ pub(super) fn moves_volumes_only_together(state: &State) -> bool {
 pub(super) fn keeps_tasks_on_unsuitable_nodes(state: &State) -> bool {
     !state.follows(rules::SWARM_WRITES)
 }
+
+/// Before [`rules::CONSEQUENCES`], a replica that a drain or a lost node had taken from its anonymous volumes was no problem.
+pub(super) fn leaves_anonymous_volumes_silently(state: &State) -> bool {
+    !state.follows(rules::CONSEQUENCES)
+}

@@ -6,10 +6,13 @@ import { announce, state } from './state.js';
 
 const dialog = document.querySelector('dialog');
 
-function ask(verb, subject, explanation, send) {
+// `preview` asks for the plan, so that its consequences are shown before the change.
+function ask(verb, subject, explanation, send, preview) {
+  let consequences = [];
   const show = ({ isSending, isDone, notices } = {}) => patch(dialog, h('form', { onsubmit },
     h('h2', { id: 'question' }, `${verb} ${subject} on ${state.session.target}?`),
     h('p', explanation),
+    !isDone && consequences.map(({ message }) => h('p.notice.warn', message)),
     notices?.map(text => h(`p.notice.${isDone ? 'warn' : 'bad'}`, { role: 'alert' }, text)),
     h('div.buttons',
       !isDone && h('button.primary', { disabled: isSending }, verb),
@@ -30,6 +33,12 @@ function ask(verb, subject, explanation, send) {
   show();
   dialog.showModal();
   dialog.querySelector('input')?.select();
+  const form = dialog.querySelector('form');
+  // A refusal comes again with the change.
+  preview?.().then(({ plan }) => {
+    consequences = plan.consequences ?? [];
+    if (form.isConnected && !form.querySelector('button:disabled, [role=alert]')) show();
+  }, () => {});
 }
 
 const button = (verb, ...question) => !state.session.read_only
@@ -39,7 +48,8 @@ export const restartButton = task => button('Restart', task.container_name, 'The
   () => post(url`/v1/stacks/${task.stack}/act`, { action: 'restart', tasks: [task.id], no_deps: true }));
 
 export const rollbackButton = (stack, release) => button('Roll back', `${stack} to release ${release}`,
-  'All its services return to that version. Data stays as it is.', () => post(url`/v1/stacks/${stack}/rollback`, { release }));
+  'All its services return to that version. Data stays as it is.', () => post(url`/v1/stacks/${stack}/rollback`, { release }),
+  () => post(url`/v1/stacks/${stack}/rollback`, { release, dry_run: true }));
 
 export function serviceButtons({ id, stack, name, job, mode, desired, tasks }, hasHistory) {
   const subject = `${stack}/${name}`;

@@ -68,9 +68,10 @@ const RESULT_TONES = { deploying: 'busy', ready: 'good', failed: 'bad', supersed
 const readReleases = stack => get(url`/v1/stacks/${stack}/releases`).then(({ releases }) => releases, () => []);
 
 const releasesCard = (stack, releases) => card('Releases', table('releases', ['Release', 'When', 'By', 'Result', 'Source', 'Changes', 'Action'],
-  releases.map(({ number, created_at, initiator, result, error, source, origin, returns_to, changes }, place) => [
+  releases.map(({ number, created_at, initiator, result, error, source, origin, returns_to, changes, consequences = [] }, place) => [
     number, String(number), time(created_at), initiator, badge({ tone: RESULT_TONES[result], text: error ? `${result}: ${error}` : result }),
-    source ?? '', (returns_to ? [`${origin} to ${returns_to}`, ...changes] : changes).join('; '), place > 0 && result === 'ready' && rollbackButton(stack, number),
+    source ?? '', [...returns_to ? [`${origin} to ${returns_to}`] : [], ...changes, ...consequences.map(({ message }) => message)].join('; '),
+    place > 0 && result === 'ready' && rollbackButton(stack, number),
   ]), 'No releases.'));
 
 export const stackView = name => ({

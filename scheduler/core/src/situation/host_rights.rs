@@ -23,8 +23,25 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
     "SYS_CHROOT",
 ];
 
+/// A setting that reaches beyond the container.
+struct Right {
+    /// As in the stack file.
+    setting: String,
+    /// The setting gives the container power over its host. The others reach only a path, a name or the share of memory.
+    is_power: bool,
+}
+
 /// The first setting that reaches beyond the container, as in the stack file.
-pub(super) fn beyond_container(spec: &ServiceSpec, has_log_drivers: bool) -> Option<String> {
+pub(crate) fn beyond_container(spec: &ServiceSpec, has_log_drivers: bool) -> Option<String> {
+    rights(spec, has_log_drivers).into_iter().next().map(|right| right.setting)
+}
+
+/// The settings that give a container power over its host.
+pub(super) fn powers(spec: &ServiceSpec) -> Vec<String> {
+    rights(spec, false).into_iter().filter(|right| right.is_power).map(|right| right.setting).collect()
+}
+
+fn rights(spec: &ServiceSpec, has_log_drivers: bool) -> Vec<Right> {
     // Without `..`, so that a new setting must be judged here.
     let ServiceSpec {
         privileged,
@@ -119,51 +136,59 @@ pub(super) fn beyond_container(spec: &ServiceSpec, has_log_drivers: bool) -> Opt
         credential_spec: _,
         extensions: _,
     } = spec;
+    // Whether it is set, the setting, and whether it is a power.
     let flags = [
-        (*privileged, "privileged"),
-        (!devices.is_empty(), "devices"),
-        (!device_cgroup_rules.is_empty(), "device_cgroup_rules"),
-        (!gpus.is_empty(), "gpus"),
-        (reserves_devices(deploy), "deploy.resources.reservations.devices"),
-        (!external_links.is_empty(), "external_links"),
-        (*use_api_socket, "use_api_socket"),
+        (*privileged, "privileged", true),
+        (!devices.is_empty(), "devices", true),
+        (!device_cgroup_rules.is_empty(), "device_cgroup_rules", true),
+        (!gpus.is_empty(), "gpus", true),
+        (reserves_devices(deploy), "deploy.resources.reservations.devices", true),
+        (!external_links.is_empty(), "external_links", false),
+        (*use_api_socket, "use_api_socket", true),
         // The host makes the connection, to any address or socket.
-        (has_log_drivers && logging.as_ref().is_some_and(|logging| logging.sends()), "logging.driver"),
-        (cgroup_parent.is_some(), "cgroup_parent"),
+        (has_log_drivers && logging.as_ref().is_some_and(|logging| logging.sends()), "logging.driver", false),
+        (cgroup_parent.is_some(), "cgroup_parent", false),
         // Commands of others with that id would reach this container.
-        (container_name.as_deref().is_some_and(is_like_id), "container_name"),
-        (*oom_kill_disable, "oom_kill_disable"),
-        (oom_score_adj.is_some_and(|score| score < 0), "oom_score_adj"),
-        (has_privileged(pre_start), "pre_start: privileged"),
-        (has_privileged(post_start), "post_start: privileged"),
-        (has_privileged(pre_stop), "pre_stop: privileged"),
+        (container_name.as_deref().is_some_and(is_like_id), "container_name", false),
+        (*oom_kill_disable, "oom_kill_disable", false),
+        (oom_score_adj.is_some_and(|score| score < 0), "oom_score_adj", false),
+        (has_privileged(pre_start), "pre_start: privileged", true),
+        (has_privileged(post_start), "post_start: privileged", true),
+        (has_privileged(pre_stop), "pre_stop: privileged", true),
     ];
-    if let Some((_, key)) = flags.into_iter().find(|(is_set, _)| *is_set) {
-        return Some(key.to_owned());
+    let mut rights = Vec::new();
+    let mut add = |setting: String, is_power: bool| rights.push(Right { setting, is_power });
+    for (_, key, is_power) in flags.into_iter().filter(|(is_set, ..)| *is_set) {
+        add(key.to_owned(), is_power);
     }
-    if let Some(name) = cap_add.iter().find(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str())) {
-        return Some(format!("cap_add: {name}"));
+    for name in cap_add.iter().filter(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str())) {
+        add(format!("cap_add: {name}"), true);
     }
     for (mode, key) in [(pid, "pid"), (ipc, "ipc"), (uts, "uts"), (cgroup, "cgroup")] {
         if let Some(namespace) = foreign_namespace(mode) {
-            return Some(format!("{key}: {namespace}"));
+            add(format!("{key}: {namespace}"), true);
         }
     }
     if let Some(mode) = foreign_network(network_mode) {
-        return Some(format!("network_mode: {mode}"));
+        add(format!("network_mode: {mode}"), *network_mode != NetworkMode::Bridge);
     }
     if let Some(option) = unconfined(security_opt) {
-        return Some(format!("security_opt: {option}"));
+        add(format!("security_opt: {option}"), true);
     }
-    if let Some(mount) = volumes.iter().find_map(|mount| foreign_mount(&mount.source)) {
-        return Some(mount);
+    for mount in volumes {
+        if let Some(setting) = foreign_mount(&mount.source) {
+            let is_power = setting == "volumes: /" || setting.ends_with(".sock");
+            add(setting, is_power);
+        }
     }
-    let from = volumes_from.iter().find(|from| from.container)?;
-    Some(format!("volumes_from: container:{}", from.source))
+    for from in volumes_from.iter().filter(|from| from.container) {
+        add(format!("volumes_from: container:{}", from.source), false);
+    }
+    rights
 }
 
 /// Whether a name could be the id of a container, or the beginning of one that commands accept.
-pub(super) fn is_like_id(name: &str) -> bool {
+pub(crate) fn is_like_id(name: &str) -> bool {
     name.len() >= 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

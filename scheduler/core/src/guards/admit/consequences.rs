@@ -1,0 +1,114 @@
+//! Passes the consequences of a plan through the table, and carries out each verdict.
+
+use super::{Origin, keep};
+use crate::error::ConsequenceFault;
+use crate::plan::{Audience, Records};
+use crate::situation::table::{Asked, Verdict, verdict};
+use crate::situation::{Situation, consequences};
+use crate::state::{Consequence, State};
+
+/// Keeps the present value wherever the table says so. Returns a warning for each that a user may miss.
+pub(super) fn keep_present(state: &State, origin: Origin, records: &mut Records) -> Vec<String> {
+    if is_stated(origin, records) {
+        return Vec::new();
+    }
+    let mut warnings = Vec::new();
+    for (consequence, _) in weigh(state, origin, records).iter().filter(|(_, verdict)| *verdict == Verdict::Keep) {
+        warnings.extend(keep::present_value(state, records, consequence));
+    }
+    warnings.dedup();
+    warnings
+}
+
+/// Refuses a plan, or writes into its records what is announced and what waits for a person.
+pub(super) fn judge(state: &State, origin: Origin, records: &mut Records) -> Result<(), ConsequenceFault> {
+    let mut refused = Vec::new();
+    for (consequence, verdict) in weigh(state, origin, records) {
+        match verdict {
+            Verdict::Expected => {}
+            Verdict::Announce => records.consequences.push(consequence),
+            // A failed update must not get stuck.
+            Verdict::Refuse if origin != Origin::AutomaticRollback => refused.push(consequence.to_string()),
+            Verdict::Confirm | Verdict::Keep | Verdict::Refuse => {
+                records.unconfirmed.push(consequence.clone());
+                records.consequences.push(consequence);
+            }
+        }
+    }
+    if refused.is_empty() {
+        Ok(())
+    } else if records.audience == Audience::Pipeline {
+        Err(ConsequenceFault::Unwanted(refused))
+    } else {
+        Err(ConsequenceFault::Unasked(refused))
+    }
+}
+
+/// Whether a user has stated all that a plan of this origin does.
+fn is_stated(origin: Origin, records: &Records) -> bool {
+    match origin {
+        Origin::StackFile | Origin::Specification | Origin::Connection | Origin::Request | Origin::Continuation => true,
+        // `up --from` is a restore, too.
+        Origin::Restore => !records.is_way_back,
+        Origin::Rollback | Origin::AutomaticRollback | Origin::NewContent | Origin::Unattended => false,
+    }
+}
+
+fn weigh(state: &State, origin: Origin, records: &Records) -> Vec<(Consequence, Verdict)> {
+    // The consequences of a continuation are those of the plan that has begun its work. Placement reports its own.
+    if origin == Origin::Continuation {
+        return Vec::new();
+    }
+    let Some(stack) = &records.stack else { return Vec::new() };
+    let is_unattended = matches!(origin, Origin::AutomaticRollback | Origin::Unattended);
+    let audience = if is_unattended { Audience::NoOne } else { records.audience };
+    let mut before = Situation::present(state, &stack.name);
+    if origin == Origin::Specification && audience == Audience::NoOne {
+        before.remember_services_of(stack);
+    }
+    let after = Situation::planned(state, records, stack);
+    let found = consequences(&before, &after);
+    if found.is_empty() {
+        return Vec::new();
+    }
+    // A restore on a new host has no present values.
+    let is_stated = is_stated(origin, records) || before.is_empty();
+    let failure = if is_stated { None } else { Situation::before_failure(state, &stack.name) };
+    let since_ready = failure.map(|ready| if ready.is_empty() { Vec::new() } else { consequences(&ready, &after) });
+    let weighed = found.into_iter().map(|consequence| {
+        let asked = if is_stated {
+            Asked::Stated
+        } else if matches!(origin, Origin::NewContent | Origin::Unattended) {
+            asked_beside_request(state, (origin, &stack.name), &consequence)
+        } else {
+            asked_by_way_back(origin, &consequence, since_ready.as_deref())
+        };
+        let verdict = verdict(&consequence, asked, audience);
+        (consequence, verdict)
+    });
+    weighed.collect()
+}
+
+/// For a new secret and for unattended work: they are meant to change what they change, and to start nothing.
+fn asked_beside_request(state: &State, (origin, stack): (Origin, &str), consequence: &Consequence) -> Asked {
+    match consequence {
+        // The file of the service asks for its runs and updates.
+        Consequence::RunsAgain { is_tool: false, .. } if origin == Origin::Unattended => Asked::Stated,
+        Consequence::RunsAgain { service, .. } if state.is_needed_by_others(stack, service) => Asked::Implied,
+        Consequence::RunsAgain { .. } | Consequence::Starts { .. } => Asked::No,
+        _ => Asked::Stated,
+    }
+}
+
+/// `since_ready`: if the way back leaves a release that has never been ready, its consequences compared with the last ready one.
+fn asked_by_way_back(origin: Origin, consequence: &Consequence, since_ready: Option<&[Consequence]>) -> Asked {
+    let is_same = |other: &Consequence| other.kind() == consequence.kind() && other.service() == consequence.service();
+    match consequence {
+        // A way back is a request to run that version.
+        Consequence::RunsAgain { .. } | Consequence::Starts { .. } => Asked::Stated,
+        Consequence::OtherData { .. } | Consequence::LostMount { .. } if origin == Origin::Restore => Asked::Implied,
+        // What only a failed release has closed or moved was never meant to stay so.
+        _ if since_ready.is_some_and(|all| !all.iter().any(is_same)) => Asked::Implied,
+        _ => Asked::No,
+    }
+}

@@ -1,0 +1,75 @@
+//! Which data has snapshots, backups and replicas.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use orch_spec::snapshot::Policy;
+
+use super::view::Situation;
+use crate::state::{Consequence, Protection, StackData, Store};
+
+pub(super) fn compare(before: &Situation<'_>, after: &Situation<'_>, found: &mut Vec<Consequence>) {
+    let (Some(old), Some(new)) = (before.settings, after.settings) else { return };
+    let mut ended = Vec::new();
+    if old.policy != new.policy || old.excluded != new.excluded {
+        compare_policies(after, old, new, &mut ended);
+    }
+    for planned in after.plan.iter().flat_map(|plan| plan.volumes.values()) {
+        let had_replica = before.volume(&planned.name).is_some_and(|it| it.replication.is_some());
+        if had_replica && planned.replication.is_none() {
+            ended.push(Protection::Replica { volume: planned.name.clone() });
+        }
+    }
+    found.extend(ended.into_iter().map(Consequence::LessProtection));
+}
+
+fn compare_policies(after: &Situation<'_>, old: &StackData, new: &StackData, ended: &mut Vec<Protection>) {
+    let Some(had) = old.policy.as_deref() else { return };
+    // Without `..`, so that a new key must be judged here.
+    let Policy {
+        before_up,
+        schedule,
+        verify,
+        keep,
+        repo,
+        include,
+        // The repository is tried with them before the plan, and the others take no data out of a snapshot.
+        passphrase: _,
+        credentials: _,
+        max_pause_ms: _,
+        exclude: _,
+    } = new.policy.as_deref().cloned().unwrap_or_default();
+    let stack = || after.stack.to_owned();
+    if had.before_up && !before_up {
+        ended.push(Protection::BeforeUp { stack: stack() });
+    }
+    if had.schedule.is_some() && schedule.is_none() {
+        ended.push(Protection::Schedule { stack: stack(), has_backups: had.repo.is_some() });
+        return;
+    }
+    if had.repo.is_some() && had.repo != repo {
+        ended.push(Protection::Repository { stack: stack(), is_moved: repo.is_some() });
+    }
+    if had.verify.is_some() && verify.is_none() && repo.is_some() {
+        ended.push(Protection::Verification { stack: stack() });
+    }
+    if had.schedule.is_some() && keep.is_less_than(&had.keep) {
+        ended.push(Protection::Retention { stack: stack() });
+    }
+    let written = BTreeSet::from_iter(after.members().flat_map(|member| after.written_stores(member)));
+    for store in written {
+        let is_left_out = match &store {
+            Store::Volume { name, .. } => {
+                after.state.volumes.contains_key(name) && new.excluded.contains(name) && !old.excluded.contains(name)
+            }
+            Store::Path(path) => {
+                let has_it = |folder: &String| Path::new(path).starts_with(folder);
+                had.include.values().any(has_it) && !include.values().any(has_it)
+            }
+            Store::Anonymous => false,
+        };
+        if is_left_out {
+            ended.push(Protection::Snapshots(store));
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The one table: what becomes of a consequence, by its kind and by who has asked for it.
+
+use crate::plan::Audience;
+use crate::state::{Consequence, Store};
+
+/// Who has asked for a consequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Asked {
+    /// The user, in so many words: by a line of the file, the name of a service or a flag.
+    Stated,
+    /// The request cannot do without it: a restore replaces data, and a way back leaves a failed release.
+    Implied,
+    /// No one: it is a side effect of a way back, a new secret or an automatic update.
+    No,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// It happens, and the request itself says all about it.
+    Expected,
+    /// It happens, and is printed first.
+    Announce,
+    /// The same, and it is a problem until a person confirms it.
+    Confirm,
+    /// It does not happen: the present value stays. If that is not possible, as `Confirm`.
+    Keep,
+    /// The request is refused.
+    Refuse,
+}
+
+pub(crate) fn verdict(consequence: &Consequence, asked: Asked, audience: Audience) -> Verdict {
+    match (for_person(consequence, asked), audience) {
+        (Verdict::Announce, Audience::NoOne) => Verdict::Confirm,
+        (Verdict::Announce | Verdict::Confirm, Audience::Pipeline) => Verdict::Refuse,
+        (verdict, _) => verdict,
+    }
+}
+
+fn for_person(consequence: &Consequence, asked: Asked) -> Verdict {
+    use Consequence as C;
+    use Verdict::{Announce, Confirm, Expected, Keep, Refuse};
+    let [stated, implied, unasked] = match consequence {
+        // Other or empty data in place of present data is never a mere warning.
+        C::OtherData { .. } => [Confirm, Announce, Refuse],
+        // Most folders that a file no longer mounts have source code or logs.
+        C::LostMount { store: Store::Path(_), moved_to: None, .. } => [Announce, Announce, Confirm],
+        C::LostMount { .. } => [Confirm, Announce, Confirm],
+        C::LeftVolume { .. } | C::LostWrites { .. } => [Confirm, Confirm, Confirm],
+        C::RemovedService { .. } | C::FormerSecret { .. } => [Expected, Announce, Announce],
+        C::OpenPath { .. } => [Announce, Announce, Keep],
+        C::SharedData { .. }
+        | C::SharedByReplicas { .. }
+        | C::WiderPort { .. }
+        | C::UnguardedPort { .. }
+        | C::WayOut { .. }
+        | C::HostRight { .. }
+        | C::LessProtection(_) => [Announce, Announce, Confirm],
+        C::UnpublishedPort { .. } => [Announce, Announce, Announce],
+        C::NewPort { .. } | C::SharedNetwork { .. } | C::Unattended { .. } => [Expected, Announce, Confirm],
+        C::RunsAgain { is_tool: true, .. } => [Announce, Announce, Keep],
+        C::RunsAgain { is_tool: false, .. } => [Expected, Announce, Keep],
+        C::Starts { .. } => [Expected, Expected, Keep],
+    };
+    match asked {
+        Asked::Stated => stated,
+        Asked::Implied => implied,
+        Asked::No => unasked,
+    }
+}

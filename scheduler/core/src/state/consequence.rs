@@ -1,0 +1,256 @@
+//! What a change makes worse for a stack's data, access, runs or protection, and the record of those that wait for a person.
+
+mod sentence;
+
+use std::net::IpAddr;
+
+use orch_spec::id::NodeId;
+use orch_spec::model::PortSpec;
+use serde::{Deserialize, Serialize};
+
+use super::State;
+
+/// Unconfirmed consequences that a stack keeps. The oldest go first.
+const MAX_UNCONFIRMED: usize = 100;
+
+/// One difference for the worse. Its `Display` is the sentence for people.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Consequence {
+    /// A path that a service has written to shows other data.
+    OtherData { service: String, path: String, before: Store, after: Store },
+    /// Such a path has no mount any more. `moved_to`: where the service finds that data now.
+    LostMount { service: String, path: String, store: Store, moved_to: Option<String> },
+    /// A service with data is removed.
+    RemovedService { service: String, store: Store },
+    /// A service begins to write to data that another stack writes to.
+    SharedData { service: String, store: Store, other_stack: String },
+    /// The replicas of a service of Swarm write to one volume. Its file may count on a volume for each node.
+    SharedByReplicas { service: String, volume: String },
+    /// A replica has left the node that has its anonymous volumes.
+    LeftVolume { service: String, slot: u32, paths: Vec<String>, node: NodeId, hostname: String },
+    /// A failover has brought back an older state of a volume. `at`: milliseconds since the epoch.
+    LostWrites { volume: String, hostname: String, seconds: u64, at: u64 },
+    /// A service gets a content of a secret that is not the newest one.
+    FormerSecret { service: String, secret: String, digest: String },
+    /// A published port is reachable from more machines. `before`: the addresses that it had.
+    WiderPort { service: String, port: OpenPort, before: Vec<IpAddr> },
+    /// Other machines reach a port that was not published.
+    NewPort { service: String, port: OpenPort },
+    /// Requests that a route has refused reach a service, which may belong to another stack.
+    OpenPath { stack: String, service: String, host: String, path: String, lifted: Lifted },
+    /// A published port leads to what a route guards.
+    UnguardedPort { service: String, port: OpenPort, route: String },
+    /// A port of the file is not published, because all networks of its service are internal.
+    UnpublishedPort { service: String, port: OpenPort },
+    /// A service can connect to more destinations.
+    WayOut { service: String, opening: Opening },
+    /// A service joins a network that other stacks use.
+    SharedNetwork { service: String, network: String },
+    /// A service gets a right on its host.
+    HostRight { service: String, right: String },
+    /// A service that has completed runs again. `is_tool`: not every `up` runs it.
+    RunsAgain { service: String, is_tool: bool },
+    /// A stopped service starts.
+    Starts { service: String },
+    /// A service begins to act without a request, because of this key.
+    Unattended { service: String, key: String },
+    /// Data has less protection.
+    LessProtection(Protection),
+}
+
+/// Which data a mount shows.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Store {
+    Volume {
+        name: String,
+        subpath: Option<String>,
+    },
+    /// A folder or file of the host.
+    Path(String),
+    /// The anonymous volume of each replica.
+    Anonymous,
+}
+
+/// A published port.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenPort {
+    /// The address of the host; `None` = all.
+    pub address: Option<IpAddr>,
+    /// The port or range of the host; `None` = any free one.
+    pub published: Option<String>,
+    /// The port of the container.
+    pub target: u16,
+    pub protocol: String,
+}
+
+impl OpenPort {
+    pub(crate) fn of(port: &PortSpec) -> Self {
+        // Without `..`, so that a new key must be judged here.
+        let PortSpec { host_ip, published, target, protocol, mode: _, name: _, app_protocol: _ } = port;
+        Self {
+            address: host_ip.filter(|address| !address.is_unspecified()),
+            published: published.map(|range| range.to_string()),
+            target: *target,
+            protocol: protocol.to_string(),
+        }
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.address.is_some_and(|address| address.is_loopback())
+    }
+
+    /// Whether a machine that reaches `other` reaches this port, too.
+    pub(crate) fn is_as_open_as(&self, other: &Self) -> bool {
+        other.is_local() || self.address.is_none() || self.address == other.address
+    }
+
+    /// Whether both are one port in two versions of a service.
+    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
+        self.protocol == other.protocol
+            && (self.target == other.target || self.published.is_some() && self.published == other.published)
+    }
+}
+
+/// The restriction that requests lose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Lifted {
+    BasicAuth,
+    ForwardAuth,
+    Allow,
+    /// `allow` has further addresses.
+    PartOfAllow,
+}
+
+/// How the way out of a service opens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Opening {
+    /// The service had only internal networks, or none.
+    NotInternal,
+    NoEgress,
+    WiderEgress,
+}
+
+/// The protection that ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Protection {
+    Schedule {
+        stack: String,
+        has_backups: bool,
+    },
+    /// `is_moved`: the backups go to another repository.
+    Repository {
+        stack: String,
+        is_moved: bool,
+    },
+    BeforeUp {
+        stack: String,
+    },
+    Verification {
+        stack: String,
+    },
+    /// `keep` is smaller.
+    Retention {
+        stack: String,
+    },
+    /// Snapshots leave this data out.
+    Snapshots(Store),
+    Replica {
+        volume: String,
+    },
+}
+
+/// A consequence that is a problem until a person confirms it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unconfirmed {
+    pub consequence: Consequence,
+    /// Milliseconds since the epoch.
+    pub since: u64,
+}
+
+impl Consequence {
+    /// The name in JSON.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::OtherData { .. } => "other-data",
+            Self::LostMount { .. } => "lost-mount",
+            Self::RemovedService { .. } => "removed-service",
+            Self::SharedData { .. } | Self::SharedByReplicas { .. } => "shared-data",
+            Self::LeftVolume { .. } => "left-volume",
+            Self::LostWrites { .. } => "lost-writes",
+            Self::FormerSecret { .. } => "former-secret",
+            Self::WiderPort { .. } | Self::NewPort { .. } => "open-port",
+            Self::OpenPath { .. } => "open-path",
+            Self::UnguardedPort { .. } => "unguarded-port",
+            Self::UnpublishedPort { .. } => "unpublished-port",
+            Self::WayOut { .. } => "way-out",
+            Self::SharedNetwork { .. } => "shared-network",
+            Self::HostRight { .. } => "host-right",
+            Self::RunsAgain { .. } => "runs-again",
+            Self::Starts { .. } => "starts",
+            Self::Unattended { .. } => "unattended",
+            Self::LessProtection(_) => "less-protection",
+        }
+    }
+
+    /// The service that it concerns; `None` for that of a volume or of the whole stack.
+    pub fn service(&self) -> Option<&String> {
+        match self {
+            Self::OtherData { service, .. }
+            | Self::LostMount { service, .. }
+            | Self::RemovedService { service, .. }
+            | Self::SharedData { service, .. }
+            | Self::SharedByReplicas { service, .. }
+            | Self::LeftVolume { service, .. }
+            | Self::FormerSecret { service, .. }
+            | Self::WiderPort { service, .. }
+            | Self::NewPort { service, .. }
+            | Self::OpenPath { service, .. }
+            | Self::UnguardedPort { service, .. }
+            | Self::UnpublishedPort { service, .. }
+            | Self::WayOut { service, .. }
+            | Self::SharedNetwork { service, .. }
+            | Self::HostRight { service, .. }
+            | Self::RunsAgain { service, .. }
+            | Self::Starts { service }
+            | Self::Unattended { service, .. } => Some(service),
+            Self::LostWrites { .. } | Self::LessProtection(_) => None,
+        }
+    }
+
+    /// The object of its problem: a service, a volume, or else the stack.
+    pub(crate) fn object<'s>(&'s self, stack: &'s str) -> &'s str {
+        match self {
+            Self::LostWrites { volume, .. } => volume,
+            _ => self.service().map_or(stack, String::as_str),
+        }
+    }
+}
+
+impl State {
+    /// Makes a consequence of a change of `stack` a problem, until a person confirms it.
+    pub(crate) fn await_confirmation(&mut self, stack: &str, consequence: Consequence, since: u64) {
+        let stack = match &consequence {
+            Consequence::OpenPath { stack, .. } => stack.clone(),
+            _ => stack.to_owned(),
+        };
+        let all = self.unconfirmed.entry(stack).or_default();
+        all.retain(|known| known.consequence != consequence);
+        all.push(Unconfirmed { consequence, since });
+        all.drain(..all.len().saturating_sub(MAX_UNCONFIRMED));
+    }
+
+    /// Ends the problems of the consequences of these objects; none = all.
+    pub(crate) fn confirm(&mut self, stack: &str, objects: &[String]) {
+        let Some(all) = self.unconfirmed.get_mut(stack) else { return };
+        let is_named = |it: &Unconfirmed| objects.iter().any(|name| name == it.consequence.object(stack));
+        all.retain(|it| !objects.is_empty() && !is_named(it));
+        if all.is_empty() {
+            self.unconfirmed.remove(stack);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The one sentence of each consequence. It has no content of a secret, and no address of a repository, which may have a password.
+
+use std::fmt::{self, Display, Formatter};
+
+use super::{Consequence, Lifted, OpenPort, Opening, Protection, Store};
+
+impl Display for Consequence {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OtherData { service, path, before, after } => {
+                write!(f, "service {service} gets {after} at {path}, and its data stays behind in {before}")
+            }
+            Self::LostMount { service, path, store, moved_to: None } => {
+                write!(f, "service {service} no longer has {store} at {path}")
+            }
+            Self::LostMount { service, path, store, moved_to: Some(new) } => {
+                write!(f, "service {service} has {store} at {new}, and no longer finds its data at {path}")
+            }
+            Self::RemovedService { service, store } => {
+                write!(f, "service {service} is removed, and its data stays behind in {store}")
+            }
+            Self::SharedData { service, store, other_stack } => {
+                write!(f, "service {service} writes to {store}, which has data of stack {other_stack}")
+            }
+            Self::SharedByReplicas { service, volume } => write!(
+                f,
+                "all replicas of service {service} write to volume {volume} on one node; in Swarm each node has a volume of its own"
+            ),
+            Self::LeftVolume { service, paths, hostname, .. } => {
+                let paths = paths.join(", ");
+                write!(f, "service {service} has left {hostname}, which has its anonymous volume at {paths}")
+            }
+            Self::LostWrites { volume, hostname, seconds, .. } => write!(
+                f,
+                "the failover of volume {volume} has lost up to {seconds} s of writes; a snapshot gets them when {hostname} is back"
+            ),
+            Self::FormerSecret { service, secret, .. } => {
+                write!(f, "service {service} gets a former content of secret {secret}")
+            }
+            Self::WiderPort { service, port, before } => {
+                let before = Vec::from_iter(before.iter().map(ToString::to_string)).join(", ");
+                write!(f, "{port} of service {service} opens {}; it was only on {before}", port.reach())
+            }
+            Self::NewPort { service, port } => write!(f, "{port} of service {service} opens {}", port.reach()),
+            Self::OpenPath { service, host, path, lifted, .. } => {
+                write!(f, "{host}{path} {lifted}: service {service} gets its requests")
+            }
+            Self::UnguardedPort { service, port, route } => write!(
+                f,
+                "{port} leads to service {service} without the restrictions of {route}; remove it, or publish it on 127.0.0.1"
+            ),
+            Self::UnpublishedPort { service, port } => {
+                write!(f, "{port} of service {service} is not published: all networks of the service are `internal`")
+            }
+            Self::WayOut { service, opening } => write!(f, "service {service} {opening}"),
+            Self::SharedNetwork { service, network } => {
+                write!(f, "service {service} joins network {network}, where other stacks can reach it")
+            }
+            Self::HostRight { service, right } => write!(f, "service {service} gets a right on its host: `{right}`"),
+            Self::RunsAgain { service, .. } => write!(f, "service {service} has completed, and runs again"),
+            Self::Starts { service } => write!(f, "service {service} was stopped, and starts"),
+            Self::Unattended { service, key } => {
+                write!(f, "service {service} gets `{key}`, and acts without a request")
+            }
+            Self::LessProtection(protection) => protection.fmt(f),
+        }
+    }
+}
+
+impl Display for Store {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume { name, subpath: None } => write!(f, "volume {name}"),
+            Self::Volume { name, subpath: Some(subpath) } => write!(f, "{subpath} of volume {name}"),
+            Self::Path(path) => write!(f, "the host's {path}"),
+            Self::Anonymous => f.write_str("an anonymous volume"),
+        }
+    }
+}
+
+impl Display for OpenPort {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match &self.published {
+            Some(published) => write!(f, "port {published}")?,
+            None => write!(f, "port {}", self.target)?,
+        }
+        if self.protocol == "tcp" { Ok(()) } else { write!(f, "/{}", self.protocol) }
+    }
+}
+
+impl OpenPort {
+    fn reach(&self) -> String {
+        self.address.map_or_else(|| "to all machines".to_owned(), |address| format!("on {address}"))
+    }
+}
+
+impl Display for Lifted {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::BasicAuth => "loses its login (`basic_auth`)",
+            Self::ForwardAuth => "loses its login (`forward_auth`)",
+            Self::Allow => "loses its `allow`, and opens to all addresses",
+            Self::PartOfAllow => "opens to addresses that its `allow` has refused",
+        })
+    }
+}
+
+impl Display for Opening {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotInternal => "gets a network that is not `internal`, and can connect to the outside",
+            Self::NoEgress => "loses `x-egress`, and can connect to any address",
+            Self::WiderEgress => "gets an `x-egress` that allows further destinations",
+        })
+    }
+}
+
+impl Display for Protection {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Schedule { stack, has_backups } => {
+                let backups = if *has_backups { ", and so do its backups" } else { "" };
+                write!(
+                    f,
+                    "the scheduled snapshots of stack {stack} end{backups}: its file has no `x-snapshots.schedule`"
+                )
+            }
+            Self::Repository { stack, is_moved: false } => {
+                write!(f, "the backups of stack {stack} end: its file has no `x-snapshots.repo`")
+            }
+            Self::Repository { stack, is_moved: true } => {
+                write!(f, "the backups of stack {stack} go to another repository, which lacks the earlier ones")
+            }
+            Self::BeforeUp { stack } => {
+                write!(
+                    f,
+                    "releases of stack {stack} get no snapshot for `undo`: its file has no `x-snapshots.before_up`"
+                )
+            }
+            Self::Verification { stack } => {
+                write!(f, "the backups of stack {stack} are no longer verified: its file has no `x-snapshots.verify`")
+            }
+            Self::Retention { stack } => {
+                write!(f, "stack {stack} keeps fewer snapshots and backups: its `x-snapshots.keep` is smaller")
+            }
+            Self::Snapshots(store) => write!(f, "snapshots and backups no longer have {store}"),
+            Self::Replica { volume } => write!(f, "volume {volume} loses its replica: its file has no `x-replicate`"),
+        }
+    }
+}
