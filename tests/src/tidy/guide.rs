@@ -4,7 +4,7 @@ use super::File;
 use crate::guide_page;
 
 /// Paths of guides begin with one of these. Any other page with a `console` block is a guide too.
-const GUIDES: &[&str] = &["README.md", "docs/getting-started.md", "docs/guides/"];
+const GUIDES: &[&str] = &["README.md", "docs/getting-started.md", "docs/concepts/consequences.md", "docs/guides/"];
 
 fn is_guide(file: &File) -> bool {
     file.path.ends_with(".md")

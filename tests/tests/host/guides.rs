@@ -69,6 +69,12 @@ fn guide_of_releases_runs_as_shown() {
 }
 
 #[test]
+fn page_of_consequences_runs_as_shown() {
+    let host = Host::with_busybox();
+    guide::run(&host, "docs/concepts/consequences.md");
+}
+
+#[test]
 fn guide_of_kubernetes_runs_as_shown() {
     guide::run(&Host::with_busybox(), "docs/guides/kubernetes.md");
 }
