@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::control::{ApplyRequest, ApplyResponse, Goal, UpOptions};
+use orch_api::routes;
 use orch_console::args::Up;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
