@@ -54,7 +54,8 @@ async fn lead(control: &Control) {
         let now = control.now();
         let commands = control.read(|state| {
             receivers.retain(|name, receiver| {
-                let stays = state.notifications.get(name).is_some_and(|it| it.settings == receiver.settings);
+                let stays =
+                    state.notifications.get(name).is_some_and(|it| it.settings == receiver.settings && !it.is_held);
                 if !stays {
                     receiver.sending.abort();
                 }
@@ -64,13 +65,13 @@ async fn lead(control: &Control) {
             let mut present = if is_needed { problems::all(state, now) } else { Vec::new() };
             present.extend(state.passed_problems(now));
             let mut commands = Vec::new();
-            for (name, notification) in &state.notifications {
+            for (name, notification) in state.notifications.iter().filter(|(_, it)| !it.is_held) {
                 let receiver = receivers.entry(name.clone()).or_insert_with(|| {
                     let settings = notification.settings.clone();
                     let sending = senders.spawn(send(control.clone(), name.clone(), settings.clone()));
                     Receiver { settings, watch: Watch::default(), sending }
                 });
-                let command = receiver.watch.step(notification, &present, now.log);
+                let command = receiver.watch.step(state, notification, &present, now.log);
                 commands.extend(command.map(|command| (name.clone(), command)));
             }
             commands
@@ -100,7 +101,7 @@ async fn send(control: Control, name: String, settings: NotificationSettings) {
         let next = |state: &State| state.notifications.get(&name)?.queue.front().cloned();
         let event = match control.read(next) {
             _ if heartbeat.is_some() => Event::Heartbeat,
-            Some(message) => Event::Problem(message),
+            Some(message) => control.read(|state| Event::of(state, message)),
             None => {
                 tokio::time::sleep(MESSAGE_INTERVAL).await;
                 continue;

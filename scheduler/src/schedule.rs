@@ -23,7 +23,7 @@ pub fn due(state: &State, now: u64) -> (Vec<StartRun>, Option<u64>) {
     if !state.can_start_runs() {
         return (runs, next);
     }
-    for stack in state.stacks.values().filter(|stack| stack.removing.is_none()) {
+    for stack in state.stacks.values().filter(|stack| stack.removing.is_none() && stack.data.held_as().is_none()) {
         let jobs = stack.services.iter().filter(|(name, service)| !service.orphan && service.job(name).is_none());
         for (name, service) in jobs {
             let spec = &state.revision(service.revision).spec;

@@ -33,6 +33,14 @@ pub(crate) fn snapshot(snapshot: &StackSnapshot) -> SnapshotView {
         };
         SkippedMount { source: source.clone(), reason: reason.to_owned() }
     };
+    let mut skipped = Vec::from_iter(snapshot.content.skipped.iter().map(skipped));
+    for part in &snapshot.awaited {
+        let source = format!("{}@{}", part.name, part.hostname);
+        skipped.push(SkippedMount { source, reason: "unreachable".to_owned() });
+    }
+    for service in &snapshot.content.left_out {
+        skipped.push(SkippedMount { source: format!("service {service}"), reason: "lost_source".to_owned() });
+    }
     let volumes: Vec<SnapshotVolume> = snapshot.parts.iter().map(volume).collect();
     SnapshotView {
         name: snapshot.name.clone(),
@@ -44,7 +52,7 @@ pub(crate) fn snapshot(snapshot: &StackSnapshot) -> SnapshotView {
         paused_ms: snapshot.paused_ms,
         volumes,
         images: snapshot.content.images.clone(),
-        skipped: snapshot.content.skipped.iter().map(skipped).collect(),
+        skipped,
         other_data: false,
         out_of_reach: false,
     }

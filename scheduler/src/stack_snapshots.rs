@@ -25,7 +25,7 @@ pub(crate) use backup::{Creation, Repository};
 use orch_api::error::ErrorDetail;
 use orch_core::{Answer, Command, DataCommand, State};
 use parking_lot::Mutex;
-pub(crate) use restore::{Source, Undone};
+pub(crate) use restore::{Manner, Source, Undone};
 use tokio::sync::Notify;
 pub(crate) use verify::Verification;
 

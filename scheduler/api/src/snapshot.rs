@@ -95,6 +95,9 @@ pub enum SnapshotAction {
         name: Option<String>,
         #[serde(default)]
         data_only: bool,
+        /// Also restore the volumes of other stacks, and after a loss the healthy ones.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        all: bool,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         rebuilt: Vec<String>,
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -56,8 +56,8 @@ pub struct SnapshotVolume {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SkippedMount {
-    /// The path of the host, or the name of the volume.
+    /// The path of the host, the name of the volume, or `service NAME`.
     pub source: String,
-    /// `bind`, `file_system`, `excluded` or `unreachable`.
+    /// `bind`, `file_system`, `excluded` or `unreachable`; for a service `lost_source`.
     pub reason: String,
 }

@@ -94,4 +94,7 @@ pub struct NotificationView {
     pub failing_since: Option<String>,
     /// Why the last one has.
     pub error: Option<String>,
+    /// It comes from the backup of another cluster, and sends nothing before a test.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
 }

@@ -95,10 +95,11 @@ pub use state::{AnonymousVolume, CopiedFiles, Volume, VolumeMove, VolumeMoveEnd}
 pub use volume::moves as volume_move;
 
 // Snapshots, backups and replicas of volumes.
-pub use log::command::{DataCommand, Naming, RestoreStack, RestoreTarget};
+pub use log::command::{DataCommand, Naming, RestoreStack, RestoreTarget, Spared};
 pub use state::{
-    BackupRecord, Exchange, Failover, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind, RestoreSummary,
-    Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
+    BackupRecord, Exchange, Failover, Hold, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind,
+    RestoreSummary, Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData,
+    StackSnapshot,
 };
 
 // Nodes.

@@ -8,6 +8,7 @@ mod node;
 pub(crate) mod notification;
 mod release;
 mod service;
+mod subject;
 
 use crate::state::{Problem, ProblemKind, Stack, State, why};
 
@@ -35,6 +36,11 @@ impl State {
             problems.extend(service::problems(self, stack, now));
             problems.extend(release::problems(self, stack, now));
             problems.extend(self.backup_problem(stack, now));
+            problems.extend(self.hold_problem(stack));
+        }
+        for (name, notification) in self.notifications.iter().filter(|_| self.reports_holds()) {
+            let Some(message) = notification.describe_hold(name) else { continue };
+            problems.push(Problem::new(ProblemKind::Held, ("", name), message, format!("orch notify test {name}")));
         }
         problems.extend(consequence::problems(self));
         for volume in self.volumes.values().filter(|volume| !volume.users.is_empty()) {
@@ -54,6 +60,15 @@ impl State {
             ));
         }
         problems
+    }
+
+    /// The hold of a restored stack. With a schedule of snapshots it is a problem of the stack's backups.
+    pub fn hold_problem(&self, stack: &Stack) -> Option<Problem> {
+        if stack.data.hold.is_none() || stack.data.scheduled().is_some() || !self.reports_holds() {
+            return None;
+        }
+        let name = &stack.name;
+        Some(Problem::new(ProblemKind::Held, (name, name), self.describe_hold(stack)?, format!("orch -p {name} up -d")))
     }
 
     fn backup_problem(&self, stack: &Stack, now: Now) -> Option<Problem> {

@@ -181,6 +181,8 @@ pub(crate) const ENCRYPTED_MTU: u32 = 27;
 pub(crate) const ACME_DETAILS: u32 = 27;
 /// A subnet may lie within a wider route of a host, and hosts can choose the pools of addresses.
 pub(crate) const HOST_NETWORKS: u32 = 27;
+/// A new container avoids the addresses to which a silent node may still send requests.
+pub(crate) const STALE_ADDRESSES: u32 = 28;
 
 // Volumes
 
@@ -215,6 +217,12 @@ pub(crate) const UNWRITTEN_FOLDERS: u32 = 28;
 pub(crate) const INHERITED_VOLUMES: u32 = 28;
 /// A scheduled snapshot that ends after the `down` of its stack counts for the clock of the schedule.
 pub(crate) const LATE_RUNS: u32 = 28;
+/// A stack from the backup of another cluster holds all its unattended work, and a new copy says what it holds. `--force` replaces only a
+/// stack's own snapshots.
+pub(crate) const ORIGINALS: u32 = 28;
+/// A restore can spare volumes, and says what else goes back. The data that it replaces is listed although a node is down, and no release
+/// pushes that snapshot out. A snapshot records the services that it lacks.
+pub(crate) const PARTIAL_RESTORES: u32 = 28;
 /// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.
 pub(crate) const REPEATED_PLANS: u32 = 28;
 

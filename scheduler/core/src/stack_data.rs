@@ -11,6 +11,7 @@ mod folders;
 mod former;
 mod latest;
 mod lineage;
+mod ownership;
 mod pull;
 mod replica;
 mod restore;
@@ -34,7 +35,7 @@ use crate::guards::rights::Bound;
 use crate::log::command::{Command, DataCommand, Down, Naming};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan;
-use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPhase, Stack, StackSnapshot, State};
+use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPart, SnapshotPhase, Stack, StackSnapshot, State};
 
 /// A step that the leader has to carry out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,7 +124,8 @@ impl State {
     /// Whether the leader has work to do at some time without a request.
     pub fn has_data_work(&self) -> bool {
         let is_timed = |data: &crate::StackData| data.expires_at.is_some() || data.scheduled().is_some();
-        self.stacks.values().any(|stack| is_timed(&stack.data)) || self.snapshots.values().any(|it| !it.is_listed())
+        let is_unfinished = |it: &StackSnapshot| !it.is_listed() || !it.awaited.is_empty();
+        self.stacks.values().any(|stack| is_timed(&stack.data)) || self.snapshots.values().any(is_unfinished)
     }
 
     /// The steps that are due.
@@ -144,15 +146,15 @@ impl State {
                 SnapshotPhase::Filling | SnapshotPhase::Replica => {
                     due.insert(Due::Abandon { id: id.clone() });
                 }
-                SnapshotPhase::Collecting => {
-                    let missing = snapshot.parts.iter().filter(|part| part.size.is_none() && is_up(&part.node));
+                SnapshotPhase::Collecting | SnapshotPhase::Ready => {
+                    let missing = snapshot.uncollected().filter(|part| is_up(&part.node));
                     due.extend(missing.map(|part| Due::Collect { id: id.clone(), key: part.key.clone() }));
                 }
                 SnapshotPhase::Removing => {
                     let nodes = snapshot.nodes.iter().filter(|node| is_up(node));
                     due.extend(nodes.map(|node| Due::Remove { id: id.clone(), node: node.clone() }));
                 }
-                SnapshotPhase::Exchanging | SnapshotPhase::Ready => {}
+                SnapshotPhase::Exchanging => {}
             }
         }
         due.extend(self.due_replica_steps());
@@ -324,10 +326,8 @@ impl State {
         snapshot.nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
         if let Some(Naming { name: Some(name), force, .. }) = naming {
             orch_spec::snapshot::check_name(name).map_err(SpecFault::Options)?;
-            if !force && self.snapshot_named(&snapshot.stack, name).is_ok() {
-                return Err(DataFault::Taken { stack: snapshot.stack, name: name.clone() }.into());
-            }
             snapshot.name.clone_from(name);
+            self.replaced_by(&snapshot, *force)?;
         }
         Ok(snapshot)
     }
@@ -378,12 +378,22 @@ impl State {
         found.ok_or_else(|| DataFault::Changed { what: "the leader".to_owned() })
     }
 
+    /// The ID of the snapshot that has the name of a new one, and goes for it.
+    fn replaced_by(&self, new: &StackSnapshot, force: bool) -> Result<Option<String>, Refusal> {
+        let Ok(other) = self.snapshot_named(&new.stack, &new.name) else { return Ok(None) };
+        if !former::replaces_any_snapshot(self) {
+            self.check_replaceable(&new.taker(), other)?;
+        }
+        if !force {
+            return Err(DataFault::Taken { stack: new.stack.clone(), name: new.name.clone() }.into());
+        }
+        Ok(Some(other.id.clone()))
+    }
+
     /// Lists a complete snapshot, and removes those that it supersedes.
     fn list_snapshot(&mut self, moment: Moment, mut snapshot: StackSnapshot, force: bool) -> Result<(), Refusal> {
-        match self.snapshot_named(&snapshot.stack, &snapshot.name).map(|other| other.id.clone()) {
-            Ok(other) if force => self.remove_snapshot(moment, &other),
-            Ok(_) => return Err(DataFault::Taken { stack: snapshot.stack, name: snapshot.name }.into()),
-            Err(_) => {}
+        if let Some(other) = self.replaced_by(&snapshot, force)? {
+            self.remove_snapshot(moment, &other);
         }
         snapshot.parts.retain(|part| part.size.is_some());
         snapshot.phase = SnapshotPhase::Ready;
@@ -399,6 +409,10 @@ impl State {
     }
 
     fn remove_snapshot(&mut self, moment: Moment, id: &str) {
+        // A node may be moving the only copy of some data into it.
+        if self.snapshots.get(id).is_some_and(|it| !it.awaited.is_empty()) {
+            return;
+        }
         let Some(snapshot) = self.snapshots.remove(id) else { return };
         self.forget_snapshot(id, &snapshot.taker());
         if snapshot.is_listed() {
@@ -420,9 +434,16 @@ impl State {
     }
 
     fn record_part(&mut self, moment: Moment, id: &str, key: &str, size: Option<CopiedFiles>) {
-        let Some(snapshot) = self.snapshots.get_mut(id).filter(|it| it.phase == SnapshotPhase::Collecting) else {
+        let Some(snapshot) = self.snapshots.get_mut(id) else { return };
+        if let Some(place) = snapshot.awaited.iter().position(|part| part.key == key) {
+            let part = snapshot.awaited.remove(place);
+            if size.is_some() && snapshot.parts.iter().all(|it| it.key != key) {
+                snapshot.parts.push(SnapshotPart { size, ..part });
+            }
+        }
+        if snapshot.phase != SnapshotPhase::Collecting {
             return;
-        };
+        }
         snapshot.parts.retain_mut(|part| {
             if part.key == key && part.size.is_none() {
                 part.size = size;
@@ -434,8 +455,15 @@ impl State {
     }
 
     fn list_if_collected(&mut self, moment: Moment, id: &str) {
-        let is_complete = |it: &&StackSnapshot| it.parts.iter().all(|part| part.size.is_some());
-        let Some(mut snapshot) = self.snapshots.get(id).filter(is_complete).cloned() else { return };
+        let Some(mut snapshot) = self.snapshots.get(id).cloned() else { return };
+        // `undo` needs the data that a restore has replaced on the other nodes.
+        if snapshot.cause == Cause::Restore && !snapshot.name.is_empty() && !former::lists_only_whole_snapshots(self) {
+            let is_down = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.state == NodeState::Down);
+            snapshot.awaited = snapshot.parts.extract_if(.., |it| it.size.is_none() && is_down(&it.node)).collect();
+        }
+        if snapshot.parts.iter().any(|part| part.size.is_none()) {
+            return;
+        }
         if snapshot.name.is_empty() || snapshot.parts.is_empty() && snapshot.cause == Cause::Failover {
             return self.remove_snapshot(moment, id);
         }

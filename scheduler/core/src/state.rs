@@ -9,6 +9,7 @@ mod consequence;
 mod encryption;
 mod event;
 mod file_object;
+mod hold;
 mod id_map;
 pub(crate) mod identity;
 mod ingress;
@@ -48,6 +49,7 @@ pub use consequence::{Consequence, Lifted, OpenPort, Opening, Protection, Store,
 pub use encryption::{Encryption, EncryptionCommand, KeyStep};
 pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
+pub use hold::Hold;
 pub use id_map::IdMap;
 pub use ingress::{
     AcmeAccount, ExternalAccount, HostCertificate, Ingress, IngressCommand, IngressSettings, IssuedCertificate,

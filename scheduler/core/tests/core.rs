@@ -28,8 +28,12 @@ mod fleet;
 mod leases;
 #[path = "core/oracle.rs"]
 mod oracle;
+#[path = "core/originals.rs"]
+mod originals;
 #[path = "core/overlaps.rs"]
 mod overlaps;
+#[path = "core/partial_restores.rs"]
+mod partial_restores;
 #[path = "core/ports.rs"]
 mod ports;
 #[path = "core/problems.rs"]

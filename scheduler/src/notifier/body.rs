@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use orch_core::{Message, NotificationSettings, Problem, ProblemKind};
+use orch_core::{Message, NotificationSettings, Problem, ProblemKind, State};
 use orch_template::{Form, Template};
 use serde_json::{Value, json};
 
@@ -16,15 +16,25 @@ const MAX_TEXT_CHARACTERS: usize = 1500;
 #[derive(Debug)]
 pub(crate) enum Event {
     Problem(Message),
+    /// The end of a problem that has only lost its subject, with the reason.
+    Unsolved(Message, String),
     Test,
     Heartbeat,
 }
 
 impl Event {
+    /// The event of a queued message.
+    pub(crate) fn of(state: &State, message: Message) -> Self {
+        match state.why_unsolved(&message.problem) {
+            Some(why) if message.is_end => Self::Unsolved(message, why),
+            _ => Self::Problem(message),
+        }
+    }
+
     /// That of a problem's message is the same in every attempt.
     pub(crate) fn id(&self) -> String {
         match self {
-            Self::Problem(message) => message.id.clone(),
+            Self::Problem(message) | Self::Unsolved(message, _) => message.id.clone(),
             Self::Test | Self::Heartbeat => format!("{:016x}", random()),
         }
     }
@@ -68,16 +78,20 @@ fn fields(event: &Event, id: &str, sender: &Sender) -> Value {
         Event::Problem(Message { problem, .. }) => {
             ("end", problem.clone(), format!("resolved: {}", shorten(&problem.message)))
         }
+        Event::Unsolved(Message { problem, .. }, why) => {
+            ("end", problem.clone(), format!("no longer watched, because {why}: {}", shorten(&problem.message)))
+        }
         Event::Test => ("test", none("this is a test"), "this is a test; problems will arrive here".to_owned()),
         Event::Heartbeat => ("heartbeat", none("the cluster has a leader"), "the cluster has a leader".to_owned()),
     };
     let mut problem = problems::view(&problem);
-    if !matches!(event, Event::Problem(_)) {
+    if matches!(event, Event::Test | Event::Heartbeat) {
         name.clone_into(&mut problem.kind);
     }
     let text = plain(&format!("orch on {}: {sentence}", sender.host));
     json!({
         "event": name, "id": id, "cluster": sender.cluster, "problem": problem,
+        "solved": matches!(event, Event::Problem(Message { is_end: true, .. })),
         // Slack and Mattermost read `text`, Discord `content`. The last two switch off Slack's markup and Discord's mentions.
         "text": text, "content": text, "mrkdwn": false, "allowed_mentions": {"parse": []},
     })
@@ -139,6 +153,15 @@ mod tests {
         let text = "orch on host1: service web of stack my_shop says ＠all ‹!here› ∗a∗ ＿b＿ (c)(d) 'e'. Next: orch -p my_shop why web";
         assert_eq!([&sent["text"], &sent["content"], &sent["event"], &sent["id"]], [text, text, "begin", "7"]);
         assert_eq!(sent["problem"]["kind"], "crash-loop");
+    }
+
+    #[test]
+    fn problem_of_a_removed_stack_is_not_called_solved() {
+        let problem = Problem::of_service(ProblemKind::CrashLoop, "shop", "web", "fails");
+        let event = Event::of(&State::new("c"), Message { id: "7".to_owned(), is_end: true, problem });
+        let sent = fields(&event, "7", &Sender::default());
+        assert_eq!((&sent["event"], &sent["solved"]), (&json!("end"), &json!(false)));
+        assert!(sent["text"].as_str().unwrap().contains("no longer watched, because stack shop is removed"), "{sent}");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use orch_api::clock::shortened;
-use orch_core::{Notification, NotificationCommand, Problem, ProblemKind};
+use orch_core::{Notification, NotificationCommand, Problem, ProblemKind, State};
 
 /// How long a problem must last for a message, milliseconds: the restart of an agent takes less.
 const BEGIN_DELAY_MS: u64 = 5_000;
@@ -30,11 +30,12 @@ impl Watch {
     /// The messages that are due with these present problems.
     pub(super) fn step(
         &mut self,
+        state: &State,
         notification: &Notification,
         all: &[Problem],
         now: u64,
     ) -> Option<NotificationCommand> {
-        let present = of_interest(notification, all);
+        let present = of_interest(state, notification, all);
         self.ends.iter_mut().filter(|(key, _)| present.contains_key(*key)).for_each(|(_, (at, _))| *at = now);
         self.ends.retain(|_, (at, _)| at.saturating_add(FLAP_SPAN_MS) > now);
 
@@ -64,11 +65,8 @@ impl Watch {
 }
 
 /// The problems that a notification wants. The loss of a node stands for all that it has caused.
-fn of_interest<'p>(notification: &Notification, all: &'p [Problem]) -> BTreeMap<String, &'p Problem> {
-    let settings = &notification.settings;
-    let is_wanted = |it: &&Problem| {
-        settings.heartbeat_ms.is_none() && (settings.stacks.is_empty() || settings.stacks.contains(&it.stack))
-    };
+fn of_interest<'p>(state: &State, notification: &Notification, all: &'p [Problem]) -> BTreeMap<String, &'p Problem> {
+    let is_wanted = |it: &&Problem| state.is_for(notification, it);
     let lost: BTreeMap<&String, &Problem> =
         all.iter().filter(|it| it.kind == ProblemKind::NodeDown).map(|it| (&it.object, it)).collect();
     let cause =
@@ -78,7 +76,7 @@ fn of_interest<'p>(notification: &Notification, all: &'p [Problem]) -> BTreeMap<
 
 #[cfg(test)]
 mod tests {
-    use orch_core::{Command, Entry, NotificationSettings, State};
+    use orch_core::{Command, Entry, NotificationSettings};
     use orch_spec::model::ContentBytes;
 
     use super::*;
@@ -104,7 +102,7 @@ mod tests {
         let settings = NotificationSettings { url, headers: Vec::new(), template: None, stacks, heartbeat_ms: None };
         apply(&mut state, NotificationCommand::Set(settings));
         for second in 0..seconds {
-            if let Some(command) = watch.step(&state.notifications["team"], &at(second), second * 1000) {
+            if let Some(command) = watch.step(&state, &state.notifications["team"], &at(second), second * 1000) {
                 // A second leader proposes the same.
                 [command.clone(), command].into_iter().for_each(|command| apply(&mut state, command));
             }

@@ -18,7 +18,7 @@ use super::{Refused, Server, before_up, response, volume};
 use crate::control::Control;
 use crate::error::ProposeError;
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Creation, Source};
+use crate::stack_snapshots::{Creation, Manner, Source};
 
 /// How long a change waits for the first node after the agent's start.
 const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -194,7 +194,8 @@ impl Checked<'_> {
         let (Command::ApplyStack(up), Some(data)) = (self.command, &self.server.data) else {
             unreachable!("only the routes of snapshots call it, for an `up`");
         };
-        let mut result = data.restore(job, source, (RestoreTarget::Up(Box::new(up)), goal), &[], dry_run).await?;
+        let mut result =
+            data.restore(job, source, (RestoreTarget::Up(Box::new(up)), goal), Manner::plain(dry_run)).await?;
         preparation.add_to(result.applied.get_or_insert_default());
         Ok(result)
     }

@@ -22,7 +22,7 @@ use super::{Asked, Body, Server, image, stack_data};
 use crate::peer::volumes::Nodes;
 use crate::refused::{MAX_JSON_BYTES, Reply};
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Data, Repository, Source, Undone, Verification, refused};
+use crate::stack_snapshots::{Data, Manner, Repository, Source, Undone, Verification, refused};
 use crate::{request, snapshot_view};
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
@@ -163,9 +163,12 @@ impl Snapshots {
                     .collect::<Result<_, _>>()?;
                 if let Some(access) = repository {
                     let of = names.first().map_or("", |(stack, _)| stack);
-                    return self.repository(job, of, access)?.remove(&names, dry_run).await;
+                    return self.repository(job, of, access)?.remove(stack, &names, dry_run).await;
                 }
                 let found: Vec<_> = names.iter().map(|name| self.find(name)).collect::<Result<_, _>>()?;
+                for snapshot in &found {
+                    data.control().read(|state| state.check_removable(stack, snapshot)).map_err(refused)?;
+                }
                 if !dry_run {
                     data.propose(DataCommand::Remove { ids: found.iter().map(|it| it.id.clone()).collect() }).await?;
                 }
@@ -174,7 +177,7 @@ impl Snapshots {
                     ..WorkResult::default()
                 })
             }
-            SnapshotAction::Restore { name, data_only, rebuilt, folders } => {
+            SnapshotAction::Restore { name, data_only, all, rebuilt, folders } => {
                 let named = name.map(|name| self.resolve(stack, &name, None)).transpose()?;
                 let undone = data.control().read(|state| Undone::of(state, stack));
                 Plannable::wait(&self.server, stack).await;
@@ -185,8 +188,10 @@ impl Snapshots {
                     data_only,
                     equal_images: Default::default(),
                     folders,
+                    spared: Default::default(),
                 };
-                data.restore(job, source, (target, Some(Goal::Ready)), &rebuilt, dry_run).await
+                let how = Manner { rebuilt: &rebuilt, is_all: all, dry_run };
+                data.restore(job, source, (target, Some(Goal::Ready)), how).await
             }
             SnapshotAction::Up { from, request } => {
                 let original = request.spec.copy.as_ref().map(|copy| copy.original.clone());

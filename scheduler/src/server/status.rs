@@ -69,6 +69,7 @@ async fn list(Inject(server): Injected) -> Json<Vec<NotificationView>> {
             delivered_at: it.delivered_at.map(time),
             failing_since: it.failure.as_ref().map(|(since, _)| time(*since)),
             error: it.failure.as_ref().map(|(_, why)| why.clone()),
+            held: it.is_held,
         };
         state.notifications.iter().map(view).collect()
     }))

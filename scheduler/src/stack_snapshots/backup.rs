@@ -299,6 +299,27 @@ impl Repository<'_> {
         Ok(result)
     }
 
+    /// Refuses to replace a backup that another stack has made. Returns a warning if that stack no longer needs it.
+    fn check_replaceable(&self, new: &StackSnapshot, backup: &StoredBackup) -> Result<Option<String>, ErrorDetail> {
+        // `--force` is the way to replace a backup that cannot be read.
+        let Ok(old) = document::decode(backup) else { return Ok(None) };
+        let warning = self.data.read(|state| state.check_replaceable(&new.taker(), &old));
+        let warning = warning.map_err(|refusal| self.of_other(&old, refused(refusal)))?;
+        let Some(why) = self.data.read(|state| state.why_of_other_host(new, &old, &backup.cluster)) else {
+            return Ok(warning);
+        };
+        let text = format!("backup {} of stack {} is not replaced: {why}", old.name, old.stack);
+        Err(self.of_other(&old, ErrorDetail::new(ErrorCode::Conflict, text)))
+    }
+
+    /// Gives a refusal to touch the backup of another stack its way on.
+    fn of_other(&self, StackSnapshot { stack, name, .. }: &StackSnapshot, refusal: ErrorDetail) -> ErrorDetail {
+        let repo = &self.access.repo;
+        refusal.with_hint(format!(
+            "choose another name; `orch -p {stack} --copy '' snapshot rm --repo {repo} {name}` removes that backup"
+        ))
+    }
+
     /// `snapshot push`.
     pub(crate) async fn push(
         &mut self,
@@ -323,7 +344,7 @@ impl Repository<'_> {
         let mut warnings =
             Vec::from_iter(unrepaired.map(|it| format!("the backup may have damaged blocks: {}", it.message)));
         let _turn = self.turns().read_owned().await;
-        let mut present = match self.backups(Some(&stack), Some(&name), false, !dry_run).await {
+        let mut present = match self.backups(Some(&stack), Some(&name), true, !dry_run).await {
             Err(error) if self.id.is_some() && matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => {
                 let way_out = "To use another repository there, run `up` once without `schedule`";
                 return Err(ErrorDetail::new(
@@ -339,7 +360,10 @@ impl Repository<'_> {
         let is_of_other = |it: &StoredBackup| it.cluster != cluster && it.time != snapshot.created_at;
         if snapshot.cause == Cause::Schedule && !force && !present.is_empty() && present.iter().all(is_of_other) {
             snapshot.name = format!("{name}-{:.6}", cluster.to_lowercase());
-            present = self.backups(Some(&stack), Some(&snapshot.name), false, false).await?;
+            present = self.backups(Some(&stack), Some(&snapshot.name), true, false).await?;
+        }
+        for other in present.iter().filter(|it| it.time != snapshot.created_at) {
+            warnings.extend(self.check_replaceable(&snapshot, other)?);
         }
         if let Some(same) = present.iter().find(|backup| backup.time == snapshot.created_at && !force) {
             self.here("checking the backup", RepositoryAction::Verify { backup: same.id.clone() }).await?;
@@ -354,7 +378,7 @@ impl Repository<'_> {
             return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("--force replaces it"));
         }
         if dry_run {
-            return Ok(result(&snapshot, false));
+            return Ok(WorkResult { warnings, ..result(&snapshot, false) });
         }
         let Creation { repo: created_repository, warning } = self.creation(&stack);
         warnings.extend(self.damage.iter().cloned().chain(warning));
@@ -432,18 +456,25 @@ impl Repository<'_> {
         }
     }
 
-    /// `snapshot rm --repo`, with stacks and names.
+    /// `snapshot rm --repo`, by the stack `asker`, with stacks and names.
     pub(crate) async fn remove(
         &mut self,
+        asker: &str,
         names: &[(String, String)],
         dry_run: bool,
     ) -> Result<WorkResult, ErrorDetail> {
-        let mut backups = self.backups(None, None, false, false).await?;
+        let is_copy = self.data.read(|state| names.iter().any(|(stack, _)| state.may_be_copy_of(asker, stack)));
+        let mut backups = self.backups(None, None, is_copy, false).await?;
         backups.retain(|backup| names.iter().any(|(stack, name)| backup.stack == *stack && backup.name == *name));
         if let Some((stack, name)) =
             names.iter().find(|(stack, name)| !backups.iter().any(|it| it.stack == *stack && it.name == *name))
         {
             return Err(self.unknown(stack, name));
+        }
+        for backup in backups.iter().filter(|_| is_copy) {
+            let snapshot = document::decode(backup)?;
+            let checked = self.data.read(|state| state.check_removable(asker, &snapshot));
+            checked.map_err(|refusal| self.of_other(&snapshot, refused(refusal)))?;
         }
         let named = |backup: &StoredBackup| {
             snapshot_view::snapshot(&StackSnapshot {

@@ -221,7 +221,7 @@ impl Data {
 
     async fn collect(&self, job: &Job, id: &str, key: &str) -> Result<Option<CopiedFiles>, ErrorDetail> {
         let snapshot = self.record(id)?;
-        let Some(part) = snapshot.parts.iter().find(|part| part.key == key) else { return Ok(None) };
+        let Some(part) = snapshot.uncollected().find(|part| part.key == key) else { return Ok(None) };
         if self.read(|state| !state.nodes.contains_key(&part.node) || state.is_in_use_again(&snapshot, part)) {
             return Ok(None);
         }

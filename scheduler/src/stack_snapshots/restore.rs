@@ -35,6 +35,23 @@ pub(crate) enum Source {
     Running(String),
 }
 
+/// How a restore is carried out.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Manner<'m> {
+    /// Images that may stand in for lost ones.
+    pub(crate) rebuilt: &'m [String],
+    /// No volume is spared.
+    pub(crate) is_all: bool,
+    pub(crate) dry_run: bool,
+}
+
+impl Manner<'_> {
+    /// Without options.
+    pub(crate) fn plain(dry_run: bool) -> Self {
+        Self { rebuilt: &[], is_all: false, dry_run }
+    }
+}
+
 /// The last `undo` of a stack that had ended when a request arrived.
 #[derive(Debug)]
 pub(crate) struct Undone {
@@ -70,6 +87,12 @@ fn by_node(exchanges: &[Exchange]) -> BTreeMap<&NodeId, Vec<&Exchange>> {
     nodes
 }
 
+/// The names of the snapshots that the restores of a stack have taken.
+fn replaced_data(state: &State, stack: &str) -> BTreeSet<String> {
+    let own = state.undo_snapshots(stack).into_iter().filter(|it| it.cause == orch_spec::snapshot::Cause::Restore);
+    own.map(|it| it.name.clone()).collect()
+}
+
 /// Fails a restore that has left a lost volume or folder of the stack without data.
 fn check_has_data(state: &State, stack: &str, filled: &BTreeMap<String, String>) -> Result<(), ErrorDetail> {
     let tasks = || state.stack_tasks(stack).filter(|task| task.is_replica() && !task.is_retiring());
@@ -102,8 +125,7 @@ impl Data {
         job: &Job,
         from: Source,
         (mut target, goal): (RestoreTarget, Option<Goal>),
-        rebuilt: &[String],
-        dry_run: bool,
+        Manner { rebuilt, is_all, dry_run }: Manner<'_>,
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, id) = (target.stack().to_owned(), job.id.clone());
         let _turn = self.turn(job, &stack).await;
@@ -113,9 +135,13 @@ impl Data {
         }
         let (mut source, mut plan) = self.read(|state| {
             let source = from.find(state, &stack)?;
+            if !is_all {
+                state.narrow_restore(&source, &mut target, matches!(from, Source::Named(..)));
+            }
             let plan = state.plan_restore(request::initiator().as_ref(), &source, &target).map_err(refused)?;
             Ok::<_, ErrorDetail>((source, plan))
         })?;
+        let set_aside = self.read(|state| replaced_data(state, &stack));
         let mut lost_folders = Vec::new();
         if target.takes_specification(&source) {
             crate::shared_binds::check_binds(self.control(), &source.content.spec)?;
@@ -148,7 +174,16 @@ impl Data {
         answer.warnings.extend(lost_folders);
         result.applied = Some(crate::plan_view::response(index, answer));
         result.snapshots = vec![restored_view(source, replaced.map(|_| &result.filled))];
-        if dry_run { Ok(result) } else { self.finish_restore(job, &stack, replaced.is_some(), result).await }
+        if dry_run {
+            return Ok(result);
+        }
+        let mut result = self.finish_restore(job, &stack, replaced.is_some(), result).await?;
+        for name in set_aside.difference(&self.read(|state| replaced_data(state, &stack))) {
+            let warning =
+                format!("snapshot {name} is removed for newer ones; it had the data that an earlier restore replaced");
+            result.applied.get_or_insert_default().warnings.push(warning);
+        }
+        Ok(result)
     }
 
     /// Warns of the writable bind mounts that neither a snapshot nor a node has. On a new host that is no reason to refuse.
@@ -171,7 +206,8 @@ impl Data {
         if replaces {
             self.read(|state| check_has_data(state, stack, &result.filled))?;
         }
-        let problems = self.read(|state| snapshot_view::backup_problems(state, stack));
+        let mut problems = self.read(|state| snapshot_view::backup_problems(state, stack));
+        problems.extend(self.read(|state| Some(state.hold_problem(state.stacks.get(stack)?)?.message)));
         result.applied.get_or_insert_default().warnings.extend(problems);
         Ok(result)
     }

@@ -27,6 +27,11 @@ impl Data {
         max_pause_ms: Option<u64>,
         dry_run: bool,
     ) -> Result<WorkResult, ErrorDetail> {
+        let replaces = |state: &orch_core::State| {
+            let other = state.snapshot_named(state.original_of(stack), naming.name.as_ref()?).ok()?;
+            state.check_replaceable(stack, other).ok()?
+        };
+        let warnings = Vec::from_iter(self.read(replaces));
         let snapshot = if dry_run {
             let planned = |state: &orch_core::State| {
                 state.check_data_access(request::initiator().as_ref(), state.original_of(stack), false)?;
@@ -42,7 +47,7 @@ impl Data {
             self.propose(DataCommand::Complete { id: job.id.clone(), paused_ms, sizes, folder_ids, force }).await?;
             self.record(&job.id)?
         };
-        Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() })
+        Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], warnings, ..WorkResult::default() })
     }
 
     pub(super) fn record(&self, id: &str) -> Result<StackSnapshot, ErrorDetail> {

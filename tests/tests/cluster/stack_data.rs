@@ -341,6 +341,40 @@ fn one_command_brings_back_the_data_of_a_lost_node() {
     assert_eq!(exec(host, "db", "cat /data/rows"), "saved");
 }
 
+#[test]
+fn restore_after_a_loss_leaves_the_healthy_volume() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.write("word", "correct");
+    let file = |files: &str| {
+        let idle = "image: busybox, init: true, command: [sleep, infinity]";
+        format!(
+            "name: shop
+x-snapshots: {{repo: repo, passphrase: word}}
+secrets: {{word: {{file: word}}}}
+services:
+  db: {{{idle}, volumes: ['data:/data'], deploy: {{placement: {{constraints: [node.hostname == host1]}}}}}}
+  files: {{{idle}, volumes: ['uploads:/data'], deploy: {{placement: {{constraints: [{files}]}}}}}}
+volumes: {{data: {{}}, uploads: {{}}}}"
+        )
+    };
+    for constraint in ["node.hostname == host2", ""] {
+        host.stack(&file(constraint));
+        host.up();
+    }
+    exec(host, "files", "echo cat >/data/f");
+    for verb in ["create", "push"] {
+        host.orch(&["snapshot", verb, "night"]).ok();
+    }
+    exec(host, "db", "echo today >/data/f");
+    hosts.partition(&[2], &[1]);
+    until(WAIT_TIMEOUT, "the node is down", || hosts.states(1)["host2"] == "down");
+    host.orch(&["snapshot", "restore", "latest"]).ok().says(&["only the lost data is restored", "shop_data"]);
+    assert_eq!([exec(host, "db", "cat /data/f"), exec(host, "files", "cat /data/f")], ["today", "cat"]);
+    host.orch(&["snapshot", "ls"]).ok().prints(&["restore-"]);
+}
+
 /// Two hosts, each with its own folder `disk`, and a stack on the second whose `db` has these mounts and the backup `night`.
 fn stack_with_folder_on_a_worker(mounts: &str) -> Hosts {
     let hosts = Hosts::cluster(&["worker"]);

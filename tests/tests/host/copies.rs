@@ -279,3 +279,33 @@ fn time_to_live_spares_data_that_came_later() {
     assert!(host.orch(&["ls", "-a", "--format", "json"]).ok().json()["expires_at"].is_null());
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
+
+#[test]
+fn copy_runs_no_scheduled_job_and_leaves_the_backups_of_its_original() {
+    let host = Host::with_busybox();
+    host.write("word", "correct");
+    host.stack(
+        "name: shop
+x-snapshots: {repo: repo, passphrase: word}
+secrets: {word: {file: word}}
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}
+  mail: {image: busybox, command: 'true', x-schedule: '@yearly', deploy: {mode: replicated-job}}
+volumes: {data: {}}",
+    );
+    host.up();
+    let in_copy = |words: &[&str]| host.orch(&[&["--copy", "fix"], words].concat());
+    in_copy(&["up", "-d", "--wait"]).ok().says(&["starts no scheduled runs of mail"]);
+    in_copy(&["job", "run", "mail"]).ok();
+    for verb in ["create", "push"] {
+        host.orch(&["snapshot", verb, "night"]).ok();
+    }
+    let refusal = ["belongs to stack shop, not to stack shop-fix"];
+    in_copy(&["snapshot", "create", "--force", "night"]).code(1).says(&refusal);
+    in_copy(&["snapshot", "rm", "night"]).code(1).says(&refusal);
+    host.orch(&["-p", "shop", "--copy", "", "snapshot", "rm", "night"]).ok();
+    in_copy(&["snapshot", "create", "night"]).ok();
+    in_copy(&["snapshot", "push", "--force", "night"]).code(1).says(&refusal);
+    in_copy(&["down", "-v", "-t", "0"]).ok();
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}

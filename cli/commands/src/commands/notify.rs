@@ -109,6 +109,7 @@ fn cells(view: &NotificationView) -> Vec<String> {
     let age = |time: &Option<String>| ago(time.as_deref().and_then(milliseconds));
     let status = match (&view.error, &view.delivered_at) {
         (Some(error), _) => format!("failing, first {}: {error}", age(&view.failing_since)),
+        (None, _) if view.held => "held until a test".to_owned(),
         (None, Some(_)) if view.heartbeat.is_some() => "accepted".to_owned(),
         (None, Some(_)) => format!("last message {}", age(&view.delivered_at)),
         (None, None) => "no message yet".to_owned(),

@@ -53,6 +53,9 @@ pub enum SnapshotCommand {
         /// Bring back only the data, and keep the present settings and images
         #[arg(long)]
         data_only: bool,
+        /// After a loss, take back the healthy volumes, too; and the volumes of other stacks that this one writes to
+        #[arg(long)]
+        all: bool,
         #[command(flatten)]
         wait: Undo,
         #[command(flatten)]

@@ -35,6 +35,8 @@ pub struct Wanted {
     name: String,
     /// The command has found the snapshot in a repository.
     is_backup: bool,
+    /// The restore spares no volume.
+    is_all: bool,
 }
 
 /// The stack of a command.
@@ -86,7 +88,7 @@ impl<'s> Selected<'s> {
 
     /// Pulls what a restore needs. `None` = a dry run cannot go on without the pull.
     async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<Wanted>> {
-        let local = || Ok(Some(Wanted { name: name.clone(), is_backup: false }));
+        let local = || Ok(Some(Wanted { name: name.clone(), is_backup: false, is_all: false }));
         let is_named = options.repo.is_some() || options.passphrase_file.is_some();
         if !is_named && self.find(&name).await.is_ok_and(|found| !found.out_of_reach) {
             return local();
@@ -105,7 +107,7 @@ impl<'s> Selected<'s> {
             self.report(&result, "Restored", true);
             return Ok(None);
         }
-        Ok(Some(Wanted { name: format!("{}/{}", pulled.stack, pulled.name), is_backup: true }))
+        Ok(Some(Wanted { name: format!("{}/{}", pulled.stack, pulled.name), is_backup: true, is_all: false }))
     }
 
     /// Runs work, and once more after it has provided the images that the work lacks. With `may_build` those of the stack file are built
@@ -231,7 +233,7 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
             let repository = repository::named(settings, &repository)?;
             selected.report(&selected.run(SnapshotAction::Remove { names, repository }).await?, "Removed", false);
         }
-        SnapshotCommand::Restore { data_only, wait, repository, name } => {
+        SnapshotCommand::Restore { data_only, all, wait, repository, name } => {
             let selected = Selected::new(settings, Some(&name))?;
             let began = tokio::time::Instant::now();
             let limit = wait.wait_timeout.map_or(Duration::MAX, Duration::from_secs);
@@ -243,7 +245,7 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
             });
             let Some(name) = fetched?? else { return Ok(Exit::Done) };
             let wait_timeout = wait.wait_timeout.map(|seconds| seconds.saturating_sub(began.elapsed().as_secs()));
-            return restore(settings, Some(name), data_only, &Undo { wait_timeout }).await;
+            return restore(settings, Some(Wanted { is_all: all, ..name }), data_only, &Undo { wait_timeout }).await;
         }
         SnapshotCommand::Verify(args) => return verify::run(settings, args).await,
         SnapshotCommand::Push { force, repository, name } => {
@@ -342,10 +344,11 @@ async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_on
     let stack = &selected.stack;
     // Otherwise the present sources may be the very version that the user wants to leave.
     let is_backup = name.as_ref().is_some_and(|name| name.is_backup);
+    let all = name.as_ref().is_some_and(|name| name.is_all);
     let name = name.map(|wanted| selected.reference(&wanted.name));
     let folders = stack_file::included_folders(settings, stack);
     let run = async |rebuilt| {
-        let action = SnapshotAction::Restore { name: name.clone(), data_only, rebuilt, folders: folders.clone() };
+        let action = SnapshotAction::Restore { name: name.clone(), data_only, all, rebuilt, folders: folders.clone() };
         let Some(deadline) = deadline else { return Ok(selected.run(action).await) };
         tokio::time::timeout_at(deadline, selected.run(action)).await.map_err(|_| {
             let text = format!("--wait-timeout has passed; the restore of stack {stack} goes on");

@@ -175,6 +175,7 @@ pub(crate) fn warn_of_skipped(snapshot: &SnapshotView) {
             "bind" => "bind mount",
             "file_system" => "volume with driver_opts",
             "excluded" => "x-snapshot: false",
+            "lost_source" => "it shares the network, namespaces or volumes of a removed service",
             other => other,
         };
         printer::message(&format!("warning: not in the snapshot: {} ({why})", skipped.source));

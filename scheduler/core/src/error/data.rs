@@ -9,6 +9,10 @@ pub enum DataFault {
     Unknown { stack: String, name: String },
     #[error("stack {stack} has a snapshot {name} already")]
     Taken { stack: String, name: String },
+    #[error("snapshot {name} belongs to stack {taker}, not to stack {stack}")]
+    OfOther { name: String, taker: String, stack: String, original: String },
+    #[error("snapshot {name} still waits for data on {node}")]
+    Awaited { name: String, node: String },
     #[error("stack {stack} has another snapshot {name} here than in the repository")]
     Another { stack: String, name: String },
     #[error("{what} has changed meanwhile")]
@@ -53,6 +57,12 @@ impl Hint for DataFault {
         Some(match self {
             Self::Unknown { .. } => "`orch snapshot ls` lists the snapshots".to_owned(),
             Self::Taken { .. } => "choose another name, or replace it with --force".to_owned(),
+            Self::OfOther { name, original, .. } => {
+                format!("choose another name; `orch -p {original} --copy '' snapshot rm {name}` removes that snapshot")
+            }
+            Self::Awaited { node, .. } => {
+                format!("bring that node back; if it is lost for good, run `orch node rm --force {node}`")
+            }
             Self::Another { name, .. } => format!("`orch snapshot rm {name}` removes the one here"),
             Self::Changed { .. } => "nothing was changed; try again".to_owned(),
             Self::Restoring { .. } => {

@@ -11,7 +11,7 @@ use super::Verb;
 use super::draft::Draft;
 use crate::error::{DataFault, Missing, Refusal};
 use crate::log::command::UpOptions;
-use crate::state::{Task, Volume};
+use crate::state::{Hold, Task, Volume};
 
 /// What a restore or a rollback adds to an `up`.
 pub(crate) struct Restored<'r> {
@@ -161,13 +161,19 @@ pub(super) fn record_settings(
     draft.stack.data.shares_binds |= options.share_binds;
     record_exclusions(draft, spec, restored.is_some());
     let exists = draft.state.stacks.contains_key(&spec.name);
+    announce_hold_of_copy(draft);
     let managers = draft.state.members.managers.len();
     if draft.state.is_cluster() && managers < 3 && spec.volumes.values().any(|volume| volume.replication().is_some()) {
         draft.warn(format!("services with replicated volumes stop when the cluster has no leader; it has {managers} of the 3 managers that survive the loss of one"));
     }
     let is_partial = !options.services.is_empty() && !spec.extensions.contains_key(snapshot::KEY);
-    if (restored.is_some() || is_partial) && exists {
+    let was_held = draft.stack.data.held_as() == Some(Hold::Restored) && !former::holds_only_backups(draft.state);
+    // `run` in a drill does not make it the original.
+    if (restored.is_some() || is_partial || was_held && options.incidental) && exists {
         return Ok(());
+    }
+    if was_held {
+        skip_held_runs(draft);
     }
     // An older `keep` would remove newer backups, and an older passphrase would fail.
     let last = if restored.is_some() { draft.state.last_of_stack(&spec.name) } else { None };
@@ -177,6 +183,45 @@ pub(super) fn record_settings(
         draft.state.hold_restored_schedule(&mut draft.stack, false);
     }
     Ok(())
+}
+
+/// Says what a stack copy does not do, when it is created or gets such work.
+fn announce_hold_of_copy(draft: &mut Draft<'_>) {
+    let state = draft.state;
+    let Some(copy) = draft.stack.data.copy.clone().filter(|_| !former::holds_only_backups(state)) else { return };
+    let present = state.stacks.get(&draft.stack.name);
+    let mut work = draft.stack.held_work(|it| draft.revision(it.revision));
+    if let Some(present) = present {
+        let known = present.held_work(|it| state.revision(it.revision));
+        work.retain(|it| !known.contains(it));
+    }
+    let has_jobs = draft.stack.services.values().any(|it| draft.revision(it.revision).spec.is_scheduled());
+    let mut ways = String::new();
+    if has_jobs {
+        ways = format!("; `orch --copy {} job run JOB` runs a job once", copy.name);
+    }
+    // No user expects these of a copy that lasts for a test.
+    if present.is_none() && draft.stack.data.expires_at.is_none() {
+        if state.stacks.get(&copy.original).is_some_and(|it| it.data.scheduled().is_some()) {
+            work.push("takes no scheduled snapshots".to_owned());
+        }
+        let mut settings = state.notifications.values().map(|it| &it.settings);
+        if settings.any(|it| it.stacks.is_empty() && it.heartbeat_ms.is_none()) {
+            work.push("sends no notifications".to_owned());
+            ways += &format!("; `orch notify add --stack {}` reports its problems", copy.stack());
+        }
+    }
+    if !work.is_empty() {
+        draft.warn(format!("stack {} is a copy, so it {}{ways}", copy.stack(), work.join(", and ")));
+    }
+}
+
+/// At the end of a hold: the original may have had the runs up to now, so none of them is made up for.
+fn skip_held_runs(draft: &mut Draft<'_>) {
+    let now_ms = draft.moment.now_ms;
+    for service in draft.stack.services.values_mut().filter(|it| it.scheduled_until > 0) {
+        service.scheduled_until = service.scheduled_until.max(now_ms);
+    }
 }
 
 fn record_time_to_live(draft: &mut Draft<'_>, spec: &StackSpec, ttl_ms: Option<u64>) {
@@ -278,8 +323,10 @@ fn record_policy(draft: &mut Draft<'_>, spec: &StackSpec, exists: bool) -> Resul
     }
     if exists && old != policy {
         draft.plan.settings.push(format!("change {}", snapshot::KEY));
-    } else if is_confirmed {
+    } else if is_confirmed && (policy.schedule.is_some() || former::holds_only_backups(draft.state)) {
         draft.plan.settings.push(format!("confirm the schedule of {}", snapshot::KEY));
+    } else if is_confirmed && !draft.stack.held_work(|it| draft.revision(it.revision)).is_empty() {
+        draft.plan.settings.push("confirm scheduled jobs and automatic updates".to_owned());
     }
     Ok(())
 }

@@ -25,6 +25,7 @@ impl State {
                     dropped: 0,
                     delivered_at: None,
                     failure: None,
+                    is_held: false,
                 };
                 self.notifications.insert(name.to_owned(), new);
                 self.event(moment, "notification", "create", name, name, "", &[]);
@@ -41,6 +42,8 @@ impl State {
                 notification.queue.retain(|message| message.id != *id);
                 notification.delivered_at = Some(moment.now_ms);
                 notification.failure = None;
+                // Only a test calls the receiver of a held notification.
+                notification.is_held = false;
             }
             (NotificationCommand::Failed(why), Some(notification)) => {
                 let since = notification.failure.as_ref().map_or(moment.now_ms, |(since, _)| *since);

@@ -48,3 +48,8 @@ pub(super) fn spare_version_before_retries(all: &mut [&StackSnapshot]) {
 pub(super) fn forgets_restrictions_with_volumes(state: &State) -> bool {
     !state.judges_consequences()
 }
+
+/// The snapshots of later releases pushed out the data that a restore had replaced.
+pub(super) fn lets_releases_push_out_restores(state: &State) -> bool {
+    !state.follows(rules::PARTIAL_RESTORES)
+}

@@ -12,7 +12,8 @@ use crate::state::{Release, ReleaseOrigin, Releases, Stack, StackData, StackSnap
 
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
-/// Snapshots that releases and restores have taken of one stack: those that a way back needs, and then the newest.
+/// Snapshots that releases and restores have taken of one stack: those that a way back needs, and then the newest. Older ones of restores
+/// stay beside them, until there are as many of that cause.
 const KEPT_FOR_UNDO: usize = 5;
 
 impl Releases {
@@ -34,6 +35,17 @@ fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack
     let has_same_replicas =
         |(name, replicas): (&String, &u32)| stack.services.get(name).is_some_and(|it| it.replicas == *replicas);
     !occasion.changes_settings && !renews_volumes && before.content.replicas.iter().all(has_same_replicas)
+}
+
+/// Takes the snapshots of restores out of the surplus, unless there are too many of them: each has the only copy of what was written since
+/// the snapshot that was restored. `all`: the first to go first.
+fn spare_replaced_data(all: &mut Vec<&StackSnapshot>) {
+    let kept = all.split_off(all.len().saturating_sub(KEPT_FOR_UNDO));
+    let restores = all.iter().chain(&kept).filter(|it| it.cause == Cause::Restore).count();
+    let surplus = all.iter().filter(|it| it.cause == Cause::Restore).take(restores.saturating_sub(KEPT_FOR_UNDO));
+    let surplus = BTreeSet::from_iter(surplus.map(|it| it.id.clone()));
+    all.retain(|it| it.cause != Cause::Restore || surplus.contains(&it.id));
+    all.extend(kept);
 }
 
 impl State {
@@ -190,6 +202,9 @@ impl State {
         } else {
             let needed = self.needed_snapshots(stack, &all);
             all.sort_by_key(|it| needed.contains(&it.id));
+        }
+        if !former::lets_releases_push_out_restores(self) {
+            spare_replaced_data(&mut all);
         }
         all.into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone()).collect()
     }

@@ -1,12 +1,13 @@
 //! Automatic updates: which services take one, and which images they never take again.
 
+use super::former;
 use crate::error::Refusal;
 use crate::guards::admit::{Origin, admit};
 use crate::log::command::{Command, UpdateService};
 use crate::operation::{Changes, Moment};
 use crate::plan;
 use crate::state::{
-    AutoUpdateCommand, AutoUpdateStep, AutoUpdates, Former, RolloutState, Service, Stack, State, TaggedImage,
+    AutoUpdateCommand, AutoUpdateStep, AutoUpdates, Former, Hold, RolloutState, Service, Stack, State, TaggedImage,
 };
 use crate::task::one_shot::Intent;
 
@@ -68,7 +69,7 @@ impl Service {
 }
 
 impl State {
-    /// Whether a service has `x-auto-update`, runs, and has no update in progress. A copy stays as it was made.
+    /// Whether a service has `x-auto-update`, runs, and has no update in progress. Only an original takes updates.
     pub fn takes_auto_updates(&self, stack: &Stack, name: &str, service: &Service) -> bool {
         let replicas = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
         self.revision(service.revision).updates_itself
@@ -78,7 +79,7 @@ impl State {
                 .as_ref()
                 .is_none_or(|it| matches!(it.state, RolloutState::Completed | RolloutState::RolledBack))
             && stack.removing.is_none()
-            && stack.data.copy.is_none()
+            && stack.data.held_as().is_none_or(|hold| hold == Hold::Restored && former::updates_restored_stacks(self))
             && self.check_not_restoring(&stack.name).is_ok()
             && replicas().next().is_some()
             && replicas().all(|task| self.intent(task) == Intent::Run)

@@ -86,3 +86,8 @@ pub(super) fn repeats_no_plan(state: &State) -> bool {
 pub(super) fn repeats_no_warnings(state: &State) -> bool {
     !state.follows(rules::REQUEST_RESULTS)
 }
+
+/// A stack from the backup of another cluster took automatic updates at once.
+pub(super) fn updates_restored_stacks(state: &State) -> bool {
+    !state.follows(rules::ORIGINALS)
+}

@@ -64,6 +64,16 @@ impl State {
         self.follows(rules::BACKUP_RECORDS)
     }
 
+    /// Whether all managers know the problem of held work.
+    pub(crate) fn reports_holds(&self) -> bool {
+        self.follows(rules::ORIGINALS)
+    }
+
+    /// Whether all managers can spare volumes in a restore.
+    pub(crate) fn restores_partly(&self) -> bool {
+        self.follows(rules::PARTIAL_RESTORES)
+    }
+
     /// Whether all managers know the tokens, times and external accounts of ACME.
     pub fn knows_acme_details(&self) -> bool {
         self.follows(rules::ACME_DETAILS)

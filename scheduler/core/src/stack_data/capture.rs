@@ -224,6 +224,10 @@ impl State {
             content.images.insert(name.clone(), service.image_id.clone());
             spec.services.insert(name.clone(), own);
         }
+        if !former::forgets_left_out_services(self) {
+            let lost = self.file_services(stack).filter(|(.., it)| self.has_lost_its_source(stack, it));
+            content.left_out = lost.map(|(name, ..)| name.clone()).collect();
+        }
         for (key, volume) in self.volumes_of(stack) {
             spec.volumes.insert(key.clone(), volume_spec(stack, volume));
             if let Some(reason) = stack.skips(volume)

@@ -1,7 +1,7 @@
 //! Snapshots, backups and volume replicas under former rules.
 
 use crate::rules;
-use crate::state::State;
+use crate::state::{ScheduleHold, StackData, State};
 
 /// Before [`rules::STACK_DATA`], stacks had no snapshots, times to live or volume replicas.
 pub(super) fn knows_no_snapshots(state: &State) -> bool {
@@ -86,4 +86,25 @@ pub(super) fn cluster_saves_no_unwritten_folder(state: &State) -> bool {
 /// The writes that a failover had lost were no problem: only the volume's record had them.
 pub(super) fn reports_no_lost_writes(state: &State) -> bool {
     !state.judges_consequences()
+}
+
+/// Before [`rules::ORIGINALS`], a restore from another cluster held only the schedule of backups.
+pub(super) fn holds_only_backups(state: &State) -> bool {
+    !state.follows(rules::ORIGINALS)
+}
+
+/// That hold.
+pub(super) fn hold_of_schedule(data: &StackData, is_elsewhere: bool) -> Option<ScheduleHold> {
+    let sends = data.scheduled()?.repo.is_some();
+    Some(if is_elsewhere && sends { ScheduleHold::Everything } else { ScheduleHold::Removals })
+}
+
+/// Before [`rules::ORIGINALS`], `--force` replaced the snapshots of a stack's original and of its copies, too.
+pub(super) fn replaces_any_snapshot(state: &State) -> bool {
+    !state.follows(rules::ORIGINALS)
+}
+
+/// Before [`rules::PARTIAL_RESTORES`], the snapshot of a restore was listed only when all its nodes had answered.
+pub(super) fn lists_only_whole_snapshots(state: &State) -> bool {
+    !state.follows(rules::PARTIAL_RESTORES)
 }

@@ -25,7 +25,7 @@ impl<'b> Series<'b> {
 }
 
 /// Whether two backups have the same data; `None` = they have no volume with a data ID in common.
-fn is_same_data(one: &StackSnapshot, other: &StackSnapshot) -> Option<bool> {
+pub(super) fn is_same_data(one: &StackSnapshot, other: &StackSnapshot) -> Option<bool> {
     let verdicts = one
         .parts
         .iter()

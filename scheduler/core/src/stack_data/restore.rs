@@ -1,7 +1,9 @@
 //! Gives a stack the data of a snapshot: `snapshot restore` and `up --from`.
 
 mod former;
+mod scope;
 mod volumes;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use super::Sizes;
 use crate::error::{DataFault, Refusal, VolumeFault};
 use crate::guards::admit::{Admitted, Origin, admit};
 use crate::guards::rights::Bound;
-use crate::log::command::{ApplyStack, Command, RestoreStack, RestoreTarget};
+use crate::log::command::{ApplyStack, Command, RestoreStack, RestoreTarget, Spared};
 use crate::operation::{Answer, Changes, Moment};
 use crate::plan::{self, Planned, Records, WayBack};
 use crate::settle::Settling;
@@ -56,6 +58,8 @@ struct Restore<'r> {
     request: &'r ApplyStack,
     /// The keys of the parts that the nodes have copied; `None` before they have.
     copied: Option<&'r BTreeSet<String>>,
+    /// The parts that are not restored, by key.
+    spared: &'r BTreeMap<String, Spared>,
     bound: Option<&'r Bound>,
     /// The stack gets the specification of the snapshot, too.
     is_whole: bool,
@@ -165,7 +169,7 @@ impl State {
             content.failed_tools.extend(self.known_tools(name, source));
             content
         } else {
-            self.content_for_other_data(name)?
+            self.content_for_other_data(name, target.is_after_loss())?
         };
         Arc::make_mut(&mut content.spec).move_included(&self.present_folders(name, folders));
         for id in content.images.values_mut() {
@@ -174,9 +178,11 @@ impl State {
         Ok((plan::up_of(&content, true), Some(content)))
     }
 
-    /// The present version of a stack, for a restore of data alone.
-    fn content_for_other_data(&self, name: &str) -> Result<SnapshotContent, DataFault> {
-        let stack = self.stacks.get(name).ok_or_else(|| DataFault::NoSpecification { stack: name.to_owned() })?;
+    /// The present version of a stack, for a restore of data alone. After a loss, that may be the version before its `down`.
+    fn content_for_other_data(&self, name: &str, is_after_loss: bool) -> Result<SnapshotContent, DataFault> {
+        let released = if is_after_loss { self.released_stack(name) } else { None };
+        let stack = self.stacks.get(name).or(released.as_ref());
+        let stack = stack.ok_or_else(|| DataFault::NoSpecification { stack: name.to_owned() })?;
         let mut content = self.serving_content(stack);
         if !former::removes_ended_tools(self) {
             // Tools that have ended are not run again, and stay services of the stack.
@@ -198,7 +204,8 @@ impl State {
         let (request, content) = self.restore_request(source, target)?;
         let is_whole = target.takes_specification(source);
         let is_fill = content.is_none();
-        let restore = Restore { source, request: &request, copied, bound, is_whole, is_fill, moment };
+        let spared = target.spared();
+        let restore = Restore { source, request: &request, copied, spared, bound, is_whole, is_fill, moment };
         let Planned { mut answer, mut records } = self.plan_services(&restore, target, content.as_ref())?;
         let returns = if is_fill { Vec::new() } else { self.return_folders(source, &mut records, &mut answer)? };
         let (exchanges, former) = self.plan_exchanges(&restore, &mut records, &mut answer)?;
@@ -206,7 +213,15 @@ impl State {
         self.check_has_target(source, &request.spec, exchanges.is_empty() && !is_whole)?;
         if !is_fill {
             answer.warnings.extend(self.check_kept_volumes(source, &records, &exchanges, is_whole)?);
-            answer.warnings.extend(self.left_anonymous_volumes(&request, &former));
+            let spared_parts = source.parts.iter().filter(|part| spared.contains_key(&part.key));
+            let known = Vec::from_iter(former.iter().chain(spared_parts).cloned());
+            answer.warnings.extend(self.left_anonymous_volumes(&request, &known));
+            self.check_has_collected(source, &exchanges, &returns)?;
+        }
+        if let Some(content) = &content
+            && !former::names_only_data(self)
+        {
+            answer.warnings.extend(self.warnings_of_scope(&restore, content, &records));
         }
         let images = content.as_ref().map(used_images).unwrap_or_default();
         let (admitted, answer) = admit(self, Origin::Restore, bound, Planned { answer, records })?;
@@ -237,6 +252,9 @@ impl State {
                 let mut completed = completed_jobs(&source.content, content, is_whole, is_revived);
                 if is_whole && content.skipped.is_empty() {
                     completed.extend(self.completed_at(source).into_iter().flatten().cloned());
+                }
+                if target.is_after_loss() {
+                    completed.extend(scope::jobs_of_spared_data(source, target.spared(), content));
                 }
                 let data = Some(source.parts.iter().map(|part| part.key.as_str()).collect());
                 let way_back = WayBack::Stack { content, unstarted: &content.failed_tools, completed, data };
@@ -298,7 +316,7 @@ impl State {
             stack.skips(volume).is_none()
                 && volume.places().next().is_some()
                 && !source.content.skipped.contains_key(&volume.name)
-                && source.parts.iter().all(|part| part.name != volume.name)
+                && source.parts.iter().chain(&source.awaited).all(|part| part.name != volume.name)
                 && exchanges.iter().all(|it| it.volume != volume.name)
         };
         let kept = Vec::from_iter(written.into_iter().filter_map(|name| self.volumes.get(name)).filter(is_kept));
@@ -323,6 +341,19 @@ impl State {
             .collect())
     }
 
+    /// Refuses a restore that would succeed without data, because all of that is on a node that is down.
+    fn check_has_collected(
+        &self,
+        source: &StackSnapshot,
+        exchanges: &[Exchange],
+        returns: &[Exchange],
+    ) -> Result<(), Refusal> {
+        let Some(part) = source.awaited.first().filter(|_| exchanges.is_empty() && returns.is_empty()) else {
+            return Ok(());
+        };
+        Err(DataFault::Awaited { name: source.name.clone(), node: self.hostname(&part.node).to_owned() }.into())
+    }
+
     /// Refuses a part of a snapshot whose node cannot answer. The present volume may be elsewhere by now.
     fn check_reachable_in(&self, source: &StackSnapshot, part: &SnapshotPart) -> Result<(), Refusal> {
         let key =
@@ -338,7 +369,12 @@ impl State {
         answer: &mut Answer,
     ) -> Result<Vec<Exchange>, Refusal> {
         let mut returns = Vec::new();
+        let has_other_data = source.parts.iter().any(|part| !source.is_stand_in(part));
         for part in source.left_folders.iter().filter(|it| self.nodes.contains_key(&it.node)) {
+            if has_other_data && self.check_reachable(part).is_err() && !former::needs_every_node(self) {
+                answer.warnings.push(warnings::of_awaited(source, part));
+                continue;
+            }
             if self.folder_target(records, part, true, false)?.is_some_and(|folder| folder == part.name) {
                 self.check_reachable_in(source, part)?;
                 self.check_users_fit(records, &part.name, part)?;

@@ -120,7 +120,8 @@ impl State {
             return None;
         }
         let is_at_rest = stack.removing.is_none() && self.check_not_restoring(&stack.name).is_ok();
-        if !is_at_rest || stack.data.hold == Some(ScheduleHold::Everything) {
+        let is_held = stack.data.held_as().is_some() && stack.data.sends_backups();
+        if !is_at_rest || is_held {
             return None;
         }
         stack.data.scheduled()
@@ -187,26 +188,38 @@ impl State {
             return;
         }
         let paused = self.paused_schedules.get(&stack.name).and_then(|it| it.hold);
-        stack.data.hold = hold(&stack.data, is_foreign).map(|hold| paused.unwrap_or(hold).max(hold));
+        if former::holds_only_backups(self) {
+            stack.data.hold = former::hold_of_schedule(&stack.data, is_foreign).map(|it| paused.unwrap_or(it).max(it));
+            return;
+        }
+        // `down` does not make a drill the original.
+        let released = self.releases.get(&stack.name).and_then(|it| it.data.hold);
+        let was_held = paused.max(released) == Some(ScheduleHold::Everything);
+        stack.data.hold = hold(&stack.data, is_foreign || was_held);
     }
 
-    /// Holds back all schedules of a state that comes from a backup. `is_elsewhere`: this host was no node of that cluster.
-    /// Returns a warning for each of those stacks.
+    /// Holds back the unattended work of a state that comes from a backup. `is_elsewhere`: this host was no node of that cluster.
+    /// Returns a warning for each stack and notification that waits.
     pub fn hold_schedules(&mut self, is_elsewhere: bool) -> Vec<String> {
         if is_elsewhere {
             for paused in self.paused_schedules.values_mut() {
-                let sends = paused.policy.repo.is_some();
-                paused.hold = if sends { Some(ScheduleHold::Everything) } else { None };
+                paused.hold = Some(ScheduleHold::Everything);
+            }
+            for releases in self.releases.values_mut() {
+                releases.data.hold = hold(&releases.data, true);
+            }
+            for notification in self.notifications.values_mut() {
+                notification.is_held = true;
+                // These messages are the original's to send.
+                notification.open.clear();
+                notification.queue.clear();
             }
         }
-        let mut warnings = Vec::new();
         for stack in self.stacks.values_mut() {
             stack.data.hold = hold(&stack.data, is_elsewhere).max(stack.data.hold);
-            if let Some(hold) = stack.data.hold {
-                warnings.push(hold.describe(stack));
-            }
         }
-        warnings
+        let of_stacks = self.stacks.values().filter_map(|stack| self.describe_hold(stack));
+        of_stacks.chain(self.notifications.iter().filter_map(|(name, it)| it.describe_hold(name))).collect()
     }
 
     /// The settings of a stack after an `up` that gives its schedule another repository or other keys, and the nodes that will use them.
@@ -271,24 +284,12 @@ impl State {
     }
 }
 
-/// The hold of a schedule that a restore has brought back.
+/// The hold of a stack that a restore has brought back. A stack copy is held in any case.
 fn hold(data: &StackData, is_elsewhere: bool) -> Option<ScheduleHold> {
-    let sends = data.scheduled()?.repo.is_some();
-    Some(if is_elsewhere && sends { ScheduleHold::Everything } else { ScheduleHold::Removals })
-}
-
-impl ScheduleHold {
-    /// What this hold means for a stack, and how it ends.
-    pub(super) fn describe(self, Stack { name: stack, files, .. }: &Stack) -> String {
-        let file = files.first().map(|path| format!(", which was {path}")).unwrap_or_default();
-        let effect = match self {
-            Self::Removals => "it removes no old snapshots or backups",
-            Self::Everything => "it makes no backups, because the original may still run elsewhere,",
-        };
-        format!(
-            "a restore has brought back the schedule of {stack}: {effect} until `orch up` confirms it; that needs its stack file{file}"
-        )
+    if is_elsewhere && data.copy.is_none() {
+        return Some(ScheduleHold::Everything);
     }
+    data.scheduled().map(|_| ScheduleHold::Removals)
 }
 
 /// When a backup that should have followed this time is late by a whole interval.

@@ -83,9 +83,7 @@ impl State {
         if is_damaged {
             problems.push(format!("a backup of {name} is damaged; the next one sends those blocks again"));
         }
-        if let Some(hold) = stack.data.hold {
-            problems.push(hold.describe(stack));
-        }
+        problems.extend(self.describe_hold(stack));
         if is_empty {
             problems.push(format!("the newest {noun} of {name} has no data"));
         }

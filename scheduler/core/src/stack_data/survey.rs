@@ -17,7 +17,7 @@ impl StackSnapshot {
         if !self.is_listed() || parts.is_empty() {
             return None;
         }
-        Some(Self { parts, content: Arc::default(), restored: None, ..self.clone() })
+        Some(Self { parts, content: Arc::default(), restored: None, awaited: Vec::new(), ..self.clone() })
     }
 }
 
@@ -85,6 +85,7 @@ impl State {
             phase: SnapshotPhase::Ready,
             content: Arc::new(SnapshotContent { spec, ..SnapshotContent::default() }),
             parts: Vec::new(),
+            awaited: Vec::new(),
             left_folders: Vec::new(),
             nodes: BTreeSet::new(),
             named: earlier.map(|it| it.named).max().unwrap_or(0),

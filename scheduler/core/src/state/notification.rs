@@ -36,6 +36,9 @@ pub struct Notification {
     pub delivered_at: Option<u64>,
     /// Since when calls fail, milliseconds since the epoch, and why the last one has.
     pub failure: Option<(u64, String)>,
+    /// It comes from the backup of a cluster that may still run elsewhere, and sends nothing before a person tests it or adds it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
 }
 
 /// The beginning or the end of a problem.

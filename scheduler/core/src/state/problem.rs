@@ -30,6 +30,8 @@ pub enum ProblemKind {
     Replica,
     /// A certificate is not issued, or expires soon.
     Certificate,
+    /// Unattended work waits for a person after a restore.
+    Held,
 }
 
 impl ProblemKind {
@@ -48,6 +50,7 @@ impl ProblemKind {
             Self::Backup => "backup",
             Self::Replica => "replica",
             Self::Certificate => "certificate",
+            Self::Held => "held",
         }
     }
 }

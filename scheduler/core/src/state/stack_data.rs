@@ -56,7 +56,7 @@ fn is_zero(number: &u64) -> bool {
 pub enum ScheduleHold {
     /// The schedule's `keep` may be an older and smaller one.
     Removals,
-    /// The schedule comes from another cluster, which may still send its backups to that repository.
+    /// The stack comes from another cluster, which may still run it: see [`Hold::Restored`](super::Hold::Restored).
     Everything,
 }
 
@@ -153,6 +153,9 @@ pub struct StackSnapshot {
     pub content: Arc<SnapshotContent>,
     /// The volumes and included folders.
     pub parts: Vec<SnapshotPart>,
+    /// For the listed snapshot of a restore: the volumes whose former data is on a node that is down. They join `parts` when it is back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<SnapshotPart>,
     /// For the snapshot of a restore: the included folders whose former files have stayed on another node, and are still there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub left_folders: Vec<SnapshotPart>,
@@ -230,6 +233,9 @@ pub struct SnapshotContent {
     pub essentials: BTreeMap<String, String>,
     /// The mounts that are not in the snapshot.
     pub skipped: BTreeMap<String, SkipReason>,
+    /// The services that are not in it, because they share the namespaces or volumes of a removed one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub left_out: BTreeSet<String>,
 }
 
 impl SnapshotContent {
@@ -315,6 +321,11 @@ impl StackSnapshot {
     /// The stack that has taken it.
     pub fn taker(&self) -> String {
         self.copy.as_ref().map_or_else(|| self.stack.clone(), |copy| format!("{}-{copy}", self.stack))
+    }
+
+    /// The volumes that nodes have yet to move into it.
+    pub fn uncollected(&self) -> impl Iterator<Item = &SnapshotPart> {
+        self.parts.iter().filter(|part| part.size.is_none() && !self.is_listed()).chain(&self.awaited)
     }
 
     /// Whether commands see it.

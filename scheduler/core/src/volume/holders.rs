@@ -367,9 +367,10 @@ impl State {
             let holder = match snapshot.phase {
                 SnapshotPhase::Filling => Holder::Snapshot(snapshot.taker()),
                 SnapshotPhase::Exchanging | SnapshotPhase::Collecting => Holder::Restore(snapshot.taker()),
+                SnapshotPhase::Ready if !snapshot.awaited.is_empty() => Holder::Restore(snapshot.taker()),
                 SnapshotPhase::Ready | SnapshotPhase::Replica | SnapshotPhase::Removing => continue,
             };
-            let unsaved = snapshot.parts.iter().filter(|part| part.node == *node && part.size.is_none());
+            let unsaved = snapshot.uncollected().filter(|part| part.node == *node);
             held.extend(unsaved.map(|part| (part.name.clone(), holder.clone())));
         }
         for restoring in self.restores.values() {

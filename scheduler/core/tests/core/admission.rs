@@ -78,6 +78,7 @@ impl Draw<'_> {
                     data_only: self.coin(),
                     equal_images: BTreeMap::new(),
                     folders: BTreeMap::new(),
+                    spared: BTreeMap::new(),
                 };
                 DataCommand::Restore(Box::new(RestoreStack {
                     source,

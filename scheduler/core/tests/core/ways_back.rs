@@ -36,8 +36,13 @@ pub(crate) fn restore(fleet: &mut Fleet, source: &str) -> Answer {
     let (id, name) = ("replaced".to_owned(), "web".to_owned());
     let reserve = DataCommand::Reserve { id: id.clone(), stack: name.clone(), nodes: Default::default() };
     fleet.apply(Command::Data(reserve)).result.expect("the ID is free");
-    let target =
-        RestoreTarget::Stack { name, data_only: false, equal_images: BTreeMap::new(), folders: BTreeMap::new() };
+    let target = RestoreTarget::Stack {
+        name,
+        data_only: false,
+        equal_images: BTreeMap::new(),
+        folders: BTreeMap::new(),
+        spared: BTreeMap::new(),
+    };
     let restore = RestoreStack { source: source.to_owned(), id, copied: ["data".to_owned()].into(), target };
     fleet.apply(Command::Data(DataCommand::Restore(Box::new(restore)))).result.expect("it is admitted")
 }

@@ -2,14 +2,14 @@
 
 use orch_api::clock::now_ms;
 use orch_api::job::{JobRunView, JobView, ScheduleView};
-use orch_core::{JobRun, Service, Task};
+use orch_core::{JobRun, Service, Stack, Task};
 use orch_spec::model::ServiceSpec;
 use orch_spec::task::TaskState;
 
 use super::count;
 
 /// The progress of a job.
-pub(super) fn view(name: &str, service: &Service, spec: &ServiceSpec, tasks: &[&Task]) -> JobView {
+pub(super) fn view(stack: &Stack, name: &str, service: &Service, spec: &ServiceSpec, tasks: &[&Task]) -> JobView {
     let has_stopped = |task: &&&Task| {
         !task.status.again
             && !task.awaits_restart()
@@ -24,15 +24,15 @@ pub(super) fn view(name: &str, service: &Service, spec: &ServiceSpec, tasks: &[&
         failed: count(ended - completed),
         max_concurrent: limit.min(service.replicas),
         // A run has the specification of its job, but not its schedule.
-        schedule: if service.job(name).is_none() { schedule(service, spec) } else { None },
+        schedule: if service.job(name).is_none() { schedule(stack, service, spec) } else { None },
         run: service.run.as_ref().map(run),
     }
 }
 
-fn schedule(service: &Service, spec: &ServiceSpec) -> Option<ScheduleView> {
+fn schedule(stack: &Stack, service: &Service, spec: &ServiceSpec) -> Option<ScheduleView> {
     let schedule = spec.schedule()?;
     Some(ScheduleView {
-        next: schedule.next(now_ms().max(service.scheduled_until)),
+        next: schedule.next(now_ms().max(service.scheduled_until)).filter(|_| stack.data.held_as().is_none()),
         cron: schedule.text,
         time_zone: schedule.time_zone,
         overlap: schedule.overlap.as_str().to_owned(),

@@ -43,7 +43,8 @@ pub(super) fn effects(backup: &Summary, present: &ClusterView, stacks: &[String]
     }
     let scheduled = &backup.scheduled_jobs;
     if !scheduled.is_empty() {
-        effects.push(format!("schedules continue from now, and repeat no run: {}", scheduled.join(", ")));
+        let from = if present.id == backup.cluster { "now" } else { "the next `orch up` of their stacks" };
+        effects.push(format!("schedules continue from {from}, and repeat no run: {}", scheduled.join(", ")));
     }
     effects
 }

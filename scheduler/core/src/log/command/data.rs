@@ -107,9 +107,22 @@ pub enum RestoreTarget {
         /// The included folders of the user's stack file, by key.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         folders: BTreeMap<String, String>,
+        /// The parts of the snapshot that are not restored, by key.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        spared: BTreeMap<String, Spared>,
     },
     /// The volumes that this `up` creates.
     Up(Box<ApplyStack>),
+}
+
+/// Why a restore leaves a volume its present data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Spared {
+    /// Other data of the stack is lost, and this is not.
+    Healthy,
+    /// It has the data of this other stack.
+    OfStack(String),
 }
 
 impl RestoreTarget {
@@ -117,6 +130,20 @@ impl RestoreTarget {
     pub fn takes_specification(&self, source: &StackSnapshot) -> bool {
         matches!(self, Self::Stack { name, data_only: false, .. } if source.taker() == *name)
             && !source.content.spec.services.is_empty()
+    }
+
+    /// The parts of the snapshot that are not restored, by key.
+    pub(crate) fn spared(&self) -> &BTreeMap<String, Spared> {
+        static NONE: BTreeMap<String, Spared> = BTreeMap::new();
+        match self {
+            Self::Stack { spared, .. } => spared,
+            Self::Up(_) => &NONE,
+        }
+    }
+
+    /// Whether only lost data is restored.
+    pub(crate) fn is_after_loss(&self) -> bool {
+        self.spared().values().any(|why| *why == Spared::Healthy)
     }
 
     /// The name of the stack.

@@ -22,3 +22,8 @@ pub(super) fn forgets_schedule_changes(state: &State) -> bool {
 pub(super) fn warns_only_of_schedule(state: &State) -> bool {
     !state.follows(rules::CONSEQUENCES)
 }
+
+/// Before [`rules::ORIGINALS`], a hold concerned only backups, and a stack copy did not say what it left undone.
+pub(super) fn holds_only_backups(state: &State) -> bool {
+    !state.follows(rules::ORIGINALS)
+}

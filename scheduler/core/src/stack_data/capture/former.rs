@@ -12,3 +12,8 @@ pub(super) fn keeps_services_without_source(state: &State) -> bool {
 pub(super) fn ignores_completed_jobs(state: &State) -> bool {
     !state.follows(rules::OWN_DATA)
 }
+
+/// A snapshot did not record the services that it lacked.
+pub(super) fn forgets_left_out_services(state: &State) -> bool {
+    !state.follows(rules::PARTIAL_RESTORES)
+}

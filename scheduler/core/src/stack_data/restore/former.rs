@@ -32,3 +32,13 @@ pub(super) fn records_no_origins(state: &State) -> bool {
 pub(super) fn records_no_summary(state: &State) -> bool {
     !state.tracks_requests()
 }
+
+/// A restore did not say which settings and images went back.
+pub(super) fn names_only_data(state: &State) -> bool {
+    !state.follows(rules::PARTIAL_RESTORES)
+}
+
+/// The `undo` of a restore was refused while the former node of a folder was down, whatever other data the restore had replaced.
+pub(super) fn needs_every_node(state: &State) -> bool {
+    !state.follows(rules::PARTIAL_RESTORES)
+}

@@ -18,10 +18,11 @@ impl State {
         records: &mut Records,
         answer: &mut Answer,
     ) -> Result<(Vec<Exchange>, Vec<SnapshotPart>), Refusal> {
-        let Restore { source, request, copied, is_fill, .. } = *restore;
+        let Restore { source, request, copied, spared, is_fill, .. } = *restore;
         let mut exchanges = Vec::new();
         let mut replaced = Vec::new();
-        let mut parts = Vec::from_iter(source.parts.iter().filter(|part| !source.is_stand_in(part)));
+        let is_wanted = |part: &&SnapshotPart| !source.is_stand_in(part) && !spared.contains_key(&part.key);
+        let mut parts = Vec::from_iter(source.parts.iter().filter(is_wanted));
         // A node may have pulled the volumes of a global service for several hosts. Its own comes first.
         parts.sort_by_key(|part| part.key.split_once('@').is_some_and(|(_, host)| host != part.hostname));
         for part in parts {

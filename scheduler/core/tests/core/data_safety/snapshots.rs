@@ -51,7 +51,7 @@ pub(super) struct Work {
 #[derive(Debug, Default)]
 pub(super) struct Expectations {
     /// The cause and the folders of each listed snapshot.
-    listed: BTreeMap<String, (Cause, Folders)>,
+    listed: BTreeMap<String, (Cause, Folders, usize)>,
     /// The tasks before the last restore, and the contents that it has brought.
     restored: Option<(BTreeSet<TaskId>, Contents)>,
     /// When each volume replica had all writes.
@@ -250,7 +250,7 @@ impl World {
     #[expect(clippy::option_option, reason = "no answer, or the answer of the node")]
     fn collect(&mut self, id: &str, key: &str) -> Option<Option<CopiedFiles>> {
         let snapshot = &self.fleet.state.snapshots[id];
-        let part = snapshot.parts.iter().find(|part| part.key == key)?.clone();
+        let part = snapshot.uncollected().find(|part| part.key == key)?.clone();
         if self.fleet.state.is_in_use_again(snapshot, &part) {
             return Some(None);
         }
@@ -315,10 +315,14 @@ impl World {
     /// After each entry.
     pub(super) fn check_records(&mut self) {
         let listed = self.fleet.state.listed_snapshots(None).into_iter();
-        let listed: BTreeMap<_, _> = listed.map(|it| (it.id.clone(), (it.cause, self.folders_of(it)))).collect();
-        for (id, (cause, folders)) in std::mem::replace(&mut self.expected.listed, listed) {
+        let listed: BTreeMap<_, _> =
+            listed.map(|it| (it.id.clone(), (it.cause, self.folders_of(it), it.awaited.len()))).collect();
+        for (id, (cause, folders, awaited)) in std::mem::replace(&mut self.expected.listed, listed) {
             match self.expected.listed.get(&id) {
-                Some((_, present)) => assert_eq!(*present, folders, "S1: a snapshot has changed"),
+                Some((_, present, still_awaited)) => {
+                    let has_grown_by_awaited = present.len() + still_awaited <= folders.len() + awaited;
+                    assert!(present.starts_with(&folders) && has_grown_by_awaited, "S1: a snapshot has changed");
+                }
                 // A person or the limit has removed it, with the only copy of the data that it replaced.
                 None if cause != Cause::Manual => {
                     let contents = folders.into_iter().filter_map(|(name, content)| Some((name, content?)));
@@ -355,7 +359,9 @@ impl World {
     /// When all hosts are back, and nothing is left to do.
     pub(super) fn check_rest(&self) {
         let state = &self.fleet.state;
-        let is_done = |it: &StackSnapshot| matches!(it.phase, SnapshotPhase::Ready | SnapshotPhase::Replica);
+        let is_done = |it: &StackSnapshot| {
+            matches!(it.phase, SnapshotPhase::Ready | SnapshotPhase::Replica) && it.awaited.is_empty()
+        };
         assert!(state.restores.is_empty() && state.snapshots.values().all(is_done), "S5: work does not end");
         let mut folders = self.hosts.iter().flat_map(|host| host.snapshots.keys());
         assert!(folders.all(|(id, _)| state.snapshots.contains_key(id)), "S5: a folder is left behind");
@@ -363,5 +369,11 @@ impl World {
 }
 
 fn target(data_only: bool) -> RestoreTarget {
-    RestoreTarget::Stack { name: "web".to_owned(), data_only, equal_images: BTreeMap::new(), folders: BTreeMap::new() }
+    RestoreTarget::Stack {
+        name: "web".to_owned(),
+        data_only,
+        equal_images: BTreeMap::new(),
+        folders: BTreeMap::new(),
+        spared: BTreeMap::new(),
+    }
 }

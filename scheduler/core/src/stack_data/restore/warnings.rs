@@ -1,0 +1,109 @@
+//! What a restore says about its scope: the data that stays, and what goes back besides data.
+
+use std::collections::BTreeSet;
+
+use super::Restore;
+use crate::log::command::Spared;
+use crate::plan::{Records, are_other_images, changed_keys};
+use crate::state::{SnapshotContent, SnapshotPart, StackSnapshot, State};
+
+/// The keys that a warning names for one service. `--dry-run` shows the plan.
+const MAX_NAMED_KEYS: usize = 6;
+
+/// The warning for a part whose former data is on a node that is down.
+pub(super) fn of_awaited(source: &StackSnapshot, part: &SnapshotPart) -> String {
+    let SnapshotPart { name, hostname, .. } = part;
+    format!(
+        "{name} keeps its present data: its former data is on {hostname}; `orch snapshot restore {}` brings it back once that node is up",
+        source.name
+    )
+}
+
+fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
+    let all = format!("`orch snapshot restore --all {}`", source.name);
+    let mut warnings = Vec::new();
+    let mut healthy = BTreeSet::new();
+    for part in &source.parts {
+        let name = if part.anonymous().is_some() { &part.key } else { &part.name };
+        match spared.get(&part.key) {
+            Some(Spared::Healthy) => {
+                healthy.insert(name.as_str());
+            }
+            Some(Spared::OfStack(owner)) => warnings.push(format!(
+                "volume {name} keeps its present data, which is that of stack {owner}; {all} takes it back, too"
+            )),
+            None => {}
+        }
+    }
+    if !healthy.is_empty() {
+        let names = Vec::from_iter(healthy).join(", ");
+        warnings.push(format!(
+            "only the lost data is restored: settings, images and the data of {names} stay as they are; {all} takes everything back"
+        ));
+    }
+    warnings
+}
+
+impl State {
+    /// The warnings of a restore that gives a stack the version `content`, by the planned `records`.
+    pub(super) fn warnings_of_scope(
+        &self,
+        restore: &Restore<'_>,
+        content: &SnapshotContent,
+        records: &Records,
+    ) -> Vec<String> {
+        let source = restore.source;
+        let mut warnings = of_spared(restore);
+        warnings.extend(source.awaited.iter().map(|part| of_awaited(source, part)));
+        for service in &content.left_out {
+            warnings.push(format!(
+                "service {service} gets no container, because it depends on a removed service; `orch up` brings both back"
+            ));
+        }
+        let changes = if restore.is_whole { self.changes_of_services(content, records) } else { Vec::new() };
+        if !changes.is_empty() {
+            let first = if self.stacks.contains_key(&restore.request.spec.name) { "" } else { "after an `orch up`, " };
+            warnings.push(format!(
+                "settings and images go back, too ({}); {first}`orch snapshot restore --data-only {}` restores only the data",
+                changes.join("; "),
+                source.name
+            ));
+        }
+        warnings
+    }
+
+    /// A phrase for each service that a plan changes. It names only keys: values may be passwords.
+    fn changes_of_services(&self, content: &SnapshotContent, records: &Records) -> Vec<String> {
+        let Some(planned) = &records.stack else { return Vec::new() };
+        let released = self.released_stack(&planned.name);
+        let Some(present) = self.stacks.get(&planned.name).or(released.as_ref()) else { return Vec::new() };
+        let mut changes = Vec::new();
+        for (name, old, revision) in self.file_services(present) {
+            let Some(new) = planned.services.get(name) else {
+                // No snapshot has a tool that has ended, and a service that it has left out has its own warning.
+                if !revision.has_profile() && !content.left_out.contains(name) {
+                    changes.push(format!("{name}: removed"));
+                }
+                continue;
+            };
+            let wanted = records.revisions.get(&new.revision).unwrap_or_else(|| self.revision(new.revision));
+            let mut keys = changed_keys(revision, wanted);
+            // A stack that is down has forgotten a `scale`.
+            if released.is_none() && old.replicas != new.replicas && !wanted.spec.deploy.mode.is_global() {
+                keys.insert("replicas".to_owned());
+            }
+            let has_other_image = keys.remove("image") || are_other_images(&old.image_id, &new.image_id);
+            let mut named = Vec::from_iter(has_other_image.then(|| "image".to_owned()).into_iter().chain(keys));
+            if named.len() > MAX_NAMED_KEYS {
+                let more = named.split_off(MAX_NAMED_KEYS).len();
+                named.push(format!("and {more} more"));
+            }
+            if !named.is_empty() {
+                changes.push(format!("{name}: {}", named.join(", ")));
+            }
+        }
+        let added = planned.services.keys().filter(|name| !present.services.contains_key(*name));
+        changes.extend(added.map(|name| format!("{name}: added")));
+        changes
+    }
+}
