@@ -210,6 +210,20 @@ impl State {
         }
     }
 
+    /// When a task is gone: see [`Node::stale_addresses`]. A node knows no task that is younger than its silence.
+    pub(crate) fn note_stale_addresses(&mut self, gone: &Task) {
+        if former::records_no_stale_addresses(self) || !self.has_overlay() {
+            return;
+        }
+        for node in self.nodes.values_mut().filter(|it| it.state != NodeState::Ready && gone.created_at <= it.since) {
+            for endpoint in gone.endpoints() {
+                for address in [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)].into_iter().flatten() {
+                    node.stale_addresses.entry(address).or_insert_with(|| gone.container_name.clone());
+                }
+            }
+        }
+    }
+
     /// Marks the endpoints of a task's networks as changed.
     pub(crate) fn touch_endpoints(&mut self, id: &TaskId) {
         let index = self.index;

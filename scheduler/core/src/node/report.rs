@@ -68,6 +68,7 @@ impl State {
                         node.applied = *version;
                         marks.confirms_drains = true;
                         node.stale_subnets.clear();
+                        node.stale_addresses.clear();
                     }
                 }
                 NodeReport::Ingress(report) => {

@@ -287,6 +287,12 @@ pub(crate) fn addresses(draft: &mut Draft<'_>, network: &NetworkName, claim: &Cl
     if draft.network(network).is_none() {
         return Err(Missing::Network(network.0.clone()).into());
     }
+    let state = draft.state;
+    let silent = Vec::from_iter(state.nodes.values().filter(|node| !node.stale_addresses.is_empty()));
+    let stale_count = silent.iter().map(|node| node.stale_addresses.len()).sum();
+    let is_stale = |address: &IpAddr| {
+        silent.iter().any(|node| node.stale_addresses.get(address).is_some_and(|former| former != claim.name))
+    };
     let mut after = Vec::new();
     let mut given: [Option<IpAddr>; 2] = [None, None];
     for (family, slot) in given.iter_mut().enumerate() {
@@ -298,7 +304,10 @@ pub(crate) fn addresses(draft: &mut Draft<'_>, network: &NetworkName, claim: &Cl
                 after.extend(former);
                 Some(address)
             }
-            Decision::Any => pool.take_next(&claim.holder),
+            Decision::Any => {
+                let fresh = pool.take_next_except(&claim.holder, stale_count, is_stale);
+                fresh.or_else(|| pool.take_next(&claim.holder))
+            }
         };
         if address.is_none() {
             let network = network.clone();
@@ -306,11 +315,28 @@ pub(crate) fn addresses(draft: &mut Draft<'_>, network: &NetworkName, claim: &Cl
             let wants = claim.name.to_owned();
             return Err(Clash::Exhausted { network, subnet, wants }.into());
         }
+        // The address of a service is judged when it is reserved.
+        if let Some(address) = address.filter(|it| !silent.is_empty() && !pool.reserved.contains_key(it)) {
+            warn_of_stale_address(draft, address, claim.name, |former| former == claim.name);
+        }
         *slot = address;
     }
     let ipv4 = given[0].and_then(|address| if let IpAddr::V4(address) = address { Some(address) } else { None });
     let ipv6 = given[1].and_then(|address| if let IpAddr::V6(address) = address { Some(address) } else { None });
     Ok(Grant { ipv4, ipv6, after })
+}
+
+/// Warns if a silent node may still send the requests for another container to an address. `is_own` knows the heir's own containers.
+pub(super) fn warn_of_stale_address(draft: &mut Draft<'_>, address: IpAddr, heir: &str, is_own: impl Fn(&str) -> bool) {
+    let state = draft.state;
+    for node in state.nodes.values() {
+        let Some(former) = node.stale_addresses.get(&address).filter(|former| !is_own(former)) else { continue };
+        let host = &node.facts.hostname;
+        draft.warn_once(format!(
+            "{heir} gets the address {address}, to which the silent node {host} may still send the requests for {former}; \
+             bring that node back, or remove it with `orch node rm --force {host}`"
+        ));
+    }
 }
 
 fn pool_mut<'d>(draft: &'d mut Draft<'_>, network: &NetworkName, family: usize) -> Option<&'d mut Pool> {

@@ -253,6 +253,13 @@ fn reserve_fixed_addresses(draft: &mut Draft<'_>, stack: &StackSpec, key: &str, 
     if draft.network(name).is_some_and(|network| reserved_now(network) == declared) {
         return;
     }
+    for (address, owner) in &declared {
+        let service = &owner[prefix.len()..];
+        let fixed_name = stack.services[service].container_name.as_deref();
+        let is_own =
+            |former: &str| fixed_name == Some(former) || former.starts_with(&format!("{}-{service}-", stack.name));
+        allocate::warn_of_stale_address(draft, *address, &format!("service {service}"), is_own);
+    }
     let planned = draft.network_mut(name).planned_mut();
     for pool in [&mut planned.pool4, &mut planned.pool6].into_iter().flatten() {
         pool.reserved.retain(|_, owner| !owner.starts_with(&prefix));

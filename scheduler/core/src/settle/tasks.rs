@@ -168,6 +168,7 @@ impl Settling<'_> {
         if !self.state.unplaced.is_empty() {
             self.mark_placement();
         }
+        self.state.note_stale_addresses(&task);
         self.return_addresses(&task);
         self.leave_networks_and_volumes(&task);
         self.leave_indexes(&task);

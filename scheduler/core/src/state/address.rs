@@ -48,15 +48,26 @@ impl Pool {
 
     /// Assigns the next free address to `holder`; `None` = the pool is exhausted.
     pub fn take_next(&mut self, holder: &str) -> Option<IpAddr> {
+        self.take_next_except(holder, 0, |_| false)
+    }
+
+    /// The same without the addresses that are avoided, of which there are at most `avoided`.
+    pub(crate) fn take_next_except(
+        &mut self,
+        holder: &str,
+        avoided: usize,
+        is_avoided: impl Fn(&IpAddr) -> bool,
+    ) -> Option<IpAddr> {
         let (first, last) = (number(self.range.network()), number(self.range.broadcast()));
         let start = self.cursor.map_or(first, number).clamp(first, last);
         // Among one more address than are in use, at least one is free.
         let span = last - first + 1;
-        let used = self.held.len() + self.reserved.len() + 3;
+        let used = self.held.len() + self.reserved.len() + avoided + 3;
         let steps = span.min(used as u128 + 1);
         let found =
             (0..steps).map(|step| of_number(first + (start - first + step) % span, self.subnet)).find(|address| {
-                self.is_usable(*address) && !self.held.contains_key(address) && !self.reserved.contains_key(address)
+                let is_taken = self.held.contains_key(address) || self.reserved.contains_key(address);
+                self.is_usable(*address) && !is_taken && !is_avoided(address)
             })?;
         self.cursor = Some(of_number(first + (number(found) - first + 1) % span, self.subnet));
         self.held.insert(found, holder.into());

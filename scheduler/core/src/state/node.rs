@@ -58,6 +58,9 @@ pub struct Node {
     /// would lead to the next containers with those addresses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub stale_subnets: BTreeSet<ipnet::IpNet>,
+    /// Likewise the addresses of containers that were removed while the node was silent, each with the container's name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub stale_addresses: BTreeMap<std::net::IpAddr, String>,
     /// The order number of its last accepted report; older ones are refused.
     #[serde(rename = "heard")]
     pub last_report: ReportOrder,

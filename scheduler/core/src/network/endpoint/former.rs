@@ -19,3 +19,8 @@ pub(super) fn records_no_stale_subnets(state: &State) -> bool {
 pub(super) fn drains_ignore_returned_nodes(state: &State) -> bool {
     !state.follows(rules::RETURNED_NODES)
 }
+
+/// A new container could get an address to which a silent node still sent requests.
+pub(super) fn records_no_stale_addresses(state: &State) -> bool {
+    !state.follows(rules::STALE_ADDRESSES)
+}
