@@ -32,7 +32,7 @@ use crate::transport::{NoTransport, Transport};
 /// Proposals that wait for the raft thread; further callers wait.
 const MAX_PENDING_PROPOSALS: usize = 1024;
 /// The log would take a larger record for damage at the next start. The rest is for the headers of raft and of the encryption.
-const MAX_COMMAND_BYTES: usize = crate::log::MAX_RECORD_BYTES - (1 << 20);
+pub(crate) const MAX_COMMAND_BYTES: usize = crate::log::MAX_RECORD_BYTES - (1 << 20);
 
 /// How long a change of the managers waits for the previous one, which takes a round of the log.
 const MANAGER_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,6 +13,7 @@ mod node;
 mod replicate;
 mod restore;
 mod schedule;
+mod sent_files;
 mod survey;
 mod take;
 mod verify;

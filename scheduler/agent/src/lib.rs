@@ -49,6 +49,7 @@ mod report;
 mod repository;
 mod retry_delay;
 pub mod routes;
+mod sent_files;
 mod shared;
 mod sleep;
 pub mod state;

@@ -34,17 +34,7 @@ pub(crate) fn run(
         let folder = if is_fetch { store.create(id, key, all) } else { store.data(id, key) };
         job.folders.insert(key.clone(), (folder.map_err(refused)?, store.index_file(id, key)));
     }
-    let failed = |error: io::Error| {
-        ErrorDetail::new(ErrorCode::Failed, format!("the process for the repository failed: {error}"))
-    };
-    let mut child = spawn(&shared.config.repository_command).map_err(failed)?;
-    let answer = converse(&mut child, &job, progress);
-    drop(child.stdout.take());
-    if !job.action.runs_to_its_end() {
-        let _ = child.kill();
-    }
-    let _ = child.wait();
-    let mut answer = answer.map_err(failed)??;
+    let mut answer = run_child(shared, &job, progress)?;
     for key in sizes.keys() {
         if is_fetch {
             let size = store.finish(id, key).map_err(refused)?;
@@ -55,6 +45,25 @@ pub(crate) fn run(
         }
     }
     Ok(answer)
+}
+
+/// Runs a job whose folders are filled in.
+pub(crate) fn run_child(
+    shared: &Shared,
+    job: &RepositoryJob,
+    progress: &Progress,
+) -> Result<RepositoryAnswer, ErrorDetail> {
+    let failed = |error: io::Error| {
+        ErrorDetail::new(ErrorCode::Failed, format!("the process for the repository failed: {error}"))
+    };
+    let mut child = spawn(&shared.config.repository_command).map_err(failed)?;
+    let answer = converse(&mut child, job, progress);
+    drop(child.stdout.take());
+    if !job.action.runs_to_its_end() {
+        let _ = child.kill();
+    }
+    let _ = child.wait();
+    answer.map_err(failed)?
 }
 
 fn spawn(command: &[std::ffi::OsString]) -> io::Result<Child> {

@@ -9,6 +9,7 @@ mod capture;
 mod folder_homes;
 mod folders;
 mod former;
+mod import_size;
 mod latest;
 mod lineage;
 mod ownership;

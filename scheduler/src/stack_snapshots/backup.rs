@@ -23,11 +23,13 @@ use crate::snapshot_view;
 const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often volumes are sent when another cluster or restic frees their blocks before the backup is written.
 const MAX_PUSH_ATTEMPTS: usize = 3;
+/// A pull imports a snapshot by one entry of the log. The rest of that entry is for its header, and the names of other nodes.
+const MAX_IMPORT_BYTES: usize = crate::control::MAX_COMMAND_BYTES - (64 << 10);
 
 /// A repository during a job.
 pub(crate) struct Repository<'r> {
-    data: &'r Data,
-    job: &'r Job,
+    pub(super) data: &'r Data,
+    pub(super) job: &'r Job,
     pub(super) access: RepositoryAccess,
     /// Its id, once known: all nodes must reach the same one.
     pub(super) id: Option<String>,
@@ -37,6 +39,8 @@ pub(crate) struct Repository<'r> {
     is_new: bool,
     /// Why the last listing lacks backups.
     pub(super) damage: Vec<String>,
+    /// The images of sent files in the backup that was found last.
+    pub(super) sent_files: Vec<String>,
 }
 
 /// What an answer says of a repository that was created. Its name may have a typing error.
@@ -57,9 +61,33 @@ fn result(snapshot: &StackSnapshot, is_unchanged: bool) -> WorkResult {
     WorkResult { snapshots: vec![snapshot_view::snapshot(snapshot)], is_unchanged, ..WorkResult::default() }
 }
 
+/// Refuses a snapshot that no pull could import.
+fn check_size(snapshot: &StackSnapshot, hint: &str) -> Result<(), ErrorDetail> {
+    let size = snapshot.import_size();
+    if size <= MAX_IMPORT_BYTES {
+        return Ok(());
+    }
+    let text = format!(
+        "the settings, secrets and configs of snapshot {} take {} MiB, and a backup can be restored only with less than {} MiB",
+        snapshot.name,
+        size.div_ceil(1 << 20),
+        MAX_IMPORT_BYTES.div_ceil(1 << 20)
+    );
+    Err(ErrorDetail::new(ErrorCode::Invalid, text).with_hint(hint))
+}
+
 impl Data {
     pub(crate) fn repository<'r>(&'r self, job: &'r Job, access: RepositoryAccess, is_bound: bool) -> Repository<'r> {
-        Repository { data: self, job, access, id: None, is_bound, is_new: false, damage: Vec::new() }
+        Repository {
+            data: self,
+            job,
+            access,
+            id: None,
+            is_bound,
+            is_new: false,
+            damage: Vec::new(),
+            sent_files: Vec::new(),
+        }
     }
 
     /// The repository of a stack's `x-snapshots`, with the keys in its secrets; `None` = it names no repository, or no passphrase.
@@ -235,6 +263,7 @@ impl Repository<'_> {
             latest.map(|it| it.created_at)
         };
         let backup = all.iter().rfind(|it| Some(it.time) == time).ok_or_else(|| self.unknown(stack, name))?;
+        self.sent_files = document::sent_files(backup);
         let is_foreign = backup.cluster != own && self.data.read(orch_core::State::records_backups);
         Ok((backup.id.clone(), StackSnapshot { id: self.job.id.clone(), is_foreign, ..document::decode(backup)? }))
     }
@@ -334,6 +363,8 @@ impl Repository<'_> {
                 format!("the repository is in the included folder {}, so a restore would remove it", folder.name);
             return Err(ErrorDetail::new(ErrorCode::Invalid, text));
         }
+        let too_large = "put large files into an image or a volume, run `orch up`, and take a new snapshot";
+        check_size(&snapshot, too_large)?;
         let scheduled = self.data.read(|state| {
             let data = &state.stacks.get(&stack)?.data;
             data.scheduled()?.repo.filter(|repo| same_repo(repo, &self.access.repo)).and(data.repository.clone())
@@ -387,11 +418,15 @@ impl Repository<'_> {
             warnings.extend(withheld.iter().map(|it| format!("the backup lacks {it}, which this client may not read")));
         }
         self.data.describe_images(Arc::make_mut(&mut snapshot.content)).await?;
+        check_size(&snapshot, too_large)?;
+        let (sent, lacking) = self.gather_sent_files(&snapshot).await?;
+        warnings.extend(lacking);
         for attempt in 1.. {
             self.job.begin("sending volumes");
-            let stored = self.on_nodes(&snapshot, RepositoryAction::Store { stack: stack.clone() }).await?;
+            let mut stored = self.on_nodes(&snapshot, RepositoryAction::Store { stack: stack.clone() }).await?;
+            stored.push(self.store_sent_files(&stack, &sent).await?);
             let commit = RepositoryAction::Commit {
-                backup: document::encode(&snapshot, cluster.clone()),
+                backup: document::encode(&snapshot, cluster.clone(), sent.iter().map(|it| it.name.clone()).collect()),
                 volumes: stored.into_iter().flat_map(|it| it.volumes).collect(),
                 replaces: present.iter().map(|it| it.id.clone()).collect(),
             };
@@ -429,10 +464,17 @@ impl Repository<'_> {
             warnings: warnings.clone(),
             ..result(snapshot, is_unchanged)
         };
-        if let Some(present) =
-            self.data.read(|state| state.pulled_already(&snapshot).map(Option::<&_>::cloned)).map_err(refused)?
-        {
+        let present = self.data.read(|state| state.pulled_already(&snapshot).map(Option::<&_>::cloned));
+        if let Some(present) = present.map_err(refused)? {
+            if !dry_run {
+                self.fetch_sent_files(&backup, &snapshot, false).await?;
+            }
             return Ok(result(&present, true));
+        }
+        // 0.3.0 has written backups of any size.
+        if snapshot.import_size() > MAX_IMPORT_BYTES {
+            self.data.read(|state| state.drop_known_contents(&mut snapshot));
+            check_size(&snapshot, "create its external secrets and configs here first")?;
         }
         let own = self.data.own_node();
         self.data.control().wait_until(Duration::from_secs(5), |state| state.nodes.contains_key(own)).await;
@@ -440,7 +482,11 @@ impl Repository<'_> {
         if dry_run {
             return Ok(result(&snapshot, false));
         }
-        if let Err(error) = self.fetch(backup, &mut snapshot).await {
+        let fetched = async {
+            self.fetch(backup.clone(), &mut snapshot).await?;
+            self.fetch_sent_files(&backup, &snapshot, false).await
+        };
+        if let Err(error) = fetched.await {
             return Err(self.note_damage(stack, error).await);
         }
         if self.data.read(|state| state.has_data_of(&snapshot) != Some(false)) {

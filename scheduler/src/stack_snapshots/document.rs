@@ -25,6 +25,9 @@ struct Document {
     /// The first IDs of the volumes' data, by key. Backups of 0.2.0 have none.
     #[serde(default)]
     data_ids: BTreeMap<String, String>,
+    /// The images of sent files that the backup has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sent_files: Vec<String>,
     #[serde(flatten)]
     content: SnapshotContent,
 }
@@ -34,14 +37,27 @@ struct Format {
     format: u32,
 }
 
+/// The images of sent files that a backup has.
+pub(super) fn sent_files(backup: &StoredBackup) -> Vec<String> {
+    serde_json::from_str::<Document>(&backup.document).map(|it| it.sent_files).unwrap_or_default()
+}
+
 /// The backup of a snapshot.
-pub(super) fn encode(snapshot: &StackSnapshot, cluster: String) -> StoredBackup {
+pub(super) fn encode(snapshot: &StackSnapshot, cluster: String, sent_files: Vec<String>) -> StoredBackup {
     let StackSnapshot { name, stack, copy, cause, created_at, paused_ms, content, .. } = snapshot.clone();
     let volumes = snapshot_view::snapshot(snapshot).volumes;
     let data_ids =
         snapshot.parts.iter().filter_map(|part| Some((part.key.clone(), part.origin()?.to_owned()))).collect();
-    let document =
-        Document { format: FORMAT, copy, cause, paused_ms, volumes, data_ids, content: Arc::unwrap_or_clone(content) };
+    let document = Document {
+        format: FORMAT,
+        copy,
+        cause,
+        paused_ms,
+        volumes,
+        data_ids,
+        sent_files,
+        content: Arc::unwrap_or_clone(content),
+    };
     let document = serde_json::to_string_pretty(&document).expect("types with text keys and finite numbers serialise");
     StoredBackup {
         id: String::new(),

@@ -1,4 +1,4 @@
-//! Finds the images of a snapshot. A backup has none, only the means to recognise them.
+//! Finds the images of a snapshot. Except for sent files, a backup has only the means to recognise them.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const ESSENTIAL_FIELDS: [&str; 4] = ["RootFS", "Config", "Os", "Architecture"];
 
 impl Data {
     /// The images of all nodes.
-    async fn images(&self) -> Result<Vec<ImageView>, ErrorDetail> {
+    pub(super) async fn images(&self) -> Result<Vec<ImageView>, ErrorDetail> {
         let query = ImageListQuery { all_nodes: true, ..ImageListQuery::default() };
         let body = self.ask(self.own_node(), routes::IMAGES.with([], &query).into_raw(), None).await?;
         let listed = serde_json::from_slice(&to_bytes(body, MAX_JSON_BYTES).await.unwrap_or_default());

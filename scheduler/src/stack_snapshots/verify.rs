@@ -99,12 +99,17 @@ impl Data {
         let copy = CopyOf { original: stack.to_owned(), name: format!("{NAME_PREFIX}{:.8}", job.id) };
         let mut result = WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() };
         result.warnings.clone_from(&repository.damage);
+        if !how.dry_run
+            && let Err(error) = repository.fetch_sent_files(&backup, &snapshot, true).await
+        {
+            return Err(fail(error).await);
+        }
         let target = self.sealed_copy(job, &mut snapshot, &copy, &mut result.warnings).await?;
         let plan = self.read(|state| state.plan_restore(request::initiator().as_ref(), &snapshot, &target));
         let copied: BTreeSet<String> = plan.map_err(refused)?.exchanges.into_iter().map(|it| it.key).collect();
         let unused = snapshot.parts.iter().filter(|part| !copied.contains(&part.key));
         result.warnings.extend(unused.map(|part| format!("volume {} is read, but no service starts on it", part.key)));
-        if snapshot.content.sent_files().next().is_some() {
+        if repository.lacks_sent_files(&snapshot) {
             let text = "the files that were sent from the project are not in the backup: on new hosts, run `orch snapshot pull NAME` \
                         and then `orch up --from NAME` in the project's folder";
             result.warnings.push(text.to_owned());

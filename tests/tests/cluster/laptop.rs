@@ -261,3 +261,24 @@ fn doctor_checks_the_host_that_is_named() {
     team.by("ann", &["system", "doctor"]).run().says(&["checks of host host1"]).prints(&["ok   user: root"]);
     team.by("sam", &["system", "doctor"]).run().fails().says(&["role admin"]);
 }
+
+#[test]
+fn backup_has_the_sent_files() {
+    let team = Team::new();
+    team.write("app.conf", "one");
+    team.write("stack.yaml", &shop("image: busybox, volumes: ['./app.conf:/app.conf:ro']", ""));
+    team.by("ann", &["up", "-d", "--wait"]).run().ok();
+    let manager = team.hosts.host(1);
+    let snapshot = |host: &Host, arguments: &[&str]| {
+        host.invoke(&[&["-p", "shop", "snapshot"], arguments].concat()).env("ORCH_PASSPHRASE", "correct").run().ok();
+    };
+    snapshot(manager, &["create", "night"]);
+    snapshot(manager, &["push", "night", "--repo", "repo"]);
+
+    let new = Host::with_busybox();
+    manager.sh(Place::Host, &format!("cp -a {}/repo {}/", manager.folder().display(), new.folder().display()));
+    snapshot(&new, &["restore", "night", "--repo", "repo"]);
+    new.orch(&["-p", "shop", "exec", "-T", "web", "cat", "/app.conf"]).ok().prints(&["one"]);
+    new.orch(&["-p", "shop", "down", "-v"]).ok();
+    snapshot(&new, &["rm", "night"]);
+}

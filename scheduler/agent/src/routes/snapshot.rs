@@ -24,7 +24,7 @@ use super::{Answer, blocking};
 use crate::body::{body_reader, written_body};
 use crate::lower::label;
 use crate::refusal::snapshot_detail;
-use crate::{Shared, copies, host_path, repository, volume_removal};
+use crate::{Shared, copies, host_path, repository, sent_files, volume_removal};
 
 /// How often a step reports its progress. The leader takes a longer silence for a lost node.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -139,6 +139,9 @@ impl Steps {
                             .block_on(crate::image::fetch::fetch_by_id(&self.shared, id))
                 };
                 Ok(json!(ids.iter().filter(|id| !has(id)).count() == 0))
+            }
+            Step::SentFiles { job, images } => {
+                return sent_files::run(&self.shared, *job, &images, progress).map(|answer| json!(answer));
             }
             Step::Repository { job, id, sizes } => {
                 return repository::run(&self.shared, *job, &id, &sizes, progress).map(|answer| json!(answer));

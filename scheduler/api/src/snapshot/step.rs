@@ -61,6 +61,16 @@ pub enum Step {
     FetchImages { ids: Vec<String> },
     /// Work on a repository with these volumes of a snapshot. The answer is a [`RepositoryAnswer`].
     Repository { job: Box<RepositoryJob>, id: String, sizes: Sizes },
+    /// Store or fetch these images of sent files. The answer is a [`RepositoryAnswer`]. Only the leader's own node gets this step.
+    SentFiles { job: Box<RepositoryJob>, images: Vec<SentImage> },
+}
+
+/// An image with files that a client has sent for a stack.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SentImage {
+    pub name: String,
+    /// Its ID, if a node has it.
+    pub present_id: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

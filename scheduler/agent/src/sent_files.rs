@@ -1,0 +1,73 @@
+//! Moves the images with the sent files of a stack into a repository of backups, and back.
+//!
+//! A backup has them as one further volume, with an archive for each image. Former versions read only the volumes that they know.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufReader};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, SentImage};
+use orch_engine::image::ImportOptions;
+use orch_engine::snapshot::Progress;
+
+use crate::refusal::{detail, image_detail};
+use crate::{Shared, repository};
+
+/// The key of that volume. No key of a stack's volume begins with this sign.
+const KEY: &str = "@sent-files";
+/// The folder in the data directory that has the archives during a job.
+const SCRATCH_FOLDER: &str = "sent-files";
+
+/// Removes the archives that a killed agent has left.
+pub(crate) fn remove_leftovers(data_dir: &Path) {
+    // Usually the folder does not exist.
+    let _ = fs::remove_dir_all(data_dir.join(SCRATCH_FOLDER));
+}
+
+/// Stores the files of these images, or fetches them and makes the images that are not present.
+pub(crate) fn run(
+    shared: &Shared,
+    mut job: RepositoryJob,
+    images: &[SentImage],
+    progress: &Progress,
+) -> Result<RepositoryAnswer, ErrorDetail> {
+    let scratch = shared.config.data_dir.join(SCRATCH_FOLDER);
+    DirBuilder::new().recursive(true).mode(0o700).create(&scratch).map_err(failed)?;
+    let own = tempfile::tempdir_in(&scratch).map_err(failed)?;
+    let folder = own.path().join("archives");
+    fs::create_dir(&folder).map_err(failed)?;
+    job.folders = [(KEY.to_owned(), (folder.clone(), own.path().join("no-index")))].into();
+    if matches!(job.action, RepositoryAction::Fetch { .. }) {
+        let answer = repository::run_child(shared, &job, progress)?;
+        for image in images.iter().filter(|image| image.present_id.is_none()) {
+            import(shared, &archive_of(&folder, image), &image.name)?;
+        }
+        return Ok(answer);
+    }
+    for image in images {
+        let archive = File::create(archive_of(&folder, image)).map_err(failed)?;
+        let id = image.present_id.as_ref().unwrap_or(&image.name);
+        shared.engine.write_files(id, archive).map_err(|error| detail(&error))?;
+    }
+    repository::run_child(shared, &job, progress)
+}
+
+fn archive_of(folder: &Path, image: &SentImage) -> PathBuf {
+    folder.join(format!("{}.tar", image.name.replace('/', "%2F")))
+}
+
+fn import(shared: &Shared, archive: &Path, name: &str) -> Result<(), ErrorDetail> {
+    // A link in a forged backup would lead to a file of this host.
+    if !archive.symlink_metadata().is_ok_and(|found| found.is_file()) {
+        return Err(ErrorDetail::new(ErrorCode::Failed, format!("the backup lacks the sent files of image {name}")));
+    }
+    let content = BufReader::new(File::open(archive).map_err(failed)?);
+    let options = ImportOptions { reference: Some(name.to_owned()), ..ImportOptions::default() };
+    shared.engine.images().import(content, &options).map(drop).map_err(|error| image_detail(&error))
+}
+
+fn failed(error: io::Error) -> ErrorDetail {
+    ErrorDetail::new(ErrorCode::Failed, format!("cannot use the folder for the archives of sent files: {error}"))
+}
