@@ -3,6 +3,7 @@
 mod address;
 pub mod authority;
 mod backup;
+mod backup_keys;
 mod before_up;
 mod binds;
 mod change;
@@ -115,6 +116,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .serve(&routes::PLAN_STACK, up::plan)
         .serve(&routes::PLAN_TAKEOVER, up::plan_takeover)
         .serve(&routes::PLAN_BINDS, binds::plan)
+        .serve(&routes::PLAN_EDITS, up::edits)
         .serve(&routes::APPLY_STACK, up::apply)
         .serve(&routes::CHANGE_STACK, change::change)
         .serve(&routes::PLAN_CHANGE, change::plan)

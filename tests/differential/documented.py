@@ -284,6 +284,10 @@ TABLE = (
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and bool(re.search("dependency|didn't complete", scene.compose.error))
             and any(keys.get("depends_on") and (keys.get("scale") == 0 or f"{name}=0" in str(scene.command))
                     for name, keys in scene.stack["services"].items())),
+    compose("a changed dependency of `run` that runs or has data",
+            lambda _, scene: scene.command.verb == "run" and any(
+                thing[CHANGE] == "recreated" and scene.orch.things.get(key, {}).get(CHANGE) not in (None, "recreated")
+                for key, thing in scene.compose.things.items() if key[0] == "container")),
     compose("a container that `scale` or `run` recreates",
             lambda difference, scene: scene.command.verb in ("scale", "run") and difference.aspect in ("mounts", "data") and any(
                 thing[CHANGE] == "recreated" and "anonymous" in str(thing["mounts"]) for thing in containers(scene.compose))),

@@ -34,6 +34,11 @@ pub struct Loaded {
 }
 
 impl Loaded {
+    /// Whether a variable of the file is not set, and stands for the empty text.
+    pub(crate) fn has_unset_variable(&self) -> bool {
+        self.inner.problems.iter().any(|problem| problem.code == code::UNSET_VARIABLE)
+    }
+
     /// The merged model as YAML.
     pub(crate) fn canonical_yaml(&self) -> String {
         self.inner.tree.as_ref().map(orch_spec::output::to_yaml).unwrap_or_default()
@@ -322,6 +327,16 @@ pub fn load_images(settings: &Settings, services: &[String]) -> Result<Loaded> {
     .locked(settings)
 }
 
+/// As [`load`], for a command that works without the file: it prints nothing. If a secret or config cannot be read, none has a content.
+pub(crate) fn load_silently(settings: &Settings, services: &[String]) -> Option<Loaded> {
+    outline::of(settings)?;
+    let load = |read_contents| {
+        let request = LoadRequest { enabled: services.to_vec(), read_contents, ..request(settings).ok()? };
+        complete(settings, load_spec(&request, &Disk)).ok()
+    };
+    load(true).or_else(|| load(false))
+}
+
 /// For `lock`: the services of all profiles, with their images as they are written.
 ///
 /// # Errors
@@ -363,8 +378,13 @@ enum News {
 }
 
 fn load_request(settings: &Settings, request: LoadRequest, news: News) -> Result<Loaded> {
-    let mut loaded = load_spec(&request, &Disk);
+    let loaded = load_spec(&request, &Disk);
     print_problems(&loaded, settings, news);
+    complete(settings, loaded)
+}
+
+/// Adds what the client's environment says about all services.
+fn complete(settings: &Settings, mut loaded: orch_spec::load::Loaded) -> Result<Loaded> {
     match loaded.spec.take() {
         Some(mut spec) if !loaded.has_errors() => {
             let platform = loaded.environment.get("DOCKER_DEFAULT_PLATFORM").filter(|platform| !platform.is_empty());

@@ -6,6 +6,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::{ApplyResponse, Reachability, StackChange};
 
+/// What differs between a deployed service and its stack file. It has names, and no values.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ServiceEdits {
+    /// The name of the service.
+    pub service: String,
+    /// The keys of the secrets with another content.
+    pub secrets: Vec<String>,
+    /// The keys of the configs with another content.
+    pub configs: Vec<String>,
+    /// The names of the variables that are changed, added or removed.
+    pub variables: Vec<String>,
+}
+
 /// `down`, `start`, `stop`, `restart`, `pause`, `unpause`, `kill` and `rm`, of services or of single containers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

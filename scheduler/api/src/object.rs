@@ -57,11 +57,20 @@ pub struct ObjectView {
     pub labels: BTreeMap<String, String>,
     /// Services that use it: `stack_service`.
     pub used_by: Vec<String>,
+    /// The stacks whose `x-snapshots` uses it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups_of: Vec<String>,
+    /// The stacks that need it when they come back after `down`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub down_stacks: Vec<String>,
+    /// Those of `used_by` and `backups_of` that lack its present content.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outdated: Vec<String>,
     /// Milliseconds since the epoch.
     pub created_at: u64,
     /// See `created_at`; of the last change.
     pub updated_at: u64,
-    /// Index of the log entry that changed it and updates its services; 0 when it was only read or did not change.
+    /// Index of the log entry that changed it or updates its users; 0 when it was only read, or nothing changed.
     #[serde(default)]
     pub changed: u64,
     /// Warnings of a change, such as of services that keep the former content.

@@ -519,6 +519,10 @@ impl Hint for Refusal {
                 "if it is lost for good, first run `orch snapshot restore latest` for each stack that has a backup; \
                  `orch node rm --force {node}` starts the remaining containers on other nodes with an empty volume"
             )),
+            Self::InUse { kind: "secret", .. } => Some(
+                "remove the services that use the secret first, or take it out of the stack file and run `orch up`"
+                    .to_owned(),
+            ),
             Self::InUse { kind, .. } => Some(format!("remove the containers or services that use the {kind} first")),
             Self::Member(MemberRefusal::Last { .. }) => Some(
                 "add another manager and wait until it votes, or dissolve the cluster by removing its last node"

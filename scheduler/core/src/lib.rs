@@ -75,6 +75,7 @@ pub use state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Series,
 
 // Secrets and configs.
 pub use log::command::{ChangeObject, LabelObject, NewObject};
+pub use plan::{Edits, ObjectUser, StackPart};
 pub use state::{FileObject, ObjectKind};
 
 // Networks.

@@ -4,8 +4,10 @@
 //! the state and two clocks, and changes nothing.
 
 mod consequence;
+mod former;
 mod node;
 pub(crate) mod notification;
+mod object;
 mod release;
 mod service;
 mod subject;
@@ -35,6 +37,7 @@ impl State {
         for stack in self.stacks.values().filter(|stack| stack.removing.is_none()) {
             problems.extend(service::problems(self, stack, now));
             problems.extend(release::problems(self, stack, now));
+            problems.extend(object::problems(self, stack));
             problems.extend(self.backup_problem(stack, now));
             problems.extend(self.hold_problem(stack));
         }

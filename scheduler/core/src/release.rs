@@ -24,7 +24,7 @@ use self::occasion::Occasion;
 pub use self::target::Undo;
 use crate::log::command::{Command, Entry};
 use crate::operation::{Answer, Changes, Moment, Targets};
-use crate::plan::Difference;
+use crate::plan::{Difference, FormerSecrets};
 use crate::request::initiator::requester;
 use crate::rules;
 use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Service, State, Task, Timer};
@@ -342,7 +342,7 @@ impl State {
             return place;
         }
         let has_no_effect = |((name, then), now): ((&String, &Former), &Former)| {
-            self.effect_of_return((stack, name), now, then) == Difference::Nothing
+            self.effect_with_secrets((stack, name), now, then, FormerSecrets::Failed) == Difference::Nothing
         };
         earlier.iter().rposition(|it| {
             it.is_ready()

@@ -42,6 +42,10 @@ pub const SWARM_WRITES: u32 = 27;
 pub(crate) const SERVICE_LABELS: u32 = 27;
 /// A `down` that spares the stack of another project is refused.
 pub(crate) const REFUSED_DOWN: u32 = 28;
+/// A new content reaches every user of a secret or config that lacks it, also backups. A secret of backups cannot be removed.
+pub(crate) const OBJECT_USERS: u32 = 28;
+/// `run` keeps the versions of its dependencies, and a `start` or `restart` without a stack file runs no tool again.
+pub(crate) const UNNAMED_SERVICES: u32 = 28;
 
 // The life of a task
 
@@ -103,6 +107,8 @@ pub(crate) const JOINED_FOLLOW: u32 = 27;
 pub(crate) const ROLLED_BACK_PORTS: u32 = 27;
 /// The ways back choose their targets by effect, and keep the histories of services in step. `--no-recreate` records the version that runs.
 pub(crate) const ONE_HISTORY: u32 = 28;
+/// A way back keeps the present contents of secrets.
+pub(crate) const KEPT_SECRETS: u32 = 28;
 /// A restore leaves a volume alone that only another stack mounts.
 pub(crate) const HANDED_OVER_VOLUMES: u32 = 28;
 

@@ -26,6 +26,8 @@ mod faulty;
 mod fleet;
 #[path = "core/leases.rs"]
 mod leases;
+#[path = "core/object_users.rs"]
+mod object_users;
 #[path = "core/oracle.rs"]
 mod oracle;
 #[path = "core/originals.rs"]

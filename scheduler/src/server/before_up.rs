@@ -4,7 +4,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::host_paths;
 use orch_api::snapshot::SnapshotView;
 use orch_core::plan::Verb;
-use orch_core::{Answer, ApplyStack, Command, Initiator, PutService, State};
+use orch_core::{Answer, ApplyStack, Command, Initiator, ObjectKind, PutService, State};
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::role::Role;
 
@@ -163,6 +163,9 @@ pub(super) async fn take_snapshots(
     parent: Option<&Job>,
 ) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
     let Some(data) = &server.data else { return Ok((Vec::new(), Vec::new())) };
+    if let Command::ChangeObject(change) = command {
+        return snapshots_before_content(data, command, change.kind).await;
+    }
     let is_rollback = matches!(
         command,
         Command::RollbackStack { .. }
@@ -175,4 +178,29 @@ pub(super) async fn take_snapshots(
         Err(error) if is_rollback => Ok((Vec::new(), vec![format!("the rollback has no snapshot: {}", error.message)])),
         Err(error) => Err(error),
     }
+}
+
+/// Takes the snapshots of the stacks that get a new content. A password may have leaked, so no failed snapshot holds a secret back.
+async fn snapshots_before_content(
+    data: &Data,
+    command: &Command,
+    kind: ObjectKind,
+) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
+    let mut snapshots = Vec::new();
+    let mut warnings = Vec::new();
+    for (stack, _) in data.control().snapshots_before(command).into_iter().filter(|(_, is_fresh)| !is_fresh) {
+        match data.snapshot_for_undo(&stack, None, None).await {
+            Ok(taken) => snapshots.extend(taken),
+            Err(error) if kind == ObjectKind::Secret => {
+                warnings
+                    .push(format!("stack {stack} gets the secret without its `before_up` snapshot: {}", error.message));
+            }
+            Err(error) => {
+                let message = format!("stack {stack} cannot take its `before_up` snapshot: {}", error.message);
+                let hint = "repair that first, or give the other stacks a config of another name";
+                return Err(ErrorDetail { message, ..error.with_hint(hint) });
+            }
+        }
+    }
+    Ok((snapshots, warnings))
 }

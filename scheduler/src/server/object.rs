@@ -9,7 +9,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::object::{ObjectCreate, ObjectLabels, ObjectUpdate, ObjectView};
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_core::{ChangeObject, Command, FileObject, LabelObject, NewObject, ObjectKind, State};
+use orch_core::{ChangeObject, Command, FileObject, LabelObject, NewObject, ObjectKind, ObjectUser, StackPart, State};
 
 use super::{Body, Injected, Refused, Reply, Server, not_found, propose};
 
@@ -31,19 +31,27 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 fn view(state: &State, kind: ObjectKind, object: &FileObject) -> ObjectView {
-    let users = state.object_users(kind, &object.name);
-    ObjectView {
+    let mut view = ObjectView {
         name: object.name.clone(),
         version: object.version,
         size: object.content.0.len() as u64,
         labels: object.labels.clone(),
-        used_by: users.into_iter().map(|(stack, service)| format!("{stack}_{service}")).collect(),
         created_at: object.created_at,
         updated_at: object.updated_at,
-        changed: 0,
-        warnings: Vec::new(),
-        content: None,
+        ..ObjectView::default()
+    };
+    for ObjectUser { stack, part, is_outdated } in state.object_users(kind, &object.name) {
+        let (list, name) = match part {
+            StackPart::Service(service) | StackPart::Run(service) => (&mut view.used_by, format!("{stack}_{service}")),
+            StackPart::Backups => (&mut view.backups_of, stack),
+            StackPart::Down => (&mut view.down_stacks, stack),
+        };
+        if is_outdated {
+            view.outdated.push(name.clone());
+        }
+        list.push(name);
     }
+    view
 }
 
 fn all(server: &Server, kind: ObjectKind) -> Json<Vec<ObjectView>> {
@@ -69,8 +77,10 @@ async fn change(server: &Server, kind: ObjectKind, name: String, request: Object
     let command = ChangeObject { kind, name: name.clone(), content: request.content };
     let version = |state: &State| state.objects(kind).get(&name).map_or(0, |object| object.version);
     let before = server.control.read(version);
+    let had_outdated_user =
+        server.control.read(|state| state.object_users(kind, &name).iter().any(|it| it.is_outdated));
     let (index, answer) = propose(server, Command::ChangeObject(command)).await?;
-    let changed = if server.control.read(version) == before { 0 } else { index };
+    let changed = if server.control.read(version) == before && !had_outdated_user { 0 } else { index };
     let Json(view) = one(server, kind, &name)?;
     Ok(Json(ObjectView { changed, warnings: answer.warnings, ..view }))
 }

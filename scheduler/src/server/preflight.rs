@@ -14,7 +14,7 @@ use orch_core::{Answer, Command, RestoreTarget, State};
 use orch_spec::id::NodeId;
 use orch_spec::request::Effect;
 
-use super::{Refused, Server, before_up, response, volume};
+use super::{Refused, Server, backup_keys, before_up, response, volume};
 use crate::control::Control;
 use crate::error::ProposeError;
 use crate::stack_snapshots::job::Job;
@@ -206,8 +206,13 @@ impl Checked<'_> {
             Command::ApplyStack(up) => before_up::try_repository(self.server, up).await?,
             _ => Creation::default(),
         };
-        let (snapshots, warnings) =
+        let of_keys = match (&self.command, &self.server.data) {
+            (Command::ChangeObject(change), Some(data)) => backup_keys::check(data, change).await?,
+            _ => Vec::new(),
+        };
+        let (snapshots, mut warnings) =
             before_up::take_snapshots(self.server, &self.command, self.new_snapshot, job).await?;
+        warnings.extend(of_keys);
         Ok(Preparation { existing_volumes: self.existing_volumes.clone(), repository, snapshots, warnings })
     }
 }

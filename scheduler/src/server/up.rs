@@ -2,9 +2,10 @@
 
 use axum::Json;
 use axum::extract::{Path, State as Inject};
+use orch_api::change::ServiceEdits;
 use orch_api::control::{ApplyRequest, ApplyResponse, RunRequest, RunResponse, TakeoverRequest};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_core::{ApplyStack, Command, RunOneOff, State};
+use orch_core::{ApplyStack, Command, Edits, RunOneOff, State};
 use orch_spec::model::{ServiceSpec, StackSpec};
 
 use super::image::{self, MissingImage, Resolved};
@@ -24,10 +25,7 @@ pub(super) struct Up<'s> {
 impl<'s> Up<'s> {
     pub(super) async fn check(server: &'s Server, name: &str, request: ApplyRequest) -> Result<Self, Refused> {
         let ApplyRequest { spec, files, options, new_snapshot, .. } = request;
-        if spec.name != name {
-            let message = format!("the stack in the path is {name}, that of the body {}", spec.name);
-            return Err(ErrorDetail::new(ErrorCode::Invalid, message).into());
-        }
+        check_name(name, &spec)?;
         let plannable = Plannable::wait(server, name).await;
         let mut services = affected_services(server, &spec, &options.services, options.no_deps)?;
         services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
@@ -49,6 +47,14 @@ impl<'s> Up<'s> {
         }
         Ok(response)
     }
+}
+
+fn check_name(name: &str, spec: &StackSpec) -> Result<(), ErrorDetail> {
+    if spec.name == name {
+        return Ok(());
+    }
+    let message = format!("the stack in the path is {name}, that of the body {}", spec.name);
+    Err(ErrorDetail::new(ErrorCode::Invalid, message))
 }
 
 /// The services that a request changes: the selected ones and their dependencies.
@@ -77,6 +83,28 @@ pub(super) async fn plan(
         response.needs_snapshot = Some(!stacks.is_empty());
     }
     Ok(Json(response))
+}
+
+pub(super) async fn edits(
+    Inject(server): Injected,
+    Path(name): Path<String>,
+    body: Body<ApplyRequest>,
+) -> Reply<Vec<ServiceEdits>> {
+    let Json(ApplyRequest { spec, options, .. }) = body?;
+    check_name(&name, &spec)?;
+    let mut edited = Vec::new();
+    for service in spec.services.keys().filter(|it| options.services.is_empty() || options.services.contains(it)) {
+        let edits = server.control.read(|state| state.edits(&spec, service));
+        if edits != Edits::default() {
+            edited.push(ServiceEdits {
+                service: service.clone(),
+                secrets: Vec::from_iter(edits.secrets),
+                configs: Vec::from_iter(edits.configs),
+                variables: Vec::from_iter(edits.variables),
+            });
+        }
+    }
+    Ok(Json(edited))
 }
 
 pub(super) async fn plan_takeover(

@@ -28,16 +28,25 @@ impl Data {
             if let Command::ApplyStack(up) = command { up.spec.snapshot_policy().max_pause_ms } else { None };
         let mut taken = Vec::new();
         for (stack, has_fresh_one) in self.control().snapshots_before(command) {
-            if has_fresh_one && !must_be_new {
-                continue;
+            if must_be_new || !has_fresh_one {
+                taken.extend(self.snapshot_for_undo(&stack, max_pause_ms, parent).await?);
             }
-            let filling = self.fill_before_change(&stack, parent);
-            let naming = Naming { cause: Cause::Up, ..Naming::default() };
-            let creation = self.create(&filling.job, &stack, naming, max_pause_ms, false);
-            // The snapshot's entries are not those of the request: a repeated request takes another snapshot, or none.
-            taken.extend(request::within(request::Number::new(), request::initiator(), creation).await?.snapshots);
         }
         Ok(taken)
+    }
+
+    /// Takes the snapshot of one stack before a change.
+    pub(crate) async fn snapshot_for_undo(
+        &self,
+        stack: &str,
+        max_pause_ms: Option<u64>,
+        parent: Option<&Job>,
+    ) -> Result<Vec<SnapshotView>, ErrorDetail> {
+        let filling = self.fill_before_change(stack, parent);
+        let naming = Naming { cause: Cause::Up, ..Naming::default() };
+        let creation = self.create(&filling.job, stack, naming, max_pause_ms, false);
+        // The snapshot's entries are not those of the request: a repeated request takes another snapshot, or none.
+        Ok(request::within(request::Number::new(), request::initiator(), creation).await?.snapshots)
     }
 
     /// Runs the schedule of a stack, or repeats its failed run, if that is due.

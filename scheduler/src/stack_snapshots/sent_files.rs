@@ -67,7 +67,9 @@ impl Repository<'_> {
         snapshot.content.sent_files().any(|name| !self.sent_files.contains(name))
     }
 
-    /// Makes the images that no node has from the sent files of the backup that was found last. `reads_all`: the files are read in any case.
+    /// Makes the images that no node has from the sent files of the backup that was found last.
+    ///
+    /// `reads_all`: the files are read in any case.
     pub(super) async fn fetch_sent_files(
         &self,
         backup: &str,

@@ -17,6 +17,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "status",
             "notify ls",
             "POST /v1/stacks/{name}/binds/plan",
+            "POST /v1/stacks/{name}/edits/plan",
             "logs",
             "attach",
             "port",

@@ -184,3 +184,49 @@ secrets:
     is_deleted(&host, FIRST);
     host.leaves_no_trace();
 }
+
+#[test]
+fn restart_and_start_warn_of_edited_files() {
+    let host = Host::with_busybox();
+    let write = |text: &str| {
+        host.write("word", text);
+        host.write("app.env", &format!("LEVEL={text}"));
+    };
+    write(FIRST);
+    host.stack(
+        "services: {a: {image: busybox, command: [sleep, infinity], init: true, secrets: [word], env_file: app.env}}
+secrets: {word: {file: word}}",
+    );
+    host.up();
+    assert!(!host.orch(&["restart"]).ok().stderr.contains("warning"));
+    write(SECOND);
+    for command in ["restart", "start"] {
+        let warned = host.orch(&[command]).ok().says(&["service a keeps its former secret word, variable LEVEL"]);
+        assert!(!warned.stderr.contains(FIRST) && !warned.stderr.contains(SECOND), "{}", warned.transcript());
+    }
+    host.down();
+}
+
+#[test]
+fn passphrase_of_backups_changes_only_with_its_repository() {
+    orch_test_needs::program("restic");
+    let host = Host::with_busybox();
+    make(&host, ["secret", "create"], "words", FIRST).ok();
+    host.stack(
+        "name: shop
+x-snapshots: {schedule: '@yearly', repo: ./repo, passphrase: words}
+services: {a: {image: busybox, command: [sleep, infinity], init: true, volumes: ['data:/data']}}
+volumes: {data: {}}
+secrets: {words: {external: true}}",
+    );
+    host.up();
+    host.orch(&["secret", "ls"]).ok().prints(&["backups of shop"]);
+    make(&host, ["secret", "update"], "words", SECOND).fails().says(&["restic key add"]);
+    host.write("new", SECOND);
+    let folder = host.folder().display().to_string();
+    let add =
+        format!("RESTIC_PASSWORD={FIRST} restic --no-cache -r {folder}/repo key add --new-password-file {folder}/new");
+    host.sh(orch_tests::machine::Place::Host, &add);
+    make(&host, ["secret", "update"], "words", SECOND).ok().says(&["updating the backups of: shop"]);
+    host.down();
+}

@@ -36,6 +36,15 @@ fn content(file: &str) -> Result<Arc<ContentBytes>> {
     Ok(Arc::new(ContentBytes(bytes)))
 }
 
+/// The users of an object, for a listing.
+fn users(object: &ObjectView) -> Vec<String> {
+    let mark = |name: &String| if object.outdated.contains(name) { " (outdated)" } else { "" };
+    let mut users = Vec::from_iter(object.used_by.iter().map(|id| format!("{id}{}", mark(id))));
+    users.extend(object.backups_of.iter().map(|stack| format!("backups of {stack}{}", mark(stack))));
+    users.extend(object.down_stacks.iter().map(|stack| format!("{stack} (down)")));
+    users
+}
+
 /// Waits until the services that use the object are updated, one stack after the other.
 async fn wait_for_services(settings: &Settings, client: &Client, wait: ServiceWait, made: &ObjectView) -> Result<()> {
     let mut stacks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -64,7 +73,7 @@ pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand)
             let found = client.call(&all, [], &()).await?;
             let cells = |object: &ObjectView| {
                 let version = object.version.to_string();
-                let used = object.used_by.join(", ");
+                let used = users(object).join(", ");
                 vec![object.name.clone(), version, size(object.size), ago(Some(object.updated_at)), used]
             };
             let titles = ["NAME", "VERSION", "SIZE", "UPDATED", "USED BY"];
@@ -84,6 +93,9 @@ pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand)
             let made = client.call(&update, [&name], &ObjectUpdate { content: content(&file)? }).await?;
             printer::warnings(&made.warnings);
             printer::message(&format!("{kind} {name} is at version {}", made.version));
+            if !made.backups_of.is_empty() && made.changed > 0 {
+                printer::message(&format!("updating the backups of: {}", made.backups_of.join(", ")));
+            }
             if !made.used_by.is_empty() && made.changed > 0 {
                 printer::message(&format!("updating its services: {}", made.used_by.join(", ")));
                 wait_for_services(settings, &client, wait, &made).await?;
@@ -92,7 +104,11 @@ pub(super) async fn run(settings: &Settings, kind: &str, command: ObjectCommand)
         }
         ObjectCommand::Rm { names } => {
             return each::each(settings, &names, async |name| {
+                let down_stacks = client.call(&show, [name], &()).await.unwrap_or_default().down_stacks;
                 client.call(&remove, [name], &()).await?;
+                for stack in down_stacks {
+                    printer::message(&format!("warning: stack {stack} is down, and its next `up` needs {kind} {name}"));
+                }
                 printer::line(name);
                 Ok(())
             })

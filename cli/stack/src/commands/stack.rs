@@ -12,6 +12,7 @@ pub mod copy;
 pub mod create;
 pub mod data;
 pub mod down;
+mod edits;
 pub mod environment;
 pub mod follow;
 pub mod graph;

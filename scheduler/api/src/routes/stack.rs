@@ -18,6 +18,9 @@ routes! {
     /// Those of the client's bind mounts whose sources the nodes lack: the client must send their files.
     PLAN_BINDS: POST "/v1/stacks/{name}/binds/plan", Json<Vec<crate::host_paths::LocalBind>> => Vec<crate::host_paths::LocalBind>,
         Read, Stack, ControlPlane;
+    /// The services whose secrets, configs or variables differ from a stack file. `start` and `restart` keep the deployed ones.
+    PLAN_EDITS: POST "/v1/stacks/{name}/edits/plan", Json<ApplyRequest> => Vec<crate::change::ServiceEdits>,
+        Deploy, Stack, ControlPlane;
     /// All stacks.
     STACKS: GET "/v1/stacks", () => Vec<StackSummary>, Read, Listed("/name"), ControlPlane;
     /// A stack with its services, tasks, networks and volumes.

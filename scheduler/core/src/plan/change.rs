@@ -5,7 +5,9 @@ mod former;
 use std::collections::BTreeSet;
 
 use orch_spec::id::TaskId;
-use orch_spec::request::{ActOptions, Change, Deployed, DeployedService, Effect, Precondition, Selected, Services};
+use orch_spec::request::{
+    ActOptions, Change, Deployed, DeployedService, Effect, FileView, Precondition, Selected, Services,
+};
 use orch_spec::task::DesiredTask;
 
 use super::draft::Draft;
@@ -27,10 +29,15 @@ pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) 
     if precondition.expiring_since.is_some_and(is_later) {
         return Err(Unmet::OtherStack(stack.to_owned()).into());
     }
-    let selected = match selection.resolve(effect, &deployed(state, stack)) {
+    let mut selected = match selection.resolve(effect, &deployed(state, stack)) {
         Ok(selected) => selected,
         Err(fault) => former::warning_of_other_project(state, &fault).ok_or(fault)?,
     };
+    let starts = matches!(effect, Effect::Act(Action::Start | Action::Restart, _));
+    let knows_profiles = matches!(selection.file, FileView::Valid(_));
+    if starts && selection.services == Services::All && !knows_profiles && !former::starts_tools_without_file(state) {
+        leave_out_tools(state, stack, &mut selected);
+    }
     let mut planned = match effect {
         Effect::Down(_) if matches!(selection.services, Services::Tasks(_)) => {
             return Err(SpecFault::Options("`down` takes services, not tasks".to_owned()).into());
@@ -54,6 +61,19 @@ pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) 
     answer.images = selected.images;
     answer.is_whole = selected.is_whole;
     Ok(planned)
+}
+
+/// Without a stack file all services are selected, but no user has switched on the profile of a tool that has run.
+fn leave_out_tools(state: &State, stack: &str, selected: &mut Selected) {
+    let Some(stack) = state.stacks.get(stack) else { return };
+    for name in stack.services.keys().filter(|name| state.is_spent_tool(stack, name)) {
+        if selected.services.remove(name) {
+            selected.is_whole = false;
+            selected
+                .notes
+                .push(format!("service {name} has a profile and has ended; it runs again only if you name it"));
+        }
+    }
 }
 
 fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {

@@ -71,6 +71,17 @@ impl Records {
     }
 }
 
+/// The secrets that get their former contents in a way back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FormerSecrets {
+    /// Only those whose new contents have made a release fail.
+    Failed,
+    /// Also those of the stack file. They go back with the data, and in a rollback that changes nothing else.
+    OfStackFile,
+    /// All: the update of a service has changed nothing else, and has not completed.
+    All,
+}
+
 /// A plan in progress.
 pub(crate) struct Draft<'s> {
     pub(crate) state: &'s State,
@@ -103,6 +114,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
     /// The plan is a restore, and so replaces all containers at once.
     pub(crate) replaces_data: bool,
+    /// For a restore or a rollback: the secrets that go back.
+    pub(crate) former_secrets: FormerSecrets,
     /// The services whose new tasks count as completed.
     pub(crate) completed: BTreeSet<String>,
     /// The services whose containers are only created.
@@ -146,6 +159,7 @@ impl<'s> Draft<'s> {
             recreates: false,
             restored_images: None,
             replaces_data: false,
+            former_secrets: FormerSecrets::Failed,
             completed: BTreeSet::new(),
             unstarted: BTreeSet::new(),
             is_automatic: false,

@@ -1,5 +1,7 @@
 //! What it changes for a service to get another specification. The ways back choose their targets by this.
 
+use orch_assignment::FileAssignment;
+
 use super::diff::{changed_keys, explain_changes};
 use super::revision::with_new_hash;
 use crate::state::{Revision, State};
@@ -27,7 +29,7 @@ pub(crate) fn difference(state: &State, present: (&Revision, &str), other: (&Rev
     if changed_keys(&present, &other).is_empty() {
         return Difference::Nothing;
     }
-    let other = with_new_hash(state, with_passwords_of(&present, other));
+    let other = with_new_hash(state, with_contents_of(&present, other, |file| file.secret && file.external));
     if changed_keys(&present, &other).is_empty() { Difference::Passwords } else { Difference::Version }
 }
 
@@ -37,14 +39,33 @@ pub(super) fn have_same_containers(state: &State, one: (&Revision, &str), other:
     !are_other_images(one.1, other.1) && explain_changes(&fresh(one.0), &fresh(other.0)).is_empty()
 }
 
+/// The same, whatever the contents of their secrets are.
+pub(super) fn have_same_containers_but_secrets(
+    state: &State,
+    one: (&Revision, &str),
+    other: (&Revision, &str),
+) -> bool {
+    let adapted = with_contents_of(one.0, other.0.clone(), |file| file.secret);
+    have_same_containers(state, one, (&adapted, other.1))
+}
+
+/// Whether two specifications, each with its image ID, differ at most in the contents of secrets and configs.
+pub(crate) fn differ_only_in_files(state: &State, one: (&Revision, &str), other: (&Revision, &str)) -> bool {
+    let adapted = with_contents_of(one.0, other.0.clone(), |_| true);
+    difference(state, one, (&adapted, other.1)) == Difference::Nothing
+}
+
 /// An empty image ID is unknown, and may be any image.
 pub(crate) fn are_other_images(one: &str, other: &str) -> bool {
     one != other && !one.is_empty() && !other.is_empty()
 }
 
-fn with_passwords_of(present: &Revision, mut other: Revision) -> Revision {
-    for file in other.files.iter_mut().filter(|file| file.secret && file.external) {
-        if let Some(now) = present.files.iter().find(|now| now.secret && now.external && now.name == file.name) {
+/// Gives `other` the unmounted secrets of `present`, and the contents of the mounted files that are meant.
+fn with_contents_of(present: &Revision, mut other: Revision, is_meant: fn(&FileAssignment) -> bool) -> Revision {
+    for file in other.files.iter_mut().filter(|file| is_meant(file)) {
+        let is_same =
+            |now: &&FileAssignment| (now.secret, now.external, &now.name) == (file.secret, file.external, &file.name);
+        if let Some(now) = present.files.iter().find(is_same) {
             file.content = now.content.clone();
             file.digest.clone_from(&now.digest);
         }

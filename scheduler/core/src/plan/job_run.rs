@@ -6,7 +6,8 @@ use orch_spec::id::TaskId;
 use orch_spec::model::{DeployMode, HookSpec, ResourceReservations, ServiceSpec};
 
 use super::desired::DesiredService;
-use super::draft::Draft;
+use super::draft::{Draft, FormerSecrets};
+use super::policy::keep_secrets;
 use super::replicas::{self, Cascade};
 use super::{Moment, Planned, task};
 use crate::error::{Missing, Refusal};
@@ -111,7 +112,11 @@ fn add(
 ) -> Result<String, Refusal> {
     let applied = draft.revision(*revision).clone();
     let deadline = spec.job_settings().deadline.and_then(|limit| u64::try_from(limit.as_millis()).ok());
-    let revision = draft.intern(Revision { spec: Arc::new(spec), ..(*applied).clone() }, None);
+    let mut of_run = Revision { spec: Arc::new(spec), ..(*applied).clone() };
+    if draft.stack.services.get(job).is_some_and(|service| service.revision != *revision) {
+        keep_secrets(draft.state, (&draft.stack.name, job), &mut of_run, FormerSecrets::Failed);
+    }
+    let revision = draft.intern(of_run, None);
     let (name, number) = next_run(&draft.stack, job);
     if let Some(job) = draft.stack.services.get_mut(job) {
         job.runs = number;

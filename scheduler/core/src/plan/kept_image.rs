@@ -1,8 +1,14 @@
 //! Keeps `up` from taking an automatic update back, and from repeating a failed change without a word.
 
+mod former;
+
+use orch_spec::model::MountSource;
+
 use super::diff::explain_changes;
 use super::draft::Draft;
-use crate::state::{Former, Releases, Revision};
+use super::effect::{are_other_images, have_same_containers};
+use super::revision::with_needed_lease;
+use crate::state::{Former, Releases, Revision, Task};
 
 /// The image that an `up` or a restore deploys, where it has found the one with the id `named`.
 pub(super) fn choose_image(
@@ -33,14 +39,19 @@ pub(super) fn choose_image(
     if updates.replaced.as_ref() == Some(&named) { present } else { named }
 }
 
-/// The deployed specification and image of a service, if a rollback has taken back the planned ones, or they lack a protection.
+/// The deployed specification and image of a service that a request needs and has not named, if the service must not get the planned ones:
+/// a rollback has taken them back, they lack a protection, or they would replace a server. `is_awaited`: another service waits for its end.
 pub(super) fn deployed_instead(
     draft: &mut Draft<'_>,
     name: &str,
-    planned: &Revision,
-    image_id: &str,
+    (planned, image_id): (&Revision, &str),
+    is_awaited: bool,
 ) -> Option<(Revision, String)> {
     let state = draft.state;
+    let is_server = !is_awaited && !planned.spec.deploy.mode.is_job() && !former::run_replaces_dependencies(state);
+    if is_server {
+        warn_of_upgrade_while_down(draft, name, image_id);
+    }
     let is_planned =
         |it: &Former| it.image_id == image_id && explain_changes(state.revision(it.revision), planned).is_empty();
     let deployed = state.stacks.get(&draft.stack.name)?.services.get(name)?.version();
@@ -50,10 +61,47 @@ pub(super) fn deployed_instead(
         None if planned.lacks_protection_of(state.revision(deployed.revision)) => {
             "has a wider `x-egress` or other restrictions of a route, which only `up` applies".to_owned()
         }
+        None if is_server && would_replace_server(draft, name, &deployed, (planned, image_id)) => {
+            format!("has another one, which `orch up {name}` applies")
+        }
         None => return None,
     };
     draft.warn(format!("service {name} keeps its version: the stack file {why}"));
     Some((Revision::clone(state.revision(deployed.revision)), deployed.image_id))
+}
+
+/// Whether the plan would give other containers to a service that runs or has data. An upgrade of a database cannot be taken back.
+///
+/// A service that the project builds, and that has no data, is the code under test. It follows its sources, as in Compose.
+fn would_replace_server(draft: &Draft<'_>, name: &str, deployed: &Former, planned: (&Revision, &str)) -> bool {
+    let state = draft.state;
+    let present = state.revision(deployed.revision);
+    let replicas = || state.service_tasks(&draft.stack.name, name).filter(|task| task.is_replica());
+    let has_data = mounts_data(present) && replicas().any(Task::was_started)
+        || replicas().any(|task| !task.status.anonymous_volumes.is_empty());
+    let serves = present.spec.build.is_none() && replicas().any(Task::has_process);
+    if !has_data && !serves {
+        return false;
+    }
+    let wanted = with_needed_lease(draft, planned.0.clone());
+    !have_same_containers(state, (present, &deployed.image_id), (&wanted, planned.1))
+}
+
+fn mounts_data(revision: &Revision) -> bool {
+    let mut writable = revision.spec.volumes.iter().filter(|mount| !mount.read_only);
+    writable.any(|mount| matches!(mount.source, MountSource::Volume { .. } | MountSource::Bind { .. }))
+}
+
+/// A service that is down has no version to keep, but its data may have one.
+fn warn_of_upgrade_while_down(draft: &mut Draft<'_>, name: &str, image_id: &str) {
+    let state = draft.state;
+    let releases = state.releases.get(&draft.stack.name).filter(|it| !it.is_reset);
+    let Some(last) = releases.and_then(Releases::present).and_then(|it| it.services.get(name)) else { return };
+    let revision = state.revision(last.revision);
+    let has_data = revision.spec.build.is_none() && mounts_data(revision);
+    if has_data && !draft.stack.services.contains_key(name) && are_other_images(&last.image_id, image_id) {
+        draft.warn(format!("service {name} starts on its data with another image than before `down`"));
+    }
 }
 
 /// The image for a write that names the same one as before: the deployed one, if the name now means one that a rollback has taken back.

@@ -1,10 +1,11 @@
 //! What goes back when a service returns to a former version, by a rollback or a restore.
 //!
-//! *Content* goes back. *Policy* stays as it is now: the addresses of ports, the restrictions and own certificates of routes, and the lease of a service with a
-//! replicated volume. A stack's `x-snapshots`, and the `x-snapshot` and `x-replicate` of its volumes, are policy too; they are no part of a
-//! service, and only `up` writes them. Policy outlives `down`: the last release has it.
+//! *Content* goes back. *Policy* stays as it is now: the addresses of ports, the restrictions and own certificates of routes, the contents of
+//! secrets, and the lease of a service with a replicated volume. A stack's `x-snapshots`, and the `x-snapshot` and `x-replicate` of its
+//! volumes, are policy too; they are no part of a service, and only `up` writes them. Policy outlives `down`: the last release has it.
 
 mod former;
+mod secrets;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,6 +13,8 @@ use std::sync::Arc;
 use orch_spec::ingress::{Route, Tls};
 use orch_spec::model::PortSpec;
 
+pub(super) use self::secrets::keep_secrets;
+use super::draft::FormerSecrets;
 use super::revision::with_new_hash;
 use crate::network::ingress::{ServedRoute, guard_above};
 use crate::state::{OpenPort, Release, Revision, State};
@@ -42,6 +45,7 @@ pub(crate) fn carry_policy(
     (stack, service): (&str, &str),
     former: &mut Revision,
     takes_routes: bool,
+    going_back: FormerSecrets,
 ) -> Vec<String> {
     let deployed = state.stacks.get(stack).and_then(|it| it.services.get(service));
     let down = || state.down_services(stack).find_map(|(name, revision)| (name == service).then_some(revision));
@@ -56,11 +60,12 @@ pub(crate) fn carry_policy(
             hash: _,
             networks: _,
             volumes: _,
-            files: _,
             idle_ms: _,
             updates_itself: _,
             needs_devices: _,
             sends_logs: _,
+            // Configs are content. For secrets see `keep_secrets`.
+            files: _,
             // Content, and a consequence.
             limits_egress: _,
             // Policy: they need no new container.
@@ -88,7 +93,8 @@ pub(crate) fn carry_policy(
     if !undoes_failure && former.restrict_returning(&Vec::from_iter(state.policy_routes(stack))) {
         warnings.push("gets a route back with the restrictions that its requests have now");
     }
-    warnings.into_iter().map(|text| format!("service {service} {text}")).collect()
+    let of_secrets = keep_secrets(state, (stack, service), former, going_back);
+    warnings.into_iter().map(|text| format!("service {service} {text}")).chain(of_secrets).collect()
 }
 
 /// Gives each port of a former version its present addresses, if it would open to more machines. Returns whether there was one.

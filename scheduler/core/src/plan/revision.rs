@@ -268,13 +268,14 @@ pub(crate) fn fill_external(state: &State, spec: &Arc<StackSpec>) -> Arc<StackSp
     Arc::new(filled)
 }
 
-/// Updates the secrets and configs of a specification. Its digest equals that of an `up` with the same file.
-pub(crate) fn refresh_files(state: &State, applied: &Revision) -> Revision {
+/// Updates a secret or config of a specification. Its digest equals that of an `up` with the same file.
+pub(crate) fn refresh_files(state: &State, applied: &Revision, changed: (ObjectKind, &str)) -> Revision {
     let mut files = applied.files.clone();
     let mut unmounted_secrets = applied.unmounted_secrets.clone();
     for file in files.iter_mut().chain(unmounted_secrets.values_mut()).filter(|file| file.external) {
         let kind = if file.secret { ObjectKind::Secret } else { ObjectKind::Config };
-        if let Some(object) = state.objects(kind).get(&file.name) {
+        let is_meant = changed == (kind, file.name.as_str()) || former::renews_all_files(state);
+        if is_meant && let Some(object) = state.objects(kind).get(&file.name) {
             file.content = Arc::clone(&object.content);
             file.digest.clone_from(&object.digest);
         }

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::{ServiceSpec, UpdateOrder};
 
-use super::draft::{Draft, Records};
-use super::effect::have_same_containers;
+use super::draft::{Draft, FormerSecrets, Records};
+use super::effect::{have_same_containers, have_same_containers_but_secrets};
 use super::policy::carry_policy;
 use super::stack_data::Restored;
 use super::{Moment, Planned, publish, put, revision, up};
@@ -29,6 +29,8 @@ pub(crate) enum WayBack<'a> {
         completed: BTreeSet<String>,
         /// The keys of the volumes that get their former data; `None` = all data stays.
         data: Option<BTreeSet<&'a str>>,
+        /// The secrets that go back.
+        secrets: FormerSecrets,
     },
     /// One service, with its present number of replicas: `service rollback`.
     Service { stack: &'a str, name: &'a str, version: &'a Former },
@@ -38,10 +40,10 @@ pub(crate) enum WayBack<'a> {
 
 pub(crate) fn plan(state: &State, way_back: WayBack<'_>, moment: Moment) -> Result<Planned, Refusal> {
     let mut planned = match way_back {
-        WayBack::Stack { content, unstarted, completed, data } => {
+        WayBack::Stack { content, unstarted, completed, data, secrets } => {
             let replaces_data = data.is_some();
             let keys = data.unwrap_or_default();
-            let restored = Restored { images: &content.images, unstarted, completed, keys, replaces_data };
+            let restored = Restored { images: &content.images, unstarted, completed, keys, replaces_data, secrets };
             up::plan_up_or_restore(state, &up_of(content, replaces_data), Some(&restored), moment)?
         }
         WayBack::Service { stack, name, version } => return Ok(plan_rollback(state, stack, name, version, moment)),
@@ -68,7 +70,8 @@ pub(crate) fn up_of(content: &SnapshotContent, replaces_data: bool) -> ApplyStac
 pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, version: &Former, moment: Moment) -> Planned {
     let mut draft = Draft::new(state, stack, moment);
     let mut wanted = Revision::clone(state.revision(version.revision));
-    draft.warnings = adapt_to_present(state, (stack, name), &mut wanted);
+    let secrets = FormerSecrets::of_service(state, (stack, name), (&wanted, &version.image_id));
+    draft.warnings = adapt_to_present(state, (stack, name), &mut wanted, secrets);
     let wanted = revision::with_needed_lease(&draft, wanted);
     let id = draft.records.revise(state, version.revision, wanted);
     if let Some(service) = draft.stack.services.get_mut(name) {
@@ -95,8 +98,13 @@ pub(crate) fn plan_rollback(state: &State, stack: &str, name: &str, version: &Fo
 }
 
 /// Gives the former specification of a service the present policy, and the present paths of included folders. Returns warnings.
-pub(crate) fn adapt_to_present(state: &State, (stack, name): (&str, &str), wanted: &mut Revision) -> Vec<String> {
-    let warnings = carry_policy(state, (stack, name), wanted, false);
+pub(crate) fn adapt_to_present(
+    state: &State,
+    (stack, name): (&str, &str),
+    wanted: &mut Revision,
+    secrets: FormerSecrets,
+) -> Vec<String> {
+    let warnings = carry_policy(state, (stack, name), wanted, false, secrets);
     *wanted = revision::with_present_folders(state, stack, std::mem::take(wanted));
     warnings
 }
@@ -105,10 +113,11 @@ fn plan_settings(state: &State, request: &PutService, moment: Moment) -> Result<
     let PutService { stack, service: name, .. } = request;
     let previous = state.previous_settings(stack, name)?;
     let mut write = put::Write::new(state, request, Some(previous), moment)?;
+    let secrets = FormerSecrets::of_service(state, (stack, name), (&write.revision, &previous.image_id));
     let warnings = if former::settings_keep_former_folders(state) {
-        carry_policy(state, (stack, name), &mut write.revision, false)
+        carry_policy(state, (stack, name), &mut write.revision, false, secrets)
     } else {
-        adapt_to_present(state, (stack, name), &mut write.revision)
+        adapt_to_present(state, (stack, name), &mut write.revision, secrets)
     };
     write.draft.warnings.extend(warnings);
     write.prepare()?;
@@ -178,8 +187,13 @@ fn rewind_histories(state: &State, records: &mut Records) {
         let is_planned = |it: &Former| {
             have_same_containers(state, (state.revision(it.revision), &it.image_id), (planned, &service.image_id))
         };
+        let has_kept_secrets = |it: &Former| {
+            let former = (&**state.revision(it.revision), it.image_id.as_str());
+            have_same_containers_but_secrets(state, former, (planned, &service.image_id))
+        };
+        let history = || before.history.iter();
         if !is_planned(&before.version())
-            && let Some(place) = before.history.iter().rposition(is_planned)
+            && let Some(place) = history().rposition(is_planned).or_else(|| history().rposition(has_kept_secrets))
         {
             service.history = before.history[..place].to_vec();
         }

@@ -8,7 +8,7 @@ use orch_spec::model::StackSpec;
 use orch_spec::snapshot::{self, When};
 
 use super::Verb;
-use super::draft::Draft;
+use super::draft::{Draft, FormerSecrets};
 use crate::error::{DataFault, Missing, Refusal};
 use crate::log::command::UpOptions;
 use crate::state::{Hold, Task, Volume};
@@ -25,6 +25,8 @@ pub(crate) struct Restored<'r> {
     pub(crate) keys: BTreeSet<&'r str>,
     /// The plan is a restore, and so replaces all containers at once.
     pub(crate) replaces_data: bool,
+    /// The secrets that go back.
+    pub(crate) secrets: FormerSecrets,
 }
 
 /// Refuses to take a copy for an original, or the reverse.
@@ -73,6 +75,7 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     let state = draft.state;
     draft.records.is_way_back = true;
     draft.restored_images = Some(restored.images.clone());
+    draft.former_secrets = restored.secrets;
     draft.unstarted = restored.unstarted.clone();
     let has_failed = |name: &&String| !state.service_tasks(&spec.name, name).any(Task::is_kept_stopped);
     for name in restored.unstarted.iter().filter(has_failed) {
@@ -180,6 +183,9 @@ pub(super) fn record_settings(
     record_policy(draft, last.as_ref().map_or(spec, |it| &it.content.spec), exists)?;
     draft.stack.data.has_bound_repo |= last.is_some_and(|it| it.has_bound_repo);
     if restored.is_some() {
+        if !former::restores_backup_keys(draft.state) {
+            draft.state.renew_backup_keys(&mut draft.stack.data);
+        }
         draft.state.hold_restored_schedule(&mut draft.stack, false);
     }
     Ok(())

@@ -14,6 +14,7 @@ use super::desired::DesiredService;
 use super::draft::Draft;
 use super::effect::have_same_containers;
 use super::kept_version::kept_version;
+use super::object_user::ObjectName;
 use super::replicas::{self, Cascade};
 use super::stack_data::Restored;
 use super::{
@@ -344,7 +345,8 @@ impl Up<'_> {
             ));
         }
         if draft.restored_images.is_some() {
-            draft.warnings.extend(carry_policy(draft.state, (&self.spec.name, name), &mut revision, true));
+            let secrets = draft.former_secrets;
+            draft.warnings.extend(carry_policy(draft.state, (&self.spec.name, name), &mut revision, true, secrets));
         }
         Ok(revision)
     }
@@ -372,8 +374,11 @@ impl Up<'_> {
         let is_forced = self.options.force_recreate && self.selection.chosen.contains(name);
         let named = self.image_id(draft, name);
         let image_id = kept_image::choose_image(draft, name, &revision, named, is_forced);
-        let deployed =
-            if self.is_incidental() { kept_image::deployed_instead(draft, name, &revision, &image_id) } else { None };
+        let deployed = if self.is_incidental() {
+            kept_image::deployed_instead(draft, name, (&revision, &image_id), self.awaited.contains(name))
+        } else {
+            None
+        };
         let (revision, image_id) = deployed.or(kept).unwrap_or((revision, image_id));
         kept_image::warn_of_repetition(draft, name, &image_id);
         (revision, image_id)
@@ -546,11 +551,16 @@ pub(crate) fn plan_service(state: &State, request: &UpdateService, moment: Momen
     Ok(draft.finish_with(Targets::of_versions(&request.stack, [name.to_owned()])))
 }
 
-/// Plans new versions of the secrets and configs of an applied service.
-pub(crate) fn plan_files(state: &State, stack: &str, name: &str, moment: Moment) -> Result<Planned, Refusal> {
+/// Plans the present content of a secret or config for an applied service.
+pub(crate) fn plan_files(
+    state: &State,
+    (stack, name): (&str, &str),
+    object: ObjectName<'_>,
+    moment: Moment,
+) -> Result<Planned, Refusal> {
     let present = applied_service(state, stack, name)?;
     let mut draft = Draft::new(state, stack, moment);
-    let revision = revision::refresh_files(state, state.revision(present.revision));
+    let revision = revision::refresh_files(state, state.revision(present.revision), object);
     if draft.keep_ended(name) {
         draft.warn(format!("service {name} of stack {stack} has ended, and gets the new content with its next start"));
     }

@@ -7,15 +7,15 @@
 //! | `service rollback` | [`Service::history`] | goes further back |
 //! | Swarm's rollback | [`ServiceVersion::previous`] | goes forward again, as in Swarm |
 //!
-//! All four choose by effect, and pass over an entry that is no other version. A new password is a target only if there is no earlier
-//! version, or if the update to it has not become ready.
+//! All four choose by effect, and pass over an entry that is no other version. A way back keeps the present passwords, so a former
+//! one is a target only if the update to the new one has failed or is not complete.
 
 use orch_spec::snapshot::Cause;
 
 use super::former;
 use crate::error::{Missing, Refusal, ReleaseFault};
 use crate::operation::Moment;
-use crate::plan::{self, Difference};
+use crate::plan::{self, Difference, FormerSecrets};
 use crate::state::{
     Former, Release, ReleaseOrigin, ReleaseResult, Releases, Revision, Service, ServiceSettings, ServiceVersion,
     StackSnapshot, State,
@@ -179,6 +179,19 @@ impl State {
         present: &Former,
         target: &Former,
     ) -> Difference {
+        let secrets =
+            FormerSecrets::of_service(self, (stack, name), (self.revision(target.revision), &target.image_id));
+        self.effect_with_secrets((stack, name), present, target, secrets)
+    }
+
+    /// The same for a way back in which these secrets go back.
+    pub(super) fn effect_with_secrets(
+        &self,
+        (stack, name): (&str, &str),
+        present: &Former,
+        target: &Former,
+        secrets: FormerSecrets,
+    ) -> Difference {
         if present == target {
             return Difference::Nothing;
         }
@@ -186,7 +199,7 @@ impl State {
             return Difference::Version;
         }
         let mut wanted = Revision::clone(self.revision(target.revision));
-        plan::adapt_to_present(self, (stack, name), &mut wanted);
+        plan::adapt_to_present(self, (stack, name), &mut wanted, secrets);
         plan::difference(self, (self.revision(present.revision), &present.image_id), (&wanted, &target.image_id))
     }
 

@@ -9,7 +9,7 @@ use crate::guards::admit::{Admitted, Origin, admit};
 use crate::guards::rights::Bound;
 use crate::log::command::Command;
 use crate::operation::{Answer, Changes, Moment};
-use crate::plan::{self, Planned, WayBack};
+use crate::plan::{self, Difference, FormerSecrets, Planned, WayBack};
 use crate::state::{Former, Initiator, Release, ReleaseResult, Releases, Service, SnapshotContent, Stack, State, Task};
 
 impl State {
@@ -157,11 +157,26 @@ impl State {
         let stopped = release.services.keys().filter(|service| self.stays_stopped(name, service, release));
         let unstarted: BTreeSet<String> = stopped.chain(&content.failed_tools).cloned().collect();
         let completed = release.completed.clone();
+        let secrets = self.secrets_of_rollback(name, release);
         plan::plan_way_back(
             self,
-            WayBack::Stack { content: &content, unstarted: &unstarted, completed, data: None },
+            WayBack::Stack { content: &content, unstarted: &unstarted, completed, data: None, secrets },
             moment,
         )
+    }
+
+    /// The secrets of the stack file go back if only the contents of files differ: the user can mean nothing else. A repeated rollback
+    /// finds that difference too, because the first one has kept the secrets.
+    fn secrets_of_rollback(&self, stack: &str, target: &Release) -> FormerSecrets {
+        let Some(present) = self.releases.get(stack).and_then(Releases::present) else { return FormerSecrets::Failed };
+        let is_same = |(one, other): (&Former, &Former)| {
+            let first = (&**self.revision(one.revision), one.image_id.as_str());
+            one == other || plan::differ_only_in_files(self, first, (self.revision(other.revision), &other.image_id))
+        };
+        let is_about_files = present.returns_to != Some(target.number)
+            && present.services.keys().eq(target.services.keys())
+            && present.services.values().zip(target.services.values()).all(is_same);
+        if is_about_files { FormerSecrets::OfStackFile } else { FormerSecrets::Failed }
     }
 
     /// Refuses a release whose volume is gone: its `up` would create an empty one.
@@ -183,10 +198,13 @@ impl State {
         let is_stopped = own.peek().is_some() && own.all(Task::is_kept_stopped);
         let is_same = || {
             let one = |version: Former| [(service.clone(), version)].into();
-            record
-                .services
-                .get(service)
-                .is_some_and(|it| self.differences(&one(it.version()), &one(version.clone())).is_empty())
+            let Some(present) = record.services.get(service).map(Service::version) else { return false };
+            let has_no_effect = || {
+                let secrets = self.secrets_of_rollback(stack, release);
+                self.effect_with_secrets((stack, service), &present, version, secrets) == Difference::Nothing
+            };
+            self.differences(&one(present.clone()), &one(version.clone())).is_empty()
+                || !former::stops_at_every_entry(self) && has_no_effect()
         };
         let is_needed =
             release.services.values().any(|it| self.revision(it.revision).spec.depends_on.contains_key(service));

@@ -1,17 +1,18 @@
 //! Secrets and configs created by users: their creation, change and removal.
 //!
-//! A change creates a new version. In the same entry, all services that use it get a specification with the new content; their tasks are
-//! replaced as by an `up` with a changed file.
+//! A change creates a new version. In the same entry, all users that lack the content get it. The tasks of services are replaced as by
+//! an `up` with a changed file.
 
 use std::sync::Arc;
 
 use orch_spec::model::ContentBytes;
 
+use super::former;
 use crate::error::{Clash, Missing, Refusal, SpecFault, Unmet};
 use crate::guards::admit::{Origin, admit};
 use crate::log::command::{ChangeObject, Command, LabelObject, NewObject};
 use crate::operation::{Changes, Moment};
-use crate::plan::{self, is_name};
+use crate::plan::{self, ObjectUser, StackPart, is_name};
 use crate::state::identity::sha256_hex;
 use crate::state::{FileObject, ObjectKind, State};
 
@@ -53,7 +54,7 @@ impl State {
         Ok(())
     }
 
-    /// Changes an object and all services that use it. Returns warnings.
+    /// Changes an object and brings its users up to date. Returns warnings.
     pub(crate) fn change_object(
         &mut self,
         moment: Moment,
@@ -68,34 +69,58 @@ impl State {
         let Some(object) = self.objects_mut(*kind).get_mut(name) else {
             return Err(Missing::Object { kind: word, name: name.clone() }.into());
         };
-        if object.digest == digest {
-            return Ok(Vec::new());
+        let is_new = object.digest != digest;
+        if is_new {
+            object.content = Arc::clone(content);
+            object.digest = digest;
+            object.version += 1;
+            object.updated_at = moment.now_ms;
+            let version = object.version.to_string();
+            self.event(moment, word, "update", name, name, "", &[("version", version)]);
         }
-        object.content = Arc::clone(content);
-        object.digest = digest;
-        object.version += 1;
-        object.updated_at = moment.now_ms;
-        let version = object.version.to_string();
-        self.event(moment, word, "update", name, name, "", &[("version", version)]);
         let mut warnings = Vec::new();
-        for (stack, service) in self.object_users(*kind, name) {
-            // A run keeps the content that it began with.
-            let record = self.stacks.get(&stack).and_then(|stack| stack.services.get(&service));
-            if record.is_some_and(|record| record.job(&service).is_some()) {
-                continue;
-            }
-            let planned = plan::plan_files(self, &stack, &service, moment);
-            match planned.and_then(|planned| admit(self, Origin::NewContent, None, planned)) {
-                Ok((admitted, answer)) => {
-                    warnings.extend(answer.warnings);
-                    self.execute(moment, command, admitted, changes);
+        let only_services = former::objects_know_only_services(self);
+        for ObjectUser { stack, part, is_outdated } in self.object_users(*kind, name) {
+            match part {
+                StackPart::Service(service) if only_services && is_new || !only_services && is_outdated => {
+                    warnings.extend(self.renew_service(moment, command, (&stack, &service), (*kind, name), changes));
                 }
-                // Stacks that are being removed do not need the new version.
-                Err(Refusal::Busy { .. }) => {}
-                Err(refusal) => warnings.push(format!("service {stack}_{service} keeps the former content: {refusal}")),
+                StackPart::Backups if !only_services && is_outdated => {
+                    if let Some(record) = self.stacks.get_mut(&stack) {
+                        record.data.set_external_secret(name, content);
+                        changes.stacks.insert(stack);
+                    }
+                }
+                StackPart::Down if !only_services && *kind == ObjectKind::Secret => {
+                    if let Some(releases) = self.releases.get_mut(&stack) {
+                        releases.data.set_external_secret(name, content);
+                    }
+                }
+                StackPart::Service(_) | StackPart::Run(_) | StackPart::Backups | StackPart::Down => {}
             }
         }
         Ok(warnings)
+    }
+
+    /// Gives a service the present content of an object. Returns warnings.
+    fn renew_service(
+        &mut self,
+        moment: Moment,
+        command: &Command,
+        (stack, service): (&str, &str),
+        object: (ObjectKind, &str),
+        changes: &mut Changes,
+    ) -> Vec<String> {
+        let planned = plan::plan_files(self, (stack, service), object, moment);
+        match planned.and_then(|planned| admit(self, Origin::NewContent, None, planned)) {
+            Ok((admitted, answer)) => {
+                self.execute(moment, command, admitted, changes);
+                answer.warnings
+            }
+            // Stacks that are being removed do not need the new version.
+            Err(Refusal::Busy { .. }) => Vec::new(),
+            Err(refusal) => vec![format!("service {stack}_{service} keeps the former content: {refusal}")],
+        }
     }
 
     pub(crate) fn label_object(&mut self, moment: Moment, request: &LabelObject) -> Result<(), Refusal> {
@@ -121,11 +146,20 @@ impl State {
         if !self.objects(kind).contains_key(name) {
             return Err(Missing::Object { kind: word, name: name.to_owned() }.into());
         }
-        let named = |(stack, service): &(String, String)| {
-            let labels = &self.revision(self.stacks[stack].services[service].revision).spec.labels;
-            format!("service {}", orch_spec::swarm::service_name(stack, service, labels))
-        };
-        let users: Vec<String> = self.object_users(kind, name).iter().map(named).collect();
+        let mut users = Vec::new();
+        for ObjectUser { stack, part, .. } in self.object_users(kind, name) {
+            match part {
+                StackPart::Service(service) | StackPart::Run(service) => {
+                    let labels = &self.revision(self.stacks[&stack].services[&service].revision).spec.labels;
+                    users.push(format!("service {}", orch_spec::swarm::service_name(&stack, &service, labels)));
+                }
+                StackPart::Backups if !former::objects_know_only_services(self) => {
+                    users.push(format!("`x-snapshots` of stack {stack}"));
+                }
+                // Users of Swarm replace a secret by removing its stack and the secret, and creating both again.
+                StackPart::Backups | StackPart::Down => {}
+            }
+        }
         if !users.is_empty() {
             return Err(Refusal::InUse { kind: word, name: name.to_owned(), users });
         }

@@ -91,3 +91,8 @@ pub(super) fn repeats_no_warnings(state: &State) -> bool {
 pub(super) fn updates_restored_stacks(state: &State) -> bool {
     !state.follows(rules::ORIGINALS)
 }
+
+/// Before [`rules::OBJECT_USERS`], only services used a secret or config. Each new content planned all of them, and the same content none.
+pub(super) fn objects_know_only_services(state: &State) -> bool {
+    !state.follows(rules::OBJECT_USERS)
+}

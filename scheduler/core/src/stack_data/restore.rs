@@ -257,7 +257,8 @@ impl State {
                     completed.extend(scope::jobs_of_spared_data(source, target.spared(), content));
                 }
                 let data = Some(source.parts.iter().map(|part| part.key.as_str()).collect());
-                let way_back = WayBack::Stack { content, unstarted: &content.failed_tools, completed, data };
+                let secrets = plan::FormerSecrets::OfStackFile;
+                let way_back = WayBack::Stack { content, unstarted: &content.failed_tools, completed, data, secrets };
                 plan::plan_way_back(self, way_back, moment)?
             }
         };

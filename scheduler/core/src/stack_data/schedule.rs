@@ -280,7 +280,12 @@ impl State {
             })
         };
         let released = || self.released_stack(stack).map(|it| it.data);
-        self.stacks.get(stack).map(|it| it.data.clone()).or_else(released).or_else(remembered)
+        if let Some(deployed) = self.stacks.get(stack) {
+            return Some(deployed.data.clone());
+        }
+        let mut settings = released().or_else(remembered)?;
+        self.renew_backup_keys(&mut settings);
+        Some(settings)
     }
 }
 

@@ -66,16 +66,4 @@ impl State {
             ObjectKind::Config => &mut self.configs,
         }
     }
-
-    /// Stack and name of each service that uses the object.
-    pub fn object_users(&self, kind: ObjectKind, name: &str) -> Vec<(String, String)> {
-        let services = self.stacks.values().flat_map(|stack| {
-            stack.services.iter().map(move |(service, record)| (&stack.name, service, record.revision))
-        });
-        let users = services.filter(|(_, _, revision)| {
-            let mut files = self.revisions.get(revision).into_iter().flat_map(|revision| revision.all_files());
-            files.any(|file| file.external && file.name == name && file.secret == (kind == ObjectKind::Secret))
-        });
-        users.map(|(stack, service, _)| (stack.clone(), service.clone())).collect()
-    }
 }

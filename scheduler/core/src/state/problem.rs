@@ -32,6 +32,8 @@ pub enum ProblemKind {
     Certificate,
     /// Unattended work waits for a person after a restore.
     Held,
+    /// A user of an external secret or config lacks its present content.
+    OutdatedContent,
 }
 
 impl ProblemKind {
@@ -51,6 +53,7 @@ impl ProblemKind {
             Self::Replica => "replica",
             Self::Certificate => "certificate",
             Self::Held => "held",
+            Self::OutdatedContent => "outdated-content",
         }
     }
 }

@@ -109,6 +109,17 @@ impl State {
         self.has_ended(stack, name, revision) && !is_needed()
     }
 
+    /// Whether a service is a tool whose containers have all exited by themselves. One that has failed may have done half of its work.
+    pub(crate) fn is_spent_tool(&self, stack: &Stack, name: &str) -> bool {
+        let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica()).peekable();
+        let is_spent = |task: &Task| {
+            let has_exited =
+                task.desired() == DesiredTask::Running && matches!(self.prospect(task), Prospect::Finished(_));
+            self.intent(task) == Intent::Completed || has_exited && self.revision(task.revision).may_be_tool()
+        };
+        tasks.peek().is_some() && tasks.all(is_spent) && !self.has_dependent(stack, name)
+    }
+
     fn has_ended(&self, stack: &Stack, name: &str, revision: &Revision) -> bool {
         let mut tasks = self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
         let has_ended = |task: &Task| {

@@ -188,7 +188,7 @@ fn writes_of_one_deploy_are_one_release() {
 }
 
 #[test]
-fn rollback_of_a_secret_outlives_a_scale_but_not_new_containers() {
+fn rollback_of_an_unproved_secret_outlives_a_scale_but_not_new_containers() {
     let mut fleet = Fleet::new(1);
     let secret = |byte| {
         let content = Arc::new(ContentBytes(vec![byte]));
@@ -200,7 +200,8 @@ fn rollback_of_a_secret_outlives_a_scale_but_not_new_containers() {
     change(&mut fleet, "app", |spec| spec.secrets.push(grant)).expect("it can be created");
     let NewObject { kind, name, content: new, .. } = secret(2);
     fleet.apply(Command::ChangeObject(ChangeObject { kind, name, content: new })).result.expect("a new content");
-    fleet.settle();
+    // A password that has proved itself would stay.
+    assert!(fleet.state.stacks["web"].services["app"].is_rolling());
     roll_back(&mut fleet, "app").expect("a rollback");
     let request = unchanged(&fleet, "app");
     put(&mut fleet, request).expect("a write");

@@ -71,18 +71,18 @@ fn image(fleet: &Fleet) -> String {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Way {
+pub(crate) enum Way {
     Stack,
     Service,
     Swarm,
 }
 
-fn ways(fleet: &Fleet) -> &'static [Way] {
+pub(crate) fn ways(fleet: &Fleet) -> &'static [Way] {
     if fleet.state.is_cluster() { &[Way::Stack, Way::Service, Way::Swarm] } else { &[Way::Stack, Way::Service] }
 }
 
 /// Returns the image that runs afterwards.
-fn go_back(fleet: &mut Fleet, way: Way) -> Result<String, Refusal> {
+pub(crate) fn go_back(fleet: &mut Fleet, way: Way) -> Result<String, Refusal> {
     let command = match way {
         Way::Stack => Command::RollbackStack { stack: "web".to_owned(), release: None },
         Way::Service => Command::RollbackService { stack: "web".to_owned(), service: "web".to_owned() },

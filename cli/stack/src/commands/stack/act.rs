@@ -14,8 +14,8 @@ use orch_console::terminal::confirmed;
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, Services};
 use orch_spec::task::TaskState;
 
-use super::change;
 use super::follow::{Follow, follow};
+use super::{change, edits};
 use crate::commands::compose_project;
 use crate::stack_file;
 use crate::stack_file::outline;
@@ -67,6 +67,7 @@ pub(crate) fn start_goal(wait: bool) -> Goal {
 /// `start`.
 pub async fn start(settings: &Settings, args: Start) -> Result<Exit> {
     let act = Act::new(settings, Services::of(&args.services), Action::Start, ActOptions::default()).await?;
+    edits::warn(settings, &act.client, &act.stack, &args.services).await;
     act.run(start_goal(args.wait), args.wait_timeout).await
 }
 
@@ -80,7 +81,7 @@ pub async fn stop(settings: &Settings, args: Stop) -> Result<Exit> {
 pub async fn restart(settings: &Settings, args: Restart) -> Result<Exit> {
     let options = ActOptions { timeout: args.timeout, no_deps: args.no_deps, ..ActOptions::default() };
     let act = Act::new(settings, Services::of(&args.services), Action::Restart, options).await?;
-    super::local_files::warn_of_edits(settings, &act.client, &act.stack, &args.services).await;
+    edits::warn(settings, &act.client, &act.stack, &args.services).await;
     act.run(start_goal(args.wait), args.wait_timeout).await
 }
 

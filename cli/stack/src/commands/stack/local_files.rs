@@ -72,19 +72,19 @@ pub(crate) async fn mounts(
 }
 
 /// Warns of sent files that were edited since, for a command that keeps the containers. With a bind mount they would see the edit.
-pub(crate) async fn warn_of_edits(settings: &Settings, client: &Client, stack: &str, services: &[String]) {
-    let mut deployed = client.call(&routes::STACK, [stack], &()).await.unwrap_or_default().services;
-    deployed
-        .retain(|service| !service.sent_files.is_empty() && (services.is_empty() || services.contains(&service.name)));
-    if deployed.is_empty() || stack_file::outline::of(settings).is_none() {
+pub(super) async fn warn_of_edits(client: &Client, loaded: &Loaded, services: &[String]) {
+    let mut mounts = loaded.spec.services.values().flat_map(|service| &service.volumes);
+    if !mounts.any(|mount| mount.read_only && matches!(mount.source, MountSource::Bind { .. })) {
         return;
     }
-    let Ok(loaded) = stack_file::load_images(settings, services) else { return };
+    let mut deployed = client.call(&routes::STACK, [&loaded.spec.name], &()).await.unwrap_or_default().services;
+    deployed
+        .retain(|service| !service.sent_files.is_empty() && (services.is_empty() || services.contains(&service.name)));
     let mut edited = BTreeSet::new();
     for service in &deployed {
         for mount in loaded.spec.services.get(&service.name).into_iter().flat_map(|spec| &spec.volumes) {
             if let (MountSource::Bind { path, .. }, Some(sent)) = (&mount.source, service.sent_files.get(&mount.target))
-                && pack(&loaded, path).is_ok_and(|(name, _)| name != *sent)
+                && pack(loaded, path).is_ok_and(|(name, _)| name != *sent)
             {
                 edited.insert(loaded.relative_path(path));
             }

@@ -17,3 +17,8 @@ pub(super) fn warning_of_other_project(state: &State, fault: &SelectionFault) ->
 pub(super) fn knows_no_selections(state: &State) -> bool {
     !state.follows(rules::REQUEST_RESULTS)
 }
+
+/// A `start` or `restart` without a stack file ran the tools again that had ended.
+pub(super) fn starts_tools_without_file(state: &State) -> bool {
+    !state.follows(rules::UNNAMED_SERVICES)
+}

@@ -47,3 +47,8 @@ pub(super) fn adds_no_lease(state: &State) -> bool {
 pub(super) fn ignores_inherited_volumes(state: &State) -> bool {
     !state.follows(rules::INHERITED_VOLUMES)
 }
+
+/// A new content of one secret or config also gave its services the present contents of all others, even one that had failed.
+pub(super) fn renews_all_files(state: &State) -> bool {
+    !state.follows(rules::OBJECT_USERS)
+}

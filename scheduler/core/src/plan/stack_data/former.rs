@@ -27,3 +27,8 @@ pub(super) fn warns_only_of_schedule(state: &State) -> bool {
 pub(super) fn holds_only_backups(state: &State) -> bool {
     !state.follows(rules::ORIGINALS)
 }
+
+/// Before [`rules::OBJECT_USERS`], a way back gave the backups of a stack that was down their former keys.
+pub(super) fn restores_backup_keys(state: &State) -> bool {
+    !state.follows(rules::OBJECT_USERS)
+}

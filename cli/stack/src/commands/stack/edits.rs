@@ -1,0 +1,50 @@
+//! Warns of edited files before `start` and `restart`. Those keep the containers, and with a bind mount they would see the edit.
+
+use orch_api::change::ServiceEdits;
+use orch_api::client::Client;
+use orch_api::control::{ApplyRequest, UpOptions};
+use orch_api::routes;
+use orch_console::printer;
+use orch_console::settings::Settings;
+
+use super::local_files;
+use crate::stack_file::{self, Loaded};
+
+/// The variables that a warning names; the others are counted.
+const MAX_VARIABLES: usize = 3;
+
+/// Compares the project's files with these services of a stack; empty = all. No error here keeps the command from its work.
+pub(super) async fn warn(settings: &Settings, client: &Client, stack: &str, services: &[String]) {
+    let Some(loaded) = stack_file::load_silently(settings, services).filter(|it| it.spec.name == stack) else { return };
+    local_files::warn_of_edits(client, &loaded, services).await;
+    let request = ApplyRequest {
+        spec: loaded.spec.clone(),
+        files: loaded.files.clone(),
+        options: UpOptions { services: services.to_vec(), ..UpOptions::default() },
+        goal: None,
+        new_snapshot: false,
+    };
+    for edits in client.call(&routes::PLAN_EDITS, [stack], &request).await.unwrap_or_default() {
+        let parts = describe(&edits, &loaded);
+        if !parts.is_empty() {
+            let service = &edits.service;
+            let parts = parts.join(", ");
+            printer::message(&format!(
+                "warning: service {service} keeps its former {parts}; `orch up` applies the change"
+            ));
+        }
+    }
+}
+
+fn describe(edits: &ServiceEdits, loaded: &Loaded) -> Vec<String> {
+    let mut parts = Vec::from_iter(edits.secrets.iter().map(|key| format!("secret {key}")));
+    parts.extend(edits.configs.iter().map(|key| format!("config {key}")));
+    // This shell lacks a value that the last `up` may have had.
+    if !loaded.has_unset_variable() {
+        parts.extend(edits.variables.iter().take(MAX_VARIABLES).map(|name| format!("variable {name}")));
+        if edits.variables.len() > MAX_VARIABLES {
+            parts.push(format!("and {} more", edits.variables.len() - MAX_VARIABLES));
+        }
+    }
+    parts
+}

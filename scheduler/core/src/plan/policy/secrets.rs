@@ -1,0 +1,163 @@
+//! The contents of secrets in a way back.
+//!
+//! A password must fit the database or the provider that checks it, and the former one may have leaked. So a former version gets the
+//! present contents, unless a content is what the way back is about.
+
+use std::sync::Arc;
+
+use orch_assignment::FileAssignment;
+use orch_spec::model::ContentBytes;
+use orch_spec::task::DesiredTask;
+
+use super::former;
+use crate::plan::draft::FormerSecrets;
+use crate::plan::effect::differ_only_in_files;
+use crate::plan::revision::with_new_hash;
+use crate::state::{Release, ReleaseResult, Revision, RolloutState, Service, State, Task};
+
+impl FormerSecrets {
+    /// For the return of one service to a specification with its image ID.
+    pub(crate) fn of_service(state: &State, (stack, name): (&str, &str), target: (&Revision, &str)) -> Self {
+        let Ok(service) = state.service_record(stack, name) else { return Self::Failed };
+        let has_secrets = target.0.all_files().any(|file| file.secret);
+        if !has_secrets || !differ_only_in_files(state, (state.revision(service.revision), &service.image_id), target) {
+            return Self::Failed;
+        }
+        if is_updating(service) { Self::All } else { Self::OfStackFile }
+    }
+}
+
+/// Gives the former version of a service the present contents of its secrets. Returns warnings.
+pub(crate) fn keep_secrets(
+    state: &State,
+    (stack, service): (&str, &str),
+    revision: &mut Revision,
+    going_back: FormerSecrets,
+) -> Vec<String> {
+    if going_back == FormerSecrets::All || former::takes_secrets_back(state) {
+        return Vec::new();
+    }
+    let user = User { state, stack, service };
+    let stays = |file: &FileAssignment| file.secret && (file.external || going_back == FormerSecrets::Failed);
+    let mut warnings = Vec::new();
+    let mut needs_new_hash = false;
+    for file in revision.files.iter_mut().filter(|file| stays(file)) {
+        let name = file.name.clone();
+        if let Some(proved) = user.before_failure(file) {
+            needs_new_hash |= set_content(file, content_of(proved));
+        } else if let Some(present) = user.present_content(file, true) {
+            if set_content(file, present) {
+                needs_new_hash = true;
+                warnings.push(format!("service {service} keeps the present content of secret {name}"));
+            }
+        } else if file.external {
+            warnings.push(format!(
+                "service {service} gets the former content of secret {name}, which does not exist now; the next `up` needs `orch secret create {name} FILE`"
+            ));
+        }
+    }
+    // The routes have chosen their secrets from the stack file already.
+    let login = revision.spec.auto_update().ok().flatten().and_then(|it| it.login);
+    for (key, file) in &mut revision.unmounted_secrets {
+        if stays(file)
+            && (file.external || login.as_ref() == Some(key))
+            && let Some(present) = user.present_content(file, false)
+        {
+            set_content(file, present);
+        }
+    }
+    if needs_new_hash {
+        *revision = with_new_hash(state, std::mem::take(revision));
+    }
+    warnings.dedup();
+    warnings
+}
+
+/// The bytes of a secret, and their digest.
+type Content<'s> = (&'s Arc<ContentBytes>, &'s String);
+
+fn content_of(file: &FileAssignment) -> Content<'_> {
+    (&file.content, &file.digest)
+}
+
+/// Returns whether the file had another content.
+fn set_content(file: &mut FileAssignment, (content, digest): Content<'_>) -> bool {
+    let differs = file.digest != *digest;
+    file.content = Arc::clone(content);
+    file.digest.clone_from(digest);
+    differs
+}
+
+/// The same secret in another specification. The key of a route must not get into a container, so a mounted secret needs a mounted one.
+fn find<'r>(revision: &'r Revision, wanted: &FileAssignment, is_mounted: bool) -> Option<&'r FileAssignment> {
+    let unmounted = revision.unmounted_secrets.values().filter(|_| !is_mounted);
+    let mut files = unmounted.chain(&revision.files);
+    files.find(|file| file.secret && file.external == wanted.external && file.name == wanted.name)
+}
+
+fn is_updating(service: &Service) -> bool {
+    service.rollout.as_ref().is_some_and(|it| matches!(it.state, RolloutState::Updating | RolloutState::Paused))
+}
+
+/// The service that goes back.
+#[derive(Clone, Copy)]
+struct User<'s> {
+    state: &'s State,
+    stack: &'s str,
+    service: &'s str,
+}
+
+impl<'s> User<'s> {
+    fn deployed(self) -> Option<&'s Revision> {
+        Some(self.state.revision(self.state.service_record(self.stack, self.service).ok()?.revision))
+    }
+
+    /// What the service has now. A service that comes back gets what the next `up` would give it.
+    fn present_content(self, file: &FileAssignment, is_mounted: bool) -> Option<Content<'s>> {
+        let Self { state, stack, .. } = self;
+        if let Some(own) = self.deployed().and_then(|it| find(it, file, is_mounted)) {
+            return Some(content_of(own));
+        }
+        if file.external {
+            return state.secrets.get(&file.name).map(|object| (&object.content, &object.digest));
+        }
+        let services = state.stacks.get(stack).into_iter().flat_map(|it| state.file_services(it));
+        let deployed = services.filter(|(_, record, _)| !record.orphan).map(|(.., revision)| revision);
+        let mut others = deployed.chain(state.down_services(stack).map(|(_, revision)| revision));
+        others.find_map(|it| find(it, file, is_mounted)).map(content_of)
+    }
+
+    /// The content from before the first failure since the last ready release, if that failed release has changed it.
+    ///
+    /// A password that came later has not caused the failure, and stays.
+    fn before_failure(self, file: &FileAssignment) -> Option<&'s FileAssignment> {
+        // The object may have got a better content since the `down`.
+        if file.external && self.deployed().is_none() {
+            return None;
+        }
+        let releases = self.state.releases.get(self.stack)?;
+        if releases.present()?.is_ready() {
+            return None;
+        }
+        let (ready, _) = releases.last_ready()?;
+        let step = releases.kept.windows(2).find(|it| it[1].number > ready.number && self.is_failing(&it[1]))?;
+        let file_in =
+            |release: &Release| find(self.state.revision(release.services.get(self.service)?.revision), file, true);
+        let before = file_in(&step[0])?;
+        if before.digest == file_in(&step[1])?.digest { None } else { Some(before) }
+    }
+
+    /// A release that only waits for a stopped service has not tried its secrets.
+    fn is_failing(self, release: &Release) -> bool {
+        let Self { state, stack, .. } = self;
+        let is_unready = |task: &Task| task.is_replica() && task.desired() == DesiredTask::Running && !task.is_ready();
+        let is_on_trial = |name: &String| {
+            state.service_record(stack, name).is_ok_and(is_updating) || state.service_tasks(stack, name).any(is_unready)
+        };
+        match release.result {
+            ReleaseResult::Failed(_) => true,
+            ReleaseResult::Deploying(_) => release.unproved.iter().any(is_on_trial),
+            ReleaseResult::Ready | ReleaseResult::Superseded => false,
+        }
+    }
+}

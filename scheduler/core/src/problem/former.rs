@@ -1,0 +1,9 @@
+//! Problems under former rules.
+
+use crate::rules;
+use crate::state::State;
+
+/// An outdated content was no problem. An older manager could not read the notification of one.
+pub(super) fn ignores_outdated_contents(state: &State) -> bool {
+    !state.follows(rules::OBJECT_USERS)
+}

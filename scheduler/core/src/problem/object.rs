@@ -1,0 +1,34 @@
+//! The users of secrets and configs that lack their present contents.
+
+use super::{Problem, ProblemKind, former};
+use crate::plan::StackPart;
+use crate::state::{Stack, State};
+
+pub(super) fn problems(state: &State, stack: &Stack) -> Vec<Problem> {
+    // The copy of a verification runs on the secrets of its backup.
+    let is_passing_copy = stack.data.copy.is_some() && stack.data.expires_at.is_some();
+    if is_passing_copy || former::ignores_outdated_contents(state) {
+        return Vec::new();
+    }
+    let mut problems: Vec<Problem> = Vec::new();
+    for ((kind, name), user) in state.object_uses(stack).into_iter().filter(|(_, user)| user.is_outdated) {
+        let word = kind.as_str();
+        let (subject, services) = match user.part {
+            StackPart::Service(service) => (format!("service {service} of stack {} lacks", stack.name), vec![service]),
+            StackPart::Backups => (format!("the backups of stack {} lack", stack.name), Vec::new()),
+            StackPart::Run(_) | StackPart::Down => continue,
+        };
+        let message = format!("{subject} the present content of {word} {name}");
+        let hint = format!("orch {word} update {name} FILE");
+        let object = services.first().unwrap_or(&stack.name);
+        // One problem for each user: they would share their key.
+        match problems.iter_mut().find(|known| known.object == *object) {
+            Some(known) => known.message = format!("{}; {message}", known.message),
+            None => {
+                let problem = Problem::new(ProblemKind::OutdatedContent, (&stack.name, object), message, hint);
+                problems.push(Problem { services, ..problem });
+            }
+        }
+    }
+    problems
+}

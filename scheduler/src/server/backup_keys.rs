@@ -1,0 +1,60 @@
+//! Tries the repositories of the schedules that a `secret update` gives another passphrase or other credentials.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::{ChangeObject, ScheduleHold, StackData, StackPart, State};
+
+use crate::stack_snapshots::Data;
+
+/// A bucket that does not answer must not hold a new password back for long.
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns a warning for each repository that the new content does not open.
+///
+/// # Errors
+/// When the present passphrase opens a repository, and the new one does not. The secret may be the last copy of that passphrase.
+pub(super) async fn check(data: &Data, change: &ChangeObject) -> Result<Vec<String>, ErrorDetail> {
+    let mut warnings = Vec::new();
+    for (stack, present) in data.control().read(|state| schedules(state, change)) {
+        let mut planned = present.clone();
+        planned.set_external_secret(&change.name, &change.content);
+        if planned.keys() == present.keys() {
+            continue;
+        }
+        let Err(why) = try_keys(data, &stack, &planned).await else { continue };
+        let [passphrase, _] = planned.keys();
+        let [present_passphrase, _] = present.keys();
+        if passphrase != present_passphrase && try_keys(data, &stack, &present).await.is_ok() {
+            let text = format!("secret {} is the passphrase of backups, and with this content {why}", change.name);
+            let hint = "give the repository the new passphrase first, with `restic key add`; or name another secret and repository in `x-snapshots`";
+            return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
+        }
+        warnings.push(why);
+    }
+    Ok(warnings)
+}
+
+/// The settings of the stacks whose schedules send backups with this secret.
+fn schedules(state: &State, change: &ChangeObject) -> Vec<(String, StackData)> {
+    let mut schedules = Vec::new();
+    for user in state.object_users(change.kind, &change.name) {
+        if matches!(user.part, StackPart::Backups | StackPart::Down)
+            && let Some(settings) = state.settings_of(&user.stack)
+            && settings.scheduled().is_some_and(|policy| policy.repo.is_some())
+            && settings.hold != Some(ScheduleHold::Everything)
+            && schedules.iter().all(|(stack, _)| *stack != user.stack)
+        {
+            schedules.push((user.stack, settings));
+        }
+    }
+    schedules
+}
+
+async fn try_keys(data: &Data, stack: &str, settings: &StackData) -> Result<(), String> {
+    match tokio::time::timeout(REPOSITORY_TIMEOUT, data.try_repository(stack, settings, &BTreeSet::new())).await {
+        Ok(tried) => tried.map(drop).map_err(|error| error.message),
+        Err(_) => Err(format!("the repository of stack {stack} does not answer")),
+    }
+}
