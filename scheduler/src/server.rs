@@ -10,6 +10,7 @@ mod change;
 pub mod cluster;
 mod definition;
 mod encryption;
+mod folders;
 mod image;
 mod ingress;
 mod network_prune;

@@ -3,18 +3,20 @@
 use std::path::{Path, PathBuf};
 
 use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::is_system_path;
 use orch_core::stack_data::writable_binds;
 use orch_spec::model::{CopyOf, ServiceSpec, StackSpec};
 
 use crate::control::Reader;
 
-/// Refuses a copy that would write to a folder of its original or of another copy.
+/// Refuses a copy that would write to a folder or file of its original or of another copy.
 pub(crate) fn check_binds(control: &Reader, spec: &StackSpec) -> Result<(), ErrorDetail> {
     if spec.copy.is_none() {
         return Ok(());
     }
-    let Some((path, other)) = shared_path(control, spec, false) else { return Ok(()) };
-    let text = format!("stack {} would write to the folder {path}, as {other} does", spec.name);
+    let Some((path, other)) = shared_path(control, spec) else { return Ok(()) };
+    let kind = if Path::new(&path).is_file() { "file" } else { "folder" };
+    let text = format!("stack {} would write to the {kind} {path}, as {other} does", spec.name);
     Err(ErrorDetail::new(ErrorCode::Conflict, text)
         .with_hint("mount it read-only, make it a volume, or allow it with `up --share-binds`"))
 }
@@ -33,8 +35,8 @@ pub(crate) fn check_service(
     check_binds(control, &StackSpec { name: stack.to_owned(), copy: Some(copy), services, ..StackSpec::default() })
 }
 
-/// A folder, or also a file, that a stack shares with its original or a copy without consent, and that stack.
-pub(crate) fn shared_path(control: &Reader, spec: &StackSpec, with_files: bool) -> Option<(String, String)> {
+/// A folder or file that a stack shares with its original or a copy without consent, and that stack.
+pub(crate) fn shared_path(control: &Reader, spec: &StackSpec) -> Option<(String, String)> {
     let reserved = control.read(|state| state.reserved_binds(spec));
     let reserved: Vec<_> = reserved.into_iter().map(|(path, stack)| (resolve(path.as_ref()), stack)).collect();
     if reserved.is_empty() {
@@ -43,7 +45,7 @@ pub(crate) fn shared_path(control: &Reader, spec: &StackSpec, with_files: bool) 
     for path in spec.services.values().flat_map(writable_binds) {
         let own = resolve(path.as_ref());
         // A path that is missing becomes a folder. Sockets are no data of a stack.
-        let is_data = own.is_dir() || !own.exists() || with_files && own.is_file();
+        let is_data = own.is_dir() || !own.exists() || own.is_file() && !is_system_path(path);
         if is_data && let Some((_, stack)) = reserved.iter().find(|(it, _)| own.starts_with(it) || it.starts_with(&own))
         {
             return Some((path.clone(), stack.clone()));

@@ -6,6 +6,7 @@
 mod backup;
 mod document;
 mod due;
+mod folders;
 mod host_paths;
 mod image;
 pub(crate) mod job;
@@ -60,6 +61,7 @@ impl Data {
         let (jobs, turns, repositories, obstacles, job_ended) = Default::default();
         let data = Self(Arc::new(Inner { leader, own_node, jobs, turns, repositories, obstacles, job_ended }));
         tokio::spawn(due::run(data.clone()));
+        tokio::spawn(folders::run(data.clone()));
         data
     }
 

@@ -10,6 +10,7 @@ mod image;
 mod ingress;
 mod log;
 mod network;
+mod paths;
 mod prune;
 mod registry;
 mod session;
@@ -60,6 +61,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::UNENFORCED, system::unenforced_limits)
         .serve(&routes::MISSING_PATHS, system::missing_paths)
         .serve(&routes::EMPTY_PATHS, system::empty_paths)
+        .serve(&routes::INSPECT_PATHS, paths::inspect)
         .serve(&routes::PROBE_TUNNEL, system::probe_tunnel)
         .serve(&routes::DISK_USE, system::disk_use)
         .serve(&routes::PRUNE, prune::all)

@@ -23,6 +23,12 @@ pub struct LocalBind {
     pub target: String,
     /// The service has placement constraints, so some nodes never run it.
     pub is_constrained: bool,
+    /// A container of the stack can write to the path, or above or below it.
+    #[serde(default)]
+    pub is_written: bool,
+    /// The client runs on another machine.
+    #[serde(default)]
+    pub is_remote: bool,
     /// In an answer: the deployed service has files that were sent for it.
     #[serde(default)]
     pub was_sent: bool,
@@ -37,6 +43,35 @@ pub struct PathsQuery {
     /// Count a folder as empty exactly if all its entries are hidden, such as `.gitkeep`.
     #[serde(default)]
     pub skips_hidden: bool,
+}
+
+/// What is at a path of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum PathKind {
+    /// Nothing.
+    Missing,
+    /// A folder without files, apart from placeholders such as `.gitkeep`.
+    EmptyFolder,
+    /// A file of length 0.
+    EmptyFile,
+    /// A folder with files, or a file with content.
+    Data,
+    /// A socket, a device or a pipe.
+    Special,
+}
+
+/// A path of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PathView {
+    /// What is there.
+    pub kind: PathKind,
+    /// The path is on a network file system.
+    pub is_network: bool,
+    /// Equal for nodes that share a kernel and see the same folder.
+    pub identity: Option<u64>,
 }
 
 /// Paths that no node has.

@@ -82,6 +82,9 @@ pub struct DrainedTaskView {
     pub why: String,
     /// Volumes that only the drained node has.
     pub volumes: Vec<String>,
+    /// Sources of bind mounts whose files only the drained node has.
+    #[serde(default)]
+    pub folders: Vec<String>,
 }
 
 /// A move of a task that makes the distribution more even.

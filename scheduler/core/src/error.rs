@@ -87,6 +87,13 @@ pub enum Refusal {
         node: String,
         volumes: Vec<String>,
     },
+    /// The node holds the only copy of folders that services mount.
+    #[error("node {node} holds the only copy of folder {}", list(folders))]
+    OnlyFolder {
+        /// The node's host name.
+        node: String,
+        folders: Vec<String>,
+    },
     /// Only nodes that are down can be removed without `force`.
     #[error("node {node} is still up")]
     Alive {
@@ -483,6 +490,7 @@ impl Hint for Refusal {
             | Self::Alive { .. }
             | Self::MayRun { .. }
             | Self::OnlyCopy { .. }
+            | Self::OnlyFolder { .. }
             | Self::LostCopy { .. } => "in_use",
         }
     }
@@ -513,6 +521,11 @@ impl Hint for Refusal {
             Self::OnlyCopy { .. } => Some(
                 "move it with `orch volume mv`; `cluster leave --force` lets its containers wait for the data, \
                  `node rm --force` starts them on other nodes with an empty volume"
+                    .to_owned(),
+            ),
+            Self::OnlyFolder { .. } => Some(
+                "take its services down, copy it to the same path of another node, constrain them to that node, and run `orch up`; \
+                 `cluster leave --force` lets its containers wait for the files, `node rm --force` gives them up"
                     .to_owned(),
             ),
             Self::LostCopy { node, .. } => Some(format!(

@@ -95,6 +95,10 @@ pub use log::command::{NewVolume, PlaceVolume, VolumeStep};
 pub use state::{AnonymousVolume, CopiedFiles, Volume, VolumeMove, VolumeMoveEnd};
 pub use volume::moves as volume_move;
 
+// Folders of the hosts.
+pub use log::command::FolderSurvey;
+pub use state::{Finding, Folder, FolderWriter, PathContent, data_binds, is_system_path};
+
 // Snapshots, backups and replicas of volumes.
 pub use log::command::{DataCommand, Naming, RestoreStack, RestoreTarget, Spared};
 pub use state::{

@@ -318,6 +318,7 @@ impl State {
         }
         if force {
             self.give_up_only_copies(id);
+            self.give_up_folders(id);
         }
         self.drop_node(moment, id, changes);
         Ok(())

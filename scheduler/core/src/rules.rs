@@ -121,6 +121,10 @@ pub(crate) const DEVICES: u32 = 7;
 pub(crate) const MOVE_TASKS: u32 = 20;
 /// An explicit `platform` also fits nodes that emulate it, and a task needs a node that can enforce its limits.
 pub(crate) const NODE_ABILITIES: u32 = 26;
+/// The sources of bind mounts have records, and a service runs where their files are.
+pub(crate) const FOLDERS: u32 = 28;
+/// Services that share local volumes or written folders get a node that suits all of them.
+pub(crate) const LINKED_SERVICES: u32 = 28;
 
 // Nodes and managers
 

@@ -7,6 +7,8 @@
 mod binds;
 mod capture;
 mod folder_homes;
+mod folder_survey;
+mod folder_trouble;
 mod folders;
 mod former;
 mod import_size;
@@ -24,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use binds::writable_binds;
+pub use folder_survey::FolderChange;
 use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;

@@ -9,6 +9,7 @@ mod consequence;
 mod encryption;
 mod event;
 mod file_object;
+mod folder;
 mod hold;
 mod id_map;
 pub(crate) mod identity;
@@ -49,6 +50,8 @@ pub use consequence::{Consequence, Lifted, OpenPort, Opening, Protection, Store,
 pub use encryption::{Encryption, EncryptionCommand, KeyStep};
 pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
+pub use folder::{Finding, Folder, FolderWriter, PathContent, data_binds, is_system_path};
+pub(crate) use folder::{paths_overlap, writing_mount};
 pub use hold::Hold;
 pub use id_map::IdMap;
 pub use ingress::{
@@ -173,6 +176,9 @@ pub struct State {
     /// The folders of the host that stacks have written to which are down, by stack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kept_binds: BTreeMap<String, BTreeSet<String>>,
+    /// The sources of bind mounts, by stack and path. They outlive their stack.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub folders: BTreeMap<String, BTreeMap<String, Folder>>,
     /// Settings and certificates of the ingress.
     #[serde(default, skip_serializing_if = "Ingress::is_default")]
     pub ingress: Ingress,

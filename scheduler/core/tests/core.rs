@@ -24,6 +24,8 @@ mod evictions;
 mod faulty;
 #[path = "core/fleet.rs"]
 mod fleet;
+#[path = "core/folders.rs"]
+mod folders;
 #[path = "core/leases.rs"]
 mod leases;
 #[path = "core/object_users.rs"]

@@ -1,6 +1,6 @@
 //! What the leader does before an `up` or a rollback replaces containers, whichever client has sent it.
 
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::ErrorDetail;
 use orch_api::host_paths;
 use orch_api::snapshot::SnapshotView;
 use orch_core::plan::Verb;
@@ -8,10 +8,10 @@ use orch_core::{Answer, ApplyStack, Command, Initiator, ObjectKind, PutService, 
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::role::Role;
 
-use super::Server;
+use super::{Server, folders};
 use crate::request;
+use crate::stack_snapshots::Creation;
 use crate::stack_snapshots::job::Job;
-use crate::stack_snapshots::{Creation, Data};
 
 /// The services whose containers a plan replaces. A refused request has no plan, and its entry then says why.
 fn replaced_by(answer: Option<Answer>) -> Vec<String> {
@@ -39,7 +39,7 @@ pub(super) async fn check_paths(server: &Server, command: &ApplyStack) -> Result
     if !server.control.read(|state| may_check_paths(state, command)) {
         return Ok(());
     }
-    check_included_folders(data, command).await?;
+    folders::check(server, data, command).await?;
     check_automatic_rollback(server, command).await?;
     let missing = data.missing_paths(host_paths::required(&command.spec)).await;
     if missing.paths.is_empty() {
@@ -116,30 +116,6 @@ pub(super) async fn check_former_paths(
     let missing = data.missing_paths(host_paths::required(&spec)).await;
     host_paths::check(&spec, &missing, created)
         .map_err(|error| error.with_hint("bring it back, or deploy that version with `orch up`"))
-}
-
-/// Refuses to exchange an included folder for an empty one, as a checkout at another path would after a restore.
-async fn check_included_folders(data: &Data, command: &ApplyStack) -> Result<(), ErrorDetail> {
-    let stack = &command.spec.name;
-    let included = command.spec.snapshot_policy().include;
-    if included.is_empty() {
-        return Ok(());
-    }
-    let former = data.control().read(|state| Some(state.settings_of(stack)?.policy?.include.clone()));
-    for (key, old) in &former.unwrap_or_default() {
-        if let Some(new) = included.get(key)
-            && new != old
-            && let Some(node) = data.node_with_stranded_files(stack, old, new).await
-        {
-            let place = data.hostname(&node).map(|host| format!(" on {host}")).unwrap_or_default();
-            let text = format!(
-                "the files of stack {stack} are in {old}{place}, and this stack file would mount the empty {new}"
-            );
-            let hint = format!("stop the stack, and move them to {new}");
-            return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
-        }
-    }
-    Ok(())
 }
 
 /// Refuses to give a schedule a repository that it could not use.

@@ -44,8 +44,10 @@ fn rule(state: &State, stack: &str, bind: &LocalBind, sees_hosts: bool) -> Rule 
     let mounts = service.into_iter().flat_map(|it| &state.revision(it.revision).spec.volumes);
     let deployed = mounts.into_iter().find(|it| it.target == bind.target).map(|it| &it.source);
     let is_bind = matches!(deployed, Some(MountSource::Bind { path, .. }) if *path == bind.path);
-    let running: BTreeSet<NodeId> =
-        state.service_tasks(stack, &bind.service).filter_map(|it| it.node.clone()).collect();
+    let follows_files = bind.is_written && state.records_folders();
+    // A stopped task follows a folder that has moved.
+    let tasks = state.service_tasks(stack, &bind.service).filter(|it| !(follows_files && it.is_kept_stopped()));
+    let running: BTreeSet<NodeId> = tasks.filter_map(|it| it.node.clone()).collect();
     let ready = || {
         state
             .nodes
@@ -54,13 +56,17 @@ fn rule(state: &State, stack: &str, bind: &LocalBind, sees_hosts: bool) -> Rule 
             .map(|(id, _)| id.clone())
             .collect()
     };
+    // The files that containers have written into an empty folder are no version of the client's files.
+    let folder = state.folder(stack, &bind.path);
+    let was_empty = folder.is_some_and(|it| it.had_files == Some(false) && it.is_mounted_for_writing());
     match deployed {
         // Otherwise a file that appears on a host would silently replace the one that was sent.
         Some(MountSource::Image { image, .. }) if orch_spec::sent_files::is_image(image) => Rule::SendAgain,
+        _ if was_empty && bind.is_remote && !bind.is_written => Rule::Send,
         _ if !sees_hosts && is_bind => Rule::Keep,
         _ if !sees_hosts => Rule::Send,
         _ if is_bind && !running.is_empty() => Rule::AllMustHave(running),
-        _ if is_bind || bind.is_constrained => Rule::OneMustHave(ready()),
+        _ if is_bind || bind.is_constrained || follows_files => Rule::OneMustHave(ready()),
         _ => Rule::AllMustHave(ready()),
     }
 }

@@ -206,6 +206,7 @@ async fn leave(Inject(manager): Injected, body: Body<LeaveRequest>) -> Reply<()>
         return Err(Refusal::OnlyCopy { node: hostname, volumes: only }.into());
     }
     if !force && others > 0 && !host.peers.is_removed() {
+        manager.leader.control.read(|state| state.check_has_no_folders(&node))?;
         manager.leader.control.read(|state| state.check_has_no_snapshots(&node))?;
     }
     // A manager that has just joined and received nothing yet knows the others from its admission.

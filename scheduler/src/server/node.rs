@@ -123,6 +123,7 @@ pub(super) async fn remove(
         return Err(refusal.into());
     }
     if !query.force {
+        server.control.read(|state| state.check_has_no_folders(&node))?;
         server.control.read(|state| state.check_has_no_snapshots(&node))?;
     }
     if votes && !stays {

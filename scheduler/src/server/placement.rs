@@ -1,5 +1,6 @@
 //! The routes that move tasks and the data of volumes; see [`orch_api::placement`] for the types.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
@@ -61,6 +62,16 @@ async fn place(Inject(server): Injected, Path(name): Path<String>, body: Body<Vo
 }
 
 async fn drain_plan(Inject(server): Injected, Path(name): Path<String>) -> Reply<Vec<DrainedTaskView>> {
+    if let Some(data) = &server.data {
+        let stacks = server.control.read(|state| {
+            let node = state.nodes.get(&node_name::find(state, &name)?);
+            let tasks = node.into_iter().flat_map(|node| &node.tasks).filter_map(|id| state.tasks.get(id));
+            Ok::<_, Refused>(BTreeSet::from_iter(tasks.map(|task| task.stack.clone())))
+        })?;
+        for stack in &stacks {
+            data.survey_folders(stack, BTreeSet::new(), false).await;
+        }
+    }
     server.control.read(|state| {
         let node = node_name::find(state, &name)?;
         let view = |task: drain::DrainedTask| {
@@ -70,8 +81,9 @@ async fn drain_plan(Inject(server): Injected, Path(name): Path<String>) -> Reply
                 Fate::Ends => ("ends", String::new(), String::new(), Vec::new()),
                 Fate::Stays => ("stays", String::new(), String::new(), Vec::new()),
             };
+            let folders = task.folders;
             let (task, container_name) = (task.task.to_string(), task.container);
-            DrainedTaskView { task, container_name, outcome: outcome.to_owned(), to, why, volumes }
+            DrainedTaskView { task, container_name, outcome: outcome.to_owned(), to, why, volumes, folders }
         };
         Ok(Json(drain::plan(state, &node).into_iter().map(view).collect()))
     })

@@ -14,7 +14,7 @@ use orch_core::{Answer, Command, RestoreTarget, State};
 use orch_spec::id::NodeId;
 use orch_spec::request::Effect;
 
-use super::{Refused, Server, backup_keys, before_up, response, volume};
+use super::{Refused, Server, backup_keys, before_up, folders, response, volume};
 use crate::control::Control;
 use crate::error::ProposeError;
 use crate::stack_snapshots::job::Job;
@@ -167,7 +167,14 @@ impl Checked<'_> {
             let why = "the client has disconnected during the snapshot, so nothing was changed";
             return Err(ErrorDetail::new(ErrorCode::Failed, why).into());
         }
+        let deployed = match impact(&self.command) {
+            Impact::Deploys(stack) => stack.to_owned(),
+            Impact::Removes(_) | Impact::Other => String::new(),
+        };
+        let split_folders = || self.server.control.read(|state| state.split_folders(&deployed));
+        let split_before = split_folders();
         let (index, mut answer) = self.server.log.0.propose_with(self.command, goal).await?;
+        answer.warnings.extend(split_folders().difference(&split_before).cloned());
         answer.warnings.append(&mut preparation.warnings);
         if starts_containers && let Some(targets) = &answer.targets {
             let now_ms = orch_api::clock::now_ms();
@@ -200,7 +207,8 @@ impl Checked<'_> {
         Ok(result)
     }
 
-    /// The steps that leave something behind, and so follow all checks: a new repository of backups, and the snapshots for `undo`.
+    /// The steps that leave something behind, and so follow all checks: a new repository of backups, the snapshots for `undo`, and
+    /// the records of folders.
     async fn prepare(&self, job: Option<&Job>) -> Result<Preparation, ErrorDetail> {
         let repository = match &self.command {
             Command::ApplyStack(up) => before_up::try_repository(self.server, up).await?,
@@ -213,6 +221,7 @@ impl Checked<'_> {
         let (snapshots, mut warnings) =
             before_up::take_snapshots(self.server, &self.command, self.new_snapshot, job).await?;
         warnings.extend(of_keys);
+        warnings.extend(folders::survey(self.server, &self.command).await);
         Ok(Preparation { existing_volumes: self.existing_volumes.clone(), repository, snapshots, warnings })
     }
 }

@@ -127,7 +127,7 @@ pub(super) async fn apply(
     let goal = request.goal.clone();
     let up = Up::check(&server, &name, request).await?;
     image::refuse_missing(&up.missing)?;
-    let shared = crate::shared_binds::shared_path(&server.control, &up.command.spec, true);
+    let shared = crate::shared_binds::shared_path(&server.control, &up.command.spec);
     let mut response = up.checked.propose(goal).await?.into_response();
     if !up.command.options.share_binds
         && let Some((path, other)) = shared

@@ -4,25 +4,18 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 use orch_api::fan_out::fan_out;
-use orch_api::host_paths::{MissingPaths, PathsQuery};
+use orch_api::host_paths::MissingPaths;
 use orch_api::route::RawCall;
 use orch_api::routes;
-use orch_core::{NodeState, State};
+use orch_core::NodeState;
 use orch_spec::id::NodeId;
 
 use super::Data;
 
 /// Another node that takes longer is about to count as down.
-const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An answer repeats some of the paths of a stack file, which is far smaller.
-const MAX_ANSWER_BYTES: usize = 16 << 20;
-
-/// The nodes on which services would find an included folder: its homes, or all nodes if it has none.
-fn nodes_of_folder(state: &State, stack: &str, folder: &str) -> Vec<NodeId> {
-    let homes = state.stack_backups.get(stack).and_then(|it| it.homes.get(folder));
-    let homes = Vec::from_iter(homes.into_iter().flatten().filter(|it| state.nodes.contains_key(*it)).cloned());
-    if homes.is_empty() { state.nodes.keys().cloned().collect() } else { homes }
-}
+pub(super) const MAX_ANSWER_BYTES: usize = 16 << 20;
 
 impl Data {
     /// Those of these paths that every node lacks. If that is not known, the start of a container reports the problem.
@@ -43,16 +36,6 @@ impl Data {
             return Vec::new();
         }
         self.ask_for_paths(node, routes::MISSING_PATHS.with([], &paths.to_vec()).into_raw()).await
-    }
-
-    /// A node on which the included folder `old` has files, while `new` is missing or empty.
-    pub(crate) async fn node_with_stranded_files(&self, stack: &str, old: &str, new: &str) -> Option<NodeId> {
-        let query = PathsQuery { path: vec![old.to_owned(), new.to_owned()], skips_hidden: true };
-        let nodes = self.read(|state| nodes_of_folder(state, stack, old));
-        let ask = |node| self.ask_for_paths(node, routes::EMPTY_PATHS.with([], &query).into_raw());
-        let answers = fan_out(&nodes, ask).await;
-        let (node, _) = nodes.iter().zip(answers).find(|(_, empty)| *empty == [new])?;
-        Some(node.clone())
     }
 
     /// The paths that a node names; none if it does not answer.

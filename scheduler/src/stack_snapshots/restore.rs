@@ -157,6 +157,10 @@ impl Data {
         let (index, mut answer) = if dry_run {
             (self.read(|state| state.index), plan.answer)
         } else {
+            if target.takes_specification(&source) {
+                let binds = source.content.spec.services.values().flat_map(orch_core::data_binds);
+                self.survey_folders(&stack, binds.map(|(path, _)| path.clone()).collect(), false).await;
+            }
             let mut copied: BTreeSet<String> = plan.exchanges.iter().map(|it| it.key.clone()).collect();
             if let (Source::Running(original), false) = (&from, copied.is_empty()) {
                 let (taken, sizes, _) = self.take(job, original, None, None).await?;

@@ -150,3 +150,44 @@ fn cluster_of_one_finds_an_external_volume_without_a_record() {
     host.stack(&shop(1, "volumes: ['old:/data']", "volumes: {old: {external: true}}"));
     host.up();
 }
+
+#[test]
+fn database_stays_with_its_folder_until_a_user_copies_it() {
+    let (hosts, disk) = cluster_with_disks();
+    let (manager, worker) = (hosts.host(1), hosts.host(2));
+    let mount = format!("volumes: ['{disk}/pg:/data']");
+    worker.sh(Place::Host, &format!("cd {disk}; mkdir pg; echo rows >pg/f"));
+    manager.stack(&shop(2, &mount, "").replace("node.hostname == host2", ""));
+    manager.up();
+    assert_eq!(read(manager, "/data/f"), "rows");
+
+    manager.orch(&["node", "drain", "host2"]).ok().says(&["stays on host2: its folder"]);
+    manager.orch(&["ps", "-a"]).ok().prints(&["/pg is on host2, which is drained"]);
+    worker.orch(&["cluster", "leave"]).code(1).says(&["only copy of folder", "--force"]);
+
+    manager.sh(Place::Host, &format!("cd {disk}; mkdir pg; echo copy >pg/f"));
+    manager.stack(&shop(1, &mount, ""));
+    manager.up();
+    assert_eq!(read(manager, "/data/f"), "copy");
+}
+
+#[test]
+fn written_folder_or_file_goes_to_no_second_checkout_copy_or_time_to_live() {
+    let host = Host::with_busybox();
+    for checkout in ["ann", "bob"] {
+        host.write(&format!("{checkout}/stack.yaml"), &shop(1, "volumes: ['./pg:/data']", ""));
+    }
+    let up = |checkout: &str, more: &[&str]| {
+        host.orch(&[&["-f", &format!("{checkout}/stack.yaml"), "up", "-d", "--wait"][..], more].concat())
+    };
+    up("ann", &[]).ok();
+    host.write("ann/pg/f", "rows");
+    up("bob", &[]).code(1).says(&["/ann/pg", "would mount the empty"]);
+    host.orch(&["-p", "shop", "down", "-t", "0"]).ok();
+    up("bob", &[]).code(1).says(&["would mount the empty"]);
+    up("ann", &["--ttl", "1h"]).code(1).says(&["/ann/pg", "time to live"]);
+
+    host.write("ann/stack.yaml", &shop(1, "volumes: ['./pg/f:/data']", ""));
+    up("ann", &[]).ok();
+    up("ann", &["--copy", "test"]).code(1).says(&["would write to the file", "--share-binds"]);
+}

@@ -20,6 +20,8 @@ routes! {
     MISSING_PATHS: POST "/v1/missing-paths", Json<Vec<String>> => Vec<String>, Admin, Closed, CalledNode;
     /// Those of the given paths that are missing on the node, or are empty folders.
     EMPTY_PATHS: GET "/v1/empty-paths", Query<crate::host_paths::PathsQuery> => Vec<String>, Admin, Closed, CalledNode;
+    /// What the node has at each of the given paths.
+    INSPECT_PATHS: POST "/v1/inspect-paths", Json<Vec<String>> => Vec<crate::host_paths::PathView>, Admin, Closed, CalledNode;
     /// Probes the tunnel from the node to the node with this ID. Returns why it fails; null if no fault is found.
     PROBE_TUNNEL: GET "/v1/tunnels/{id}", () => Option<String>, Admin, Closed, NamedNode;
     /// The checks of `system doctor` on the node.

@@ -254,6 +254,7 @@ impl Bound {
             Command::Report { .. }
             | Command::Reports(_)
             | Command::RecordPlatforms(_)
+            | Command::RecordFolders(_)
             | Command::ObserveNode { .. }
             | Command::ObserveNodes(_)
             | Command::ObserveSilence { .. }

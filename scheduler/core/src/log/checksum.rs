@@ -105,6 +105,7 @@ impl State {
             paused_schedules,
             stack_backups,
             kept_binds,
+            folders,
             ingress,
             trust,
             notifications,
@@ -136,6 +137,7 @@ impl State {
         sum.add_items(paused_schedules);
         sum.add_items(stack_backups);
         sum.add_items(kept_binds);
+        sum.add_items(folders);
         sum.add_items(tracked);
         sum.add_items(releases);
         sum.add_items(versions);

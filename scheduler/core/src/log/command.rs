@@ -20,7 +20,7 @@ pub use self::data::{DataCommand, Naming, RestoreStack, RestoreTarget, Spared};
 use crate::error::Refusal;
 use crate::operation::{Answer, Changes, Moment};
 use crate::state::{
-    Availability, BackupCommand, ClusterSettings, CopiedFiles, Initiator, MemberChange, NodeState, ObjectKind,
+    Availability, BackupCommand, ClusterSettings, CopiedFiles, Finding, Initiator, MemberChange, NodeState, ObjectKind,
     ReportOrder, SecurityCommand,
 };
 
@@ -143,6 +143,8 @@ pub enum Command {
     /// Platforms of images, by image id: `linux/arm64`.
     #[serde(rename = "note_platforms")]
     RecordPlatforms(BTreeMap<String, String>),
+    /// What the nodes have at the sources of a stack's bind mounts.
+    RecordFolders(FolderSurvey),
     /// Change the availability or labels of a node.
     UpdateNode(UpdateNode),
     /// Remove a node and, in the same entry, its tasks.
@@ -207,6 +209,17 @@ pub struct UpdateNode {
     /// The [version](crate::Node::version) that the node must have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
+}
+
+/// See [`Command::RecordFolders`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FolderSurvey {
+    pub stack: String,
+    /// By path, the answers of the nodes.
+    pub found: BTreeMap<String, BTreeMap<NodeId, Finding>>,
+    /// A user deploys the stack, and `found` has all its paths. Only then do services follow files that the user has copied or moved.
+    pub is_requested: bool,
 }
 
 /// See [`Command::StartRun`].

@@ -14,6 +14,8 @@ pub struct DrainedTask {
     pub task: TaskId,
     pub container: String,
     pub fate: Fate,
+    /// Folders whose files are only on the drained node.
+    pub folders: Vec<String>,
 }
 
 /// What a drain does to a task.
@@ -95,6 +97,7 @@ pub fn plan(state: &State, node: &NodeId) -> Vec<DrainedTask> {
         task: task.id.clone(),
         container: task.container_name.clone(),
         fate: fate(task),
+        folders: state.pinning_folders(task),
     });
     planned.collect()
 }

@@ -146,7 +146,7 @@ fn why_fixed(state: &State, task: &Task, cache: &mut Cache) -> Option<&'static s
     } else if local_volumes(state, revision).next().is_some() {
         Some("its volume is on its node")
     } else if state.is_held_by_folder(task) {
-        Some("its included folder is on its node")
+        Some("its folder is on its node")
     } else if task.namespace_parents().next().is_some() || is_joined() {
         Some("it shares a namespace with another container")
     } else if !plan::can_overlap(state, &revision.spec) {

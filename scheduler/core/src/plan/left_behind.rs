@@ -53,6 +53,13 @@ pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
             let volume = &volume.name;
             draft.warn(format!("service {name} becomes global: only on {node} does volume {volume} have its data"));
         }
+        for mount in new.spec.volumes.iter().filter(|mount| !mount.read_only) {
+            let MountSource::Bind { path, .. } = &mount.source else { continue };
+            let writer = state.folder(&draft.stack.name, path).and_then(|it| it.writers.get(name));
+            let Some(writer) = writer.filter(|it| it.nodes.len() == 1 && state.has_several_nodes()) else { continue };
+            let node = writer.nodes.first().map_or("", |node| state.hostname(node));
+            draft.warn(format!("service {name} becomes global: only on {node} does folder {path} have its data"));
+        }
     }
 }
 

@@ -3,12 +3,14 @@
 //! Nothing is planned here: [`relocate`](crate::settle::relocate) replaces such tasks, whether the file or the node has changed. But the plan must
 //! mention it.
 
+use std::collections::BTreeSet;
+
 use orch_spec::id::{NodeId, TaskId};
 
 use super::Verb;
 use super::desired::DesiredService;
 use super::draft::Draft;
-use crate::task::place::{self, NodeCheck, Obstacle, stops_on_unsuitable_node};
+use crate::task::place::{self, MountedFolder, NodeCheck, Obstacle, stops_on_unsuitable_node};
 
 /// Adds an operation for each kept task that will be replaced on another node, and a warning if no node can take it.
 pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService<'_>, kept: &[TaskId]) {
@@ -17,6 +19,7 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
     }
     let mut moves = Vec::new();
     let mut stuck = None;
+    let mut left = BTreeSet::new();
     {
         let revision = draft.revision(desired.revision);
         let mut check: Option<NodeCheck<'_>> = None;
@@ -30,6 +33,11 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
             let fits =
                 draft.state.nodes.iter().any(|(id, node)| id != home && check.obstacle(id, node, None).is_none());
             if fits {
+                if moves.is_empty() {
+                    let folders = draft.state.mounted_folders(&task.stack, &task.service, revision).into_iter();
+                    let is_left = |it: &MountedFolder<'_>| it.nodes.as_ref().is_some_and(|nodes| !nodes.contains(home));
+                    left.extend(folders.filter(|it| it.is_written && !it.is_included && is_left(it)).map(|it| it.path));
+                }
                 moves.push((task.id.clone(), format!("{} {}", name(node, home), missed.on_one())));
             } else {
                 stuck = Some((missed, home));
@@ -38,6 +46,9 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
     }
     for (task, cause) in moves {
         draft.task_operation(Verb::Recreate, &task, cause);
+    }
+    for path in left {
+        draft.warn(format!("service {} moves, and uses the files that its new node has in {path}", desired.service));
     }
     if let Some((missed, home)) = stuck {
         draft.warn(no_other_node(draft, desired, &missed, home));
@@ -56,6 +67,14 @@ fn no_other_node(draft: &Draft<'_>, desired: &DesiredService<'_>, missed: &Obsta
         let missed = missed.on_one();
         return format!(
             "service {service}: volume {volume} is on {node}, which {missed}, so its tasks {result}; `orch volume mv {volume} NODE` moves it"
+        );
+    }
+    let folders = state.mounted_folders(&draft.stack.name, service, revision);
+    if let Some(MountedFolder { path, .. }) = folders.iter().find(|it| !it.is_included && state.is_only_on(it, home)) {
+        let node = state.hostname(home);
+        let missed = missed.on_one();
+        return format!(
+            "service {service}: folder {path} is on {node}, which {missed}, so its tasks {result}; run `orch down {service}`, copy the folder to the same path of the new node, and run `orch up` again"
         );
     }
     let wish = match missed {

@@ -105,6 +105,10 @@ impl State {
                 let warnings = self.change_object(moment, command, request, changes)?;
                 return Ok(Answer { warnings, ..Answer::default() });
             }
+            Command::RecordFolders(survey) => {
+                let warnings = self.record_folders(moment, survey, changes);
+                return Ok(Answer { warnings, ..Answer::default() });
+            }
             Command::RollbackService { stack, service } => {
                 let warnings = rollout::request_rollback(self, moment, (stack, service), bound.as_ref(), changes)?;
                 let mut settling = Settling::new(self, moment, changes);
@@ -192,6 +196,7 @@ impl State {
             | Command::UpdateService(_)
             | Command::PutService(_)
             | Command::ChangeObject(_)
+            | Command::RecordFolders(_)
             | Command::RollbackService { .. }
             | Command::RollbackStack { .. } => unreachable!("`dispatch` plans these commands"),
         }

@@ -74,6 +74,11 @@ impl State {
         self.follows(rules::PARTIAL_RESTORES)
     }
 
+    /// Whether all managers keep records of the sources of bind mounts.
+    pub fn records_folders(&self) -> bool {
+        self.follows(rules::FOLDERS)
+    }
+
     /// Whether all managers know the tokens, times and external accounts of ACME.
     pub fn knows_acme_details(&self) -> bool {
         self.follows(rules::ACME_DETAILS)

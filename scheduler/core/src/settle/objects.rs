@@ -55,7 +55,7 @@ impl Settling<'_> {
 
     /// Removes the networks and volumes of a stack after its last task, then the stack itself.
     pub(super) fn settle_stack(&mut self, name: &str) {
-        // An `up` can change `x-snapshots.include` without a new task.
+        // On a single host the plan places the tasks, and an `up` can change `x-snapshots.include` without a new task.
         self.state.pin_folders(name);
         let Some(stack) = self.state.stacks.get(name) else { return };
         let Some(removing) = stack.removing else { return };
@@ -75,6 +75,9 @@ impl Settling<'_> {
         }
         self.state.leave_releases(name, keeps_data);
         self.state.keep_binds(name, keeps_data);
+        if !keeps_data {
+            self.state.release_folders(name);
+        }
         self.finish_stack(name);
     }
 

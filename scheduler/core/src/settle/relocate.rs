@@ -76,7 +76,7 @@ fn relocation(state: &State, task: &Task) -> Option<Relocation> {
         return None;
     }
     // Also a stopped task: it would start without its data.
-    if task.is_cleared() || state.must_follow_volume(task) {
+    if task.is_cleared() || state.must_follow_volume(task) || state.has_folder_elsewhere(task) {
         return Some(Relocation::at_once(task));
     }
     let spec = &state.revision(task.revision).spec;

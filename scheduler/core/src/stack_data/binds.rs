@@ -18,7 +18,7 @@ pub fn writable_binds(service: &ServiceSpec) -> impl Iterator<Item = &String> {
 impl State {
     /// The writable bind mounts of a stack, also of the services that `down` has removed beside others, and of the releases
     /// that an original can return to.
-    fn binds_of<'s>(&'s self, stack: &'s Stack) -> impl Iterator<Item = &'s String> {
+    pub(super) fn binds_of<'s>(&'s self, stack: &'s Stack) -> impl Iterator<Item = &'s String> {
         let deployed = stack.services.values().map(|it| &**self.revision(it.revision));
         let releases = if stack.data.copy.is_none() { self.releases.get(&stack.name) } else { None };
         let versions = releases.into_iter().flat_map(|it| &it.kept).flat_map(|it| it.services.values());

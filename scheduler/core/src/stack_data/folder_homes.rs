@@ -1,19 +1,22 @@
-//! An included folder holds the services that mount it on its node, as a volume does. Elsewhere they would start on an empty one.
+//! The homes of folders: the nodes that have what services have written. `task::place::folders` keeps the services there.
 //!
-//! A folder's home is the node of the first task that writes to it, until a restore fills it on another one. Global services have a folder on
-//! each node, and a volume with `o: bind` has a pin of its own.
+//! A service's home is the node of its first task. An included folder has one home for all its services, until a restore fills it on
+//! another node. Global services have a folder on each node, and a volume with `o: bind` has a pin of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, MountSpec};
+use orch_spec::task::TaskState;
 
-use super::folders::is_within;
+use super::folder_survey::project_of;
+use super::former;
 use crate::state::{
-    Availability, Exchange, NodeState, Revision, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Task,
+    Exchange, Finding, FolderWriter, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Task, data_binds,
+    writing_mount,
 };
-use crate::task::place::MountedFolder;
+use crate::task::place::meets;
 
 impl StackSnapshot {
     /// Whether a part has only what a restore has found on a node that was not the home of that folder.
@@ -26,48 +29,128 @@ impl StackSnapshot {
 }
 
 impl State {
-    pub(super) fn homes_of(&self, stack: &str, folder: &str) -> Option<&BTreeSet<NodeId>> {
+    /// The homes of an included folder. It has several if tasks wrote to it on several nodes before it was included.
+    pub(crate) fn homes_of(&self, stack: &str, folder: &str) -> Option<&BTreeSet<NodeId>> {
         self.stack_backups.get(stack)?.homes.get(folder)
     }
 
-    /// The included folders that hold the tasks of a specification.
-    pub(crate) fn mounted_folders(&self, stack: &str, revision: &Revision) -> Vec<MountedFolder<'_>> {
-        // Placement asks this for each task, and `included` parses the whole of `x-snapshots`.
-        let has_binds = revision.spec.volumes.iter().any(|it| matches!(it.source, MountSource::Bind { .. }));
-        if !has_binds || revision.spec.deploy.mode.is_global() {
-            return Vec::new();
-        }
-        let Some(record) = self.stacks.get(stack) else { return Vec::new() };
-        let mut folders = Vec::new();
-        for path in self.included(record).into_values() {
-            let mounts = || revision.spec.volumes.iter().filter(|mount| binds_within(mount, &path));
-            if mounts().next().is_some() {
-                let is_written = mounts().any(|mount| !mount.read_only);
-                folders.push(MountedFolder { is_written, homes: self.homes_of(stack, &path), path });
+    /// The homes of an included folder that holds a service of the stack.
+    pub(super) fn needed_homes(&self, stack: &Stack, folder: &str) -> BTreeSet<&NodeId> {
+        let mounted = self.file_services(stack).flat_map(|(name, _, it)| self.mounted_folders(&stack.name, name, it));
+        mounted.filter(|it| it.is_included && it.path == folder).filter_map(|it| it.nodes).flatten().collect()
+    }
+
+    /// Gives homes to the folders of a stack that have none yet. So a stack that was deployed under former rules adopts its folders.
+    pub(crate) fn pin_folders(&mut self, name: &str) {
+        self.pin_included_folders(name);
+        let Some(stack) = self.stacks.get(name).filter(|_| !former::has_no_folder_records(self)) else { return };
+        let mut writers = Vec::new();
+        for (service, record) in &stack.services {
+            if data_binds(&self.revision(record.revision).spec).any(|(_, mount)| !mount.read_only) {
+                writers.push(service.clone());
             }
         }
-        folders
+        for (path, folder) in self.folders.get_mut(name).into_iter().flatten() {
+            for (service, writer) in &mut folder.writers {
+                if let Some(revision) = stack.services.get(service).and_then(|it| self.revisions.get(&it.revision)) {
+                    writer.target = writing_mount(&revision.spec, path).map(|mount| mount.target.clone());
+                }
+            }
+        }
+        for service in writers {
+            self.pin_written_folders(name, &service, false);
+        }
     }
 
-    /// The included folders that hold a task.
-    pub(crate) fn folders_of(&self, task: &Task) -> Vec<MountedFolder<'_>> {
-        self.mounted_folders(&task.stack, self.revision(task.revision))
+    /// Records on which nodes a service writes to its folders. `is_placed`: one of its tasks has just got a node.
+    pub(crate) fn pin_written_folders(&mut self, name: &str, service: &str, is_placed: bool) {
+        let Some(stack) = self.stacks.get(name).filter(|_| !former::has_no_folder_records(self)) else { return };
+        let Some(record) = stack.services.get(service) else { return };
+        let spec = &self.revision(record.revision).spec;
+        let mut pinned = Vec::new();
+        for (path, mount) in data_binds(spec).filter(|(_, mount)| !mount.read_only) {
+            let known = self.folder(name, path).and_then(|it| it.writers.get(service));
+            // A single host may have got another ID by a restore of its state.
+            let holds = |node: &&NodeId| self.is_cluster() || self.nodes.contains_key(*node);
+            let homes = BTreeSet::from_iter(known.into_iter().flat_map(|it| &it.nodes).filter(holds));
+            if !is_placed && !homes.is_empty() {
+                continue;
+            }
+            let mut nodes = self.writing_nodes(name, service, (path, mount), homes.is_empty());
+            if nodes.is_empty() {
+                continue;
+            }
+            if record.replicas > 1 && (homes.len() > 1 || nodes.len() > 1) {
+                nodes.extend(homes);
+                // Replicas that a constraint moves one by one do not have a folder on each node.
+                let is_allowed = |id: &&NodeId| self.nodes.get(*id).is_some_and(|node| meets(self, spec, id, node));
+                if nodes.iter().any(is_allowed) {
+                    nodes.retain(is_allowed);
+                }
+            }
+            let project = known.map_or(project_of(&stack.files), |it| &it.project).to_owned();
+            let nodes = nodes.into_iter().cloned().collect();
+            pinned.push((path.clone(), FolderWriter { nodes, target: Some(mount.target.clone()), project }));
+        }
+        for (path, writer) in pinned {
+            let folder = self.folders.entry(name.to_owned()).or_default().entry(path).or_default();
+            if folder.writers.is_empty() {
+                folder.had_files = writer.nodes.first().and_then(|node| folder.found.get(node)).map(Finding::has_files);
+            }
+            folder.writers.insert(service.to_owned(), writer);
+        }
     }
 
-    /// Whether the node of a task is the home of a folder that it mounts, and is not being removed.
-    pub(crate) fn is_held_by_folder(&self, task: &Task) -> bool {
-        let is_home = |node| self.folders_of(task).iter().filter_map(|it| it.homes).any(|homes| homes.contains(node));
-        task.node.as_ref().is_some_and(|node| is_home(node) && !self.removed_nodes.contains(node))
+    /// The nodes of the tasks of a service that write to a folder. `is_first`: the service has no home yet.
+    fn writing_nodes(&self, stack: &str, service: &str, bind: (&str, &MountSpec), is_first: bool) -> BTreeSet<&NodeId> {
+        let (path, mount) = bind;
+        let must_exist = matches!(mount.source, MountSource::Bind { create_host_path: false, .. });
+        let mut nodes = BTreeSet::new();
+        for task in self.service_tasks(stack, service).filter(|task| task.is_replica() && !task.is_cleared()) {
+            let Some(node) = task.node.as_ref().filter(|node| !self.removed_nodes.contains(*node)) else { continue };
+            // A task that fails for lack of the folder must be free to try another node.
+            let is_missing = self.folder(stack, path).and_then(|it| it.found.get(node)).is_some_and(|it| !it.exists());
+            let has_started = task.has_process() || task.status.state == TaskState::Exited;
+            let fails = is_first && must_exist && is_missing && !has_started;
+            if !fails && writing_mount(&self.revision(task.revision).spec, path).is_some() {
+                nodes.insert(node);
+            }
+        }
+        nodes
     }
 
-    /// The homes of a folder that holds a service of the stack.
-    pub(super) fn needed_homes(&self, stack: &Stack, folder: &str) -> BTreeSet<&NodeId> {
-        let mounted = self.file_services(stack).flat_map(|(.., revision)| self.mounted_folders(&stack.name, revision));
-        mounted.filter(|it| it.path == folder).filter_map(|it| it.homes).flatten().collect()
+    /// Lets services start on empty folders whose only copy is on this node. The refusal without `force` has named them.
+    /// Between an empty folder and the files of another node, a user has to choose.
+    pub(crate) fn give_up_folders(&mut self, node: &NodeId) {
+        let deployed = self.folders.iter_mut().filter(|(stack, _)| self.stacks.contains_key(*stack));
+        for folder in deployed.flat_map(|(_, folders)| folders.values_mut()) {
+            let is_home = |other: &NodeId| folder.writers.values().any(|it| it.nodes.contains(other));
+            if folder.nodes_where(Finding::has_files).into_iter().any(|other| other != node && !is_home(other)) {
+                continue;
+            }
+            folder.found.remove(node);
+            for writer in folder.writers.values_mut() {
+                writer.nodes.remove(node);
+            }
+        }
+    }
+
+    /// Ends the claims of a stack whose user gives up its data. The files stay, so a cluster remembers where they are.
+    pub(crate) fn release_folders(&mut self, name: &str) {
+        let may_return = self.stacks.get(name).is_some_and(|it| it.data.copy.is_none() && it.data.expires_at.is_none());
+        let keeps_homes = may_return && self.has_several_nodes();
+        let Some(mut folders) = self.folders.remove(name) else { return };
+        folders.retain(|_, folder| keeps_homes && !folder.writers.is_empty());
+        for writer in folders.values_mut().flat_map(|folder| folder.writers.values_mut()) {
+            writer.target = None;
+        }
+        if !folders.is_empty() {
+            self.folders.insert(name.to_owned(), folders);
+        }
     }
 
     /// Gives each included folder that has no home the nodes of its writers, and forgets those that are no longer included.
-    pub(crate) fn pin_folders(&mut self, name: &str) {
+    pub(crate) fn pin_included_folders(&mut self, name: &str) {
         let Some(stack) = self.stacks.get(name) else { return };
         // A single host may have got another ID by a restore of its state.
         let holds = |homes: &&BTreeSet<NodeId>| self.is_cluster() || homes.iter().all(|it| self.nodes.contains_key(it));
@@ -117,43 +200,4 @@ impl State {
             self.stack_backups.entry(stack.to_owned()).or_default().homes.insert(folder.clone(), homes);
         }
     }
-
-    /// Why a task waits for the node of an included folder, with the ways out; `None` = it does not.
-    pub fn folder_trouble(&self, task: &Task) -> Option<String> {
-        for MountedFolder { path, homes, .. } in self.folders_of(task) {
-            let is_awaited = |home: &&NodeId| task.node.as_ref().is_none_or(|node| node == *home);
-            let Some(home) = homes.into_iter().flatten().find(is_awaited) else { continue };
-            let Some(place) = self.home_trouble(home) else { continue };
-            let mut backup = String::new();
-            if self.node_state(home) == NodeState::Down {
-                let origin =
-                    self.known_folders(&task.stack, &path).find(|(its, _)| *its == home).map(|(_, it)| it.origin());
-                if let Some(way) = self.backup_with(&path, origin, None) {
-                    backup = format!(" {way}, or");
-                }
-            }
-            return Some(format!(
-                "folder {path} is on {place}{backup} an `orch up` without it in `x-snapshots.include` lets the service move"
-            ));
-        }
-        None
-    }
-
-    /// Names the home of a folder and the first way out, if that node takes no tasks.
-    fn home_trouble(&self, home: &NodeId) -> Option<String> {
-        let Some(node) = self.nodes.get(home) else { return Some("a node that was removed:".to_owned()) };
-        let host = &node.facts.hostname;
-        if node.state == NodeState::Down {
-            return Some(format!("{host}, which is down: bring it back, or"));
-        }
-        if node.availability != Availability::Active {
-            return Some(format!("{host}, which is drained or paused: make it active, or"));
-        }
-        None
-    }
-}
-
-/// Whether a mount is a bind of a folder, or of a path in it.
-fn binds_within(mount: &MountSpec, folder: &str) -> bool {
-    matches!(&mount.source, MountSource::Bind { path, .. } if is_within(path, folder))
 }

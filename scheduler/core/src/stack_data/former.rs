@@ -108,3 +108,12 @@ pub(super) fn replaces_any_snapshot(state: &State) -> bool {
 pub(super) fn lists_only_whole_snapshots(state: &State) -> bool {
     !state.follows(rules::PARTIAL_RESTORES)
 }
+
+/// Before [`rules::FOLDERS`], only the folders of `x-snapshots.include` had homes.
+pub(super) fn has_no_folder_records(state: &State) -> bool {
+    !state.follows(rules::FOLDERS)
+}
+
+/// Before [`rules::FOLDERS`], the reason of a task that waited for an included folder ended with these words.
+pub(super) const WAY_FROM_INCLUDED_FOLDER: &str =
+    "an `orch up` without it in `x-snapshots.include` lets the service move";

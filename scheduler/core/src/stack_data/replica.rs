@@ -357,6 +357,8 @@ impl State {
         let why = if let Some(odd) = self.odd_volume(volume, &group) {
             let what = if odd.replication.is_none() { "has no `x-replicate`" } else { "is busy or on another node" };
             &format!("a service mounts it together with volume {}, which {what}", odd.name)
+        } else if let Some(folder) = self.users(&group).find_map(|task| self.pinning_folders(task).pop()) {
+            &format!("a service mounts it together with folder {folder}, which no other node has")
         } else if !self.nodes.keys().any(|node| node != from && self.may_have_replica(&group, node)) {
             "no other node is ready, has this version of orch, can run its services and is free of other copies"
         } else if now_ms.saturating_sub(taken) > replication.max_loss_ms {

@@ -139,3 +139,8 @@ pub(super) fn restart_policy_shows_no_server(state: &State) -> bool {
 pub(super) fn completed_task_wants_to_run(state: &State) -> bool {
     !state.follows(rules::COMPLETED_TASKS)
 }
+
+/// Before [`rules::LINKED_SERVICES`], the failure of a dependency without a node read "container NAME has REASON".
+pub(super) fn joins_reason_without_colon(state: &State) -> bool {
+    !state.follows(rules::LINKED_SERVICES)
+}

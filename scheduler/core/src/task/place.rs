@@ -4,8 +4,10 @@
 //! emptiest branch of the spread preferences, there to the node with the fewest tasks of the service, then to the one with the fewest tasks
 //! at all; a hash of the entry's nonce breaks ties. Nodes are never overcommitted: a placed task counts until it is gone from its node.
 
+mod folders;
 mod former;
 mod left_volumes;
+mod linked;
 mod obstacle;
 mod spread;
 
@@ -15,6 +17,8 @@ use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::ServiceSpec;
 use orch_spec::task::PortAssignment;
 
+pub(crate) use folders::MountedFolder;
+use linked::Links;
 pub use obstacle::{Explanation, Obstacle};
 pub(crate) use obstacle::{check_constraints, holds};
 use spread::Candidate;
@@ -77,15 +81,6 @@ fn is_remote(options: &BTreeMap<String, String>) -> bool {
     matches!(options.get("type").map(String::as_str), Some("nfs" | "nfs4" | "cifs" | "ceph" | "glusterfs" | "9p"))
 }
 
-/// An included folder that a service mounts.
-#[derive(Debug)]
-pub(crate) struct MountedFolder<'s> {
-    pub(crate) path: String,
-    pub(crate) is_written: bool,
-    /// `None` = no task has written to the folder. A folder has several homes if tasks wrote to it on several nodes before it was included.
-    pub(crate) homes: Option<&'s BTreeSet<NodeId>>,
-}
-
 /// Checks nodes for the tasks of one service and specification.
 pub(crate) struct NodeCheck<'s> {
     state: &'s State,
@@ -104,7 +99,7 @@ pub(crate) struct NodeCheck<'s> {
     moving_volume: Option<&'s String>,
     /// A volume of it that a node may have and has not reported yet.
     unreported_volume: Option<&'s String>,
-    /// The included folders that it mounts.
+    /// The folders that it mounts.
     folders: Vec<MountedFolder<'s>>,
     /// The services of `volumes_from` must be on the node.
     needs_sources: bool,
@@ -133,6 +128,10 @@ impl<'s> NodeCheck<'s> {
             Home::Undecided => Some((name, None)),
         };
         let pinned: Vec<(&String, Option<&NodeId>)> = local_volumes(state, revision).filter_map(home).collect();
+        let mut folders = state.mounted_folders(&task.stack, &task.service, revision);
+        // A restore binds a task to the node on which it fills the folder.
+        folders.retain(|folder| folder.is_included || task.bound.is_none());
+        folders::keep_readers(state, task, &mut folders);
         Self {
             state,
             stack: &task.stack,
@@ -146,7 +145,7 @@ impl<'s> NodeCheck<'s> {
             moving_volume: local_volumes(state, revision).find(|name| state.is_moving(name)),
             unreported_volume: local_volumes(state, revision)
                 .find(|name| state.volumes.get(*name).is_some_and(|volume| state.home(volume) == Home::Unreported)),
-            folders: state.mounted_folders(&task.stack, revision),
+            folders,
             needs_sources: true,
             present,
             reserved: BTreeMap::new(),
@@ -206,8 +205,9 @@ impl<'s> NodeCheck<'s> {
         if let Some(obstacle) = self.missing_ability(node) {
             return Some(obstacle);
         }
-        if let Some(folder) = self.folders.iter().find(|it| it.homes.is_some_and(|homes| !homes.contains(id))) {
-            return Some(Obstacle::Folder(folder.path.clone()));
+        if let Some(folder) = self.folders.iter().find(|it| it.nodes.as_ref().is_some_and(|nodes| !nodes.contains(id)))
+        {
+            return Some(Obstacle::Folder { path: folder.path.clone(), is_included: folder.is_included });
         }
         if let Some(port) = self.ports.first()
             && self.reserved.contains_key(id)
@@ -393,17 +393,22 @@ pub(crate) fn global_nodes<'s>(state: &'s State, spec: &ServiceSpec) -> Vec<&'s 
     state.nodes.iter().filter(fits).map(|(id, _)| id).collect()
 }
 
+/// Whether a task is placed after the older one that decides its node: the owner of its network, the source of its mounts, or the first
+/// writer of an included folder that it reads.
+fn follows_other_task(state: &State, task: &Task) -> bool {
+    let inherits =
+        !state.revision(task.revision).spec.volumes_from.is_empty() && !former::ignores_sources_of_mounts(state);
+    let includes =
+        state.stacks.get(&task.stack).and_then(|it| it.data.policy.as_ref()).is_some_and(|it| !it.include.is_empty());
+    let reads = includes && state.folders_of(task).iter().any(|it| !it.is_written && it.is_new);
+    task.namespace_parents().next().is_some() || inherits || reads
+}
+
 /// Tasks without a node, in groups that are placed together, each sorted by age.
 fn groups(state: &State) -> Vec<Vec<TaskId>> {
     let mut groups: BTreeMap<GroupKey<'_>, Vec<(u64, TaskId)>> = BTreeMap::new();
     for task in state.unplaced.iter().filter_map(|id| state.tasks.get(id)).filter(|task| !task.is_retiring()) {
-        // A joined container is placed after its network owner, which is always older.
-        // So is one that inherits mounts after its source.
-        let inherits =
-            !state.revision(task.revision).spec.volumes_from.is_empty() && !former::ignores_sources_of_mounts(state);
-        // And one that reads an included folder after the writer that decides where that is.
-        let reads = state.folders_of(task).iter().any(|it| !it.is_written && it.homes.is_none());
-        let joined = if task.namespace_parents().next().is_some() || inherits || reads { task.sequence } else { 0 };
+        let joined = if follows_other_task(state, task) { task.sequence } else { 0 };
         let key = (joined, task.stack.as_str(), task.service.as_str(), task.revision.0, task.bound.as_ref());
         groups.entry(key).or_default().push((task.sequence, task.id.clone()));
     }
@@ -417,14 +422,16 @@ fn groups(state: &State) -> Vec<Vec<TaskId>> {
 /// Places all tasks that some node can run. Returns the tasks that were placed, and those with a new reason why not, by group.
 pub(crate) fn place(state: &mut State, nonce: u64) -> Vec<Vec<TaskId>> {
     let mut all = Vec::new();
-    for mut tasks in groups(state) {
+    let waiting = groups(state);
+    let links = Links::of(state, &waiting);
+    for mut tasks in links.sort(state, waiting) {
         let mut touched = Vec::new();
         // The other tasks of a job wait for their turn.
         let room = tasks.first().and_then(|id| state.tasks.get(id)).map_or(0, |task| job::room(state, task));
         let mut later = tasks.split_off(room.min(tasks.len()));
         // Some tasks, for example with ports, are placed one per node and round.
         loop {
-            let chosen = decide(state, &tasks, nonce);
+            let chosen = decide(state, &tasks, &links, nonce);
             if chosen.is_empty() {
                 break;
             }
@@ -505,7 +512,7 @@ fn node_of_later_user<'s>(state: &'s State, task: &Task) -> Option<&'s NodeId> {
 }
 
 /// Selects nodes for the tasks of one group, as far as possible.
-fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeId> {
+fn decide(state: &State, tasks: &[TaskId], links: &Links, nonce: u64) -> BTreeMap<TaskId, NodeId> {
     let mut chosen = BTreeMap::new();
     let records: Vec<&Task> = tasks.iter().filter_map(|id| state.tasks.get(id)).collect();
     let Some(first) = records.first().copied() else { return chosen };
@@ -515,7 +522,7 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
     }
     // The first task decides where the data of a new volume or folder is, and the others must follow.
     let together = local_volumes(state, check.revision).next().is_some() && check.volume_nodes.is_empty()
-        || check.folders.iter().any(|it| it.is_written && it.homes.is_none());
+        || check.folders.iter().any(|it| it.is_written && it.is_new);
     let kept =
         if together && records.len() > 1 { BTreeMap::new() } else { state.slot_homes(&first.stack, &first.service) };
     let shared = if together { node_of_later_user(state, first) } else { None };
@@ -536,22 +543,28 @@ fn decide(state: &State, tasks: &[TaskId], nonce: u64) -> BTreeMap<TaskId, NodeI
         }
     }
     if !rest.is_empty() {
-        chosen.extend(distribute(&check, first, &rest, together, nonce));
+        // A single replica without data may own the namespaces or mounts of one with data.
+        let decides = together || rest.len() == 1 && !linked::has_data(state, check.revision);
+        let common = if decides { links.common_nodes(state, first) } else { None };
+        chosen.extend(distribute(&check, first, &rest, together, common.as_ref(), nonce));
     }
     chosen
 }
 
 /// Spreads tasks of the group of `first` over the nodes that fit. `together`: all go to the node of the first one.
+/// `common`: the nodes that also suit the linked services.
 fn distribute(
     check: &NodeCheck<'_>,
     first: &Task,
     tasks: &[&Task],
     together: bool,
+    common: Option<&BTreeSet<&NodeId>>,
     nonce: u64,
 ) -> Vec<(TaskId, NodeId)> {
     let state = check.state;
     let spread = &check.revision.spec.deploy.placement.spread;
-    let fitting = state.nodes.iter().filter(|(id, node)| check.obstacle(id, node, None).is_none());
+    let allowed = state.nodes.iter().filter(|(id, _)| common.is_none_or(|nodes| nodes.contains(id)));
+    let fitting = allowed.filter(|(id, node)| check.obstacle(id, node, None).is_none());
     let candidates = fitting.map(|(id, node)| Candidate {
         id,
         room: check.room(id, node, tasks.len()),
@@ -611,6 +624,7 @@ impl State {
         let index = self.index;
         let Some(first) = chosen.keys().find_map(|id| self.tasks.get(id)) else { return };
         let stack = first.stack.clone();
+        let service = first.service.clone();
         let record = self.revision(first.revision).clone();
         let own = demand(&record.spec);
         let pinned: Vec<String> = local_volumes(self, &record).cloned().collect();
@@ -631,7 +645,8 @@ impl State {
                 self.pin_first(name, home, nonce);
             }
         }
-        self.pin_folders(&stack);
+        self.pin_included_folders(&stack);
+        self.pin_written_folders(&stack, &service, true);
     }
 
     /// Adds a task to its node, with its reserved resources.

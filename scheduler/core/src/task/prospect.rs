@@ -7,7 +7,7 @@ use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::state::{Availability, NodeState, Phase, State, Task};
 use crate::task::former;
-use crate::task::place::local_volumes;
+use crate::task::place::{local_volumes, meets};
 use crate::volume::home::Home;
 
 /// What becomes of the run of a task that users have asked for last.
@@ -168,8 +168,13 @@ impl State {
                 Home::Undecided | Home::Anywhere | Home::Unreported => {}
             }
         }
+        let spec = &self.revision(task.revision).spec;
+        let is_excluded = |id| self.nodes.get(id).is_some_and(|node| !meets(self, spec, id, node));
         let has_closed_folder = || {
-            self.folders_of(task).iter().filter_map(|it| it.homes).any(|it| !it.is_empty() && it.iter().all(is_gone))
+            self.folders_of(task).iter().any(|folder| {
+                let Some(nodes) = folder.nodes.as_ref().filter(|nodes| !nodes.is_empty()) else { return false };
+                nodes.iter().all(|node| is_gone(*node) || !folder.is_included && is_excluded(*node))
+            })
         };
         homes.len() > 1 || homes.into_iter().any(is_closed) || has_closed_folder()
     }

@@ -210,6 +210,11 @@ impl Draw<'_> {
             Command::ObserveNodes(_) => Command::ObserveSilence { node, down_since: 0, silent_ms: 60_000 },
             Command::ObserveSilence { .. } => Command::RecordPlatforms([(name, "linux/amd64".to_owned())].into()),
             Command::RecordPlatforms(_) => {
+                let finding = orch_core::Finding { content: orch_core::PathContent::Data, ..Default::default() };
+                let found = [("/srv".to_owned(), [(node, finding)].into())].into();
+                Command::RecordFolders(orch_core::FolderSurvey { stack, found, is_requested: coin })
+            }
+            Command::RecordFolders(_) => {
                 let availability = Some(if coin { Availability::Active } else { Availability::Pause });
                 Command::UpdateNode(UpdateNode { node, availability, ..UpdateNode::default() })
             }

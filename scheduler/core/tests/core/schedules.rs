@@ -10,6 +10,7 @@ use orch_spec::model::ContentBytes;
 
 use crate::cluster::{file, up};
 use crate::fleet::Fleet;
+use crate::folders::find_files;
 
 /// The clock and the error after a failed run at time 7, a `down`, and an `up` with this schedule.
 fn clock_after_restart(rules: u32, volumes: bool, schedule: &str) -> (u64, bool) {
@@ -250,7 +251,10 @@ fn service_waits_for_the_node_of_its_included_folder() {
         assert!(task.node.is_some() || task.unplaced() == why);
         let parts = fleet.state.plan_snapshot("web", None, 0).map(|it| it.parts.len());
         assert_eq!(parts.ok(), (fault == "drain").then_some(1), "no snapshot lacks the folder");
-        fleet.up(&file(&gallery("", ""))).expect("it is valid");
+        let other = if node.as_str() == "n1" { "n2" } else { "n1" };
+        let moved = format!("deploy: {{placement: {{constraints: [node.id == {other}]}}}}");
+        find_files(&mut fleet, "/photos", &[node.as_str(), other]);
+        fleet.up(&file(&gallery("", &moved))).expect("it is valid");
         fleet.settle();
         assert!(has_moved(&fleet), "{fault}");
     }

@@ -54,6 +54,7 @@ pub(super) async fn departure(
         return Err(Refusal::OnlyCopy { node: hostname, volumes }.into());
     }
     if !force {
+        manager.leader.control.read(|state| state.check_has_no_folders(&node))?;
         manager.leader.control.read(|state| state.check_has_no_snapshots(&node))?;
     }
     manager.leader.propose(Command::Security(SecurityCommand::Remove { node })).await?;

@@ -29,6 +29,10 @@ async fn plan(client: &Client, node: &str) -> Result<Vec<DrainedTaskView>> {
 fn effect(node: &str, task: &DrainedTaskView) -> String {
     match task.outcome.as_str() {
         "moves" => format!("moves to {}", task.to),
+        "waits" if !task.folders.is_empty() => format!(
+            "stays on {node}: its folder {} is there, so it stops and waits for the node",
+            task.folders.join(", ")
+        ),
         "waits" => match task.volumes.as_slice() {
             [] => format!("stops and waits: {}", task.why),
             [first, ..] => format!(

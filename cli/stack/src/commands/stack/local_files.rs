@@ -116,6 +116,8 @@ fn local_binds(
                 path: path.clone(),
                 target: mount.target.clone(),
                 is_constrained,
+                is_written: writer(stack, (service, mounts), path).is_some(),
+                is_remote: false,
                 was_sent: false,
             });
         }
@@ -127,6 +129,16 @@ fn mount_image(mounts: &mut [MountSpec], bind: &LocalBind, image: &str) {
     for mount in mounts.iter_mut().filter(|mount| mount.target == bind.target) {
         mount.source = MountSource::Image { image: image.to_owned(), subpath: Some(archive::TOP.to_owned()) };
     }
+}
+
+/// A service that writes to a path, or above or below it. Sent files would never show that. `own`: a service with further mounts.
+fn writer<'a>(stack: &'a StackSpec, own: (&'a str, &'a [MountSpec]), source: &str) -> Option<&'a str> {
+    let overlaps = |other: &String| Path::new(source).starts_with(other) || Path::new(other).starts_with(source);
+    let writes = |mount: &MountSpec| {
+        !mount.read_only && matches!(&mount.source, MountSource::Bind { path, .. } if overlaps(path))
+    };
+    let of_file = stack.services.iter().map(|(name, service)| (name.as_str(), &service.volumes[..]));
+    [own].into_iter().chain(of_file).find(|(_, mounts)| mounts.iter().any(writes)).map(|(name, _)| name)
 }
 
 /// What becomes of a bind mount whose files the hosts lack.
@@ -147,20 +159,12 @@ fn decide(stack: &StackSpec, typed: &[MountSpec], bind: &LocalBind, exists: bool
     if !exists {
         return Decision::Keep("does not exist, so its containers may get an empty folder".to_owned());
     }
-    // Sent files would never show what a container writes to their path, or above or below it.
-    let overlaps =
-        |other: &String| Path::new(&bind.path).starts_with(other) || Path::new(other).starts_with(&bind.path);
-    let writes = |mount: &MountSpec| {
-        !mount.read_only && matches!(&mount.source, MountSource::Bind { path, .. } if overlaps(path))
-    };
-    let of_file = stack.services.iter().map(|(name, service)| (name, &service.volumes[..]));
-    let writer = [(&bind.service, typed)].into_iter().chain(of_file).find(|(_, mounts)| mounts.iter().any(writes));
-    match writer {
-        Some((writer, _)) => {
-            let place = if *writer == bind.service { String::new() } else { format!(" in service {writer}") };
+    match writer(stack, (&bind.service, typed), &bind.path) {
+        Some(writer) => {
+            let place = if writer == bind.service { String::new() } else { format!(" in service {writer}") };
             Decision::Keep(format!(
-                "is only on this machine, so its containers get an empty folder: add `:ro`{place} to have it sent, use a named \
-                 volume for data, or copy it to the same path of the hosts"
+                "is only on this machine, so its containers get an empty folder: copy data to the same path of a host, or use a \
+                 named volume; if containers only read it, add `:ro`{place} to have it sent"
             ))
         }
         None => Decision::Send,
@@ -217,7 +221,8 @@ impl Sender<'_> {
             return Ok(Vec::new());
         }
         let is_remote = self.settings.remote.is_some();
-        let mut lacking = match self.client.call(&routes::PLAN_BINDS, [&self.loaded.spec.name], &binds.to_vec()).await {
+        let offered = Vec::from_iter(binds.iter().map(|bind| LocalBind { is_remote, ..bind.clone() }));
+        let mut lacking = match self.client.call(&routes::PLAN_BINDS, [&self.loaded.spec.name], &offered).await {
             Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::UnknownRoute) => {
                 if is_remote {
                     printer::message(
@@ -231,7 +236,8 @@ impl Sender<'_> {
             answer => answer?,
         };
         // A host gets no file that this command has not offered.
-        lacking.retain(|bind| binds.contains(&LocalBind { was_sent: false, ..bind.clone() }));
+        let is_same = |a: &LocalBind, b: &LocalBind| a.service == b.service && a.path == b.path && a.target == b.target;
+        lacking.retain(|bind| binds.iter().any(|offered| is_same(offered, bind)));
         let is_kept =
             |bind: &&LocalBind| lacking.iter().all(|other| other.path != bind.path) && Path::new(&bind.path).exists();
         let kept = BTreeSet::from_iter(binds.iter().filter(is_kept).map(|bind| &bind.path));
@@ -291,8 +297,16 @@ mod tests {
             let service = "web".to_owned();
             let path = path.to_owned();
             let target = String::new();
-            match decide(&stack, &typed, &LocalBind { service, path, target, is_constrained: false, was_sent }, exists)
-            {
+            let bind = LocalBind {
+                service,
+                path,
+                target,
+                is_constrained: false,
+                is_written: false,
+                is_remote: false,
+                was_sent,
+            };
+            match decide(&stack, &typed, &bind, exists) {
                 Decision::Keep(why) => why,
                 other => format!("{other:?}"),
             }

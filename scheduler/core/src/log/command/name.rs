@@ -36,6 +36,7 @@ impl Command {
             Self::ObserveNodes(_) => "observe_nodes",
             Self::ObserveSilence { .. } => "observe_silence",
             Self::RecordPlatforms(_) => "note_platforms",
+            Self::RecordFolders(_) => "record_folders",
             Self::UpdateNode(_) => "update_node",
             Self::RemoveNode { .. } => "remove_node",
             Self::StartRun(_) => "start_run",

@@ -125,7 +125,8 @@ fn of_replica(state: &State, task: &Task, condition: DependencyCondition) -> Rea
     } else if task.is_blocked() && !is_outdated {
         Readiness::Failed(task.blocked().to_owned())
     } else if state.needs_closed_node(task) {
-        Readiness::Failed(format!("{DEPENDENCY_FAILURE}container {} has {}", task.container_name, task.unplaced()))
+        let verb = if former::joins_reason_without_colon(state) { "has" } else { "cannot start:" };
+        Readiness::Failed(format!("{DEPENDENCY_FAILURE}container {} {verb} {}", task.container_name, task.unplaced()))
     } else {
         own
     }

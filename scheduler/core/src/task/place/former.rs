@@ -37,3 +37,13 @@ pub(super) fn keeps_tasks_on_unsuitable_nodes(state: &State) -> bool {
 pub(super) fn leaves_anonymous_volumes_silently(state: &State) -> bool {
     !state.follows(rules::CONSEQUENCES)
 }
+
+/// Before [`rules::FOLDERS`], only the folders of `x-snapshots.include` decided where a service runs.
+pub(super) fn knows_only_included_folders(state: &State) -> bool {
+    !state.follows(rules::FOLDERS)
+}
+
+/// Before [`rules::LINKED_SERVICES`], a new volume was placed without regard to the other services that mount it.
+pub(super) fn places_each_service_alone(state: &State) -> bool {
+    !state.follows(rules::LINKED_SERVICES)
+}

@@ -39,8 +39,8 @@ pub enum Obstacle {
     MaxReplicas(u32),
     /// The volume's data is on another node.
     Volume(String),
-    /// The files of this included folder are on another node.
-    Folder(String),
+    /// The files of this folder are on another node.
+    Folder { path: String, is_included: bool },
     /// The volume is being moved to another node.
     Moving(String),
     /// After a restore, not all nodes have reported whether they have the volume.
@@ -75,7 +75,7 @@ impl Obstacle {
             Self::Platform(_) | Self::Image(_) | Self::Version(_) => "platform",
             Self::Port(_) => "port",
             Self::MaxReplicas(_) => "max_replicas_per_node",
-            Self::Volume(_) | Self::Folder(_) | Self::Moving(_) | Self::Unreported(_) | Self::Source(_) => "volume",
+            Self::Volume(_) | Self::Folder { .. } | Self::Moving(_) | Self::Unreported(_) | Self::Source(_) => "volume",
             Self::OtherNode => "other_node",
         }
     }
@@ -101,7 +101,10 @@ impl Obstacle {
             Self::Port(port) => format!("{has} port {port} in use"),
             Self::MaxReplicas(most) => format!("{has} the maximum of {most} replicas (max_replicas_per_node)"),
             Self::Volume(volume) => format!("{does} not have volume {volume}"),
-            Self::Folder(path) => format!("{does} not have the files of {path} (x-snapshots.include)"),
+            Self::Folder { path, is_included: true } => {
+                format!("{does} not have the files of {path} (x-snapshots.include)")
+            }
+            Self::Folder { path, is_included: false } => format!("{does} not have the files of {path}"),
             Self::Moving(volume) => format!("{does} not take it while volume {volume} is being moved"),
             Self::Unreported(volume) => format!("{does} not take it until all nodes have looked for volume {volume}"),
             Self::Source(service) => format!("{has} no container of service {service} (volumes_from)"),

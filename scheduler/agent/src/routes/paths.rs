@@ -1,0 +1,90 @@
+//! What the host has at the sources of bind mounts.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use axum::Json;
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::host_paths::{PathKind, PathView};
+use tokio::sync::Semaphore;
+
+use super::{Answer, blocking};
+
+/// A network share that hangs blocks each thread that looks at it. It must not get all threads of the agent.
+static INSPECTIONS: Semaphore = Semaphore::const_new(32);
+/// Bind mounts create a few empty folders. A tree with more entries counts as data.
+const MAX_ENTRIES: usize = 100;
+/// A checkout has these files in a folder whose data is elsewhere.
+const PLACEHOLDERS: [&str; 6] = [".gitkeep", ".gitignore", ".keep", ".empty", ".placeholder", ".DS_Store"];
+/// The magic numbers of statfs(2) for file systems that several hosts can mount.
+const NETWORK_FILE_SYSTEMS: [i128; 14] = [
+    0x6969,      // NFS
+    0x517b,      // SMB
+    0xff53_4d42, // CIFS
+    0xfe53_4d42, // SMB 2
+    0x6573_5546, // FUSE: GlusterFS, SSHFS, virtiofs and others
+    0x00c3_6400, // Ceph
+    0x0102_1997, // 9P
+    0x5346_414f, // OpenAFS
+    0x6b41_4653, // kAFS
+    0x7461_636f, // OCFS2
+    0x0116_1970, // GFS2
+    0x0bd0_0bd0, // Lustre
+    0x4750_4653, // GPFS
+    0x1983_0326, // BeeGFS
+];
+
+pub(super) async fn inspect(Json(paths): Json<Vec<String>>) -> Answer<Vec<PathView>> {
+    let busy = |_| ErrorDetail::new(ErrorCode::Unavailable, "a file system of the node does not answer");
+    let permit = INSPECTIONS.try_acquire().map_err(busy)?;
+    blocking(move || {
+        let _permit = permit;
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        Ok(Json(paths.iter().map(|path| view(path.as_ref(), boot.as_deref())).collect()))
+    })
+    .await
+}
+
+/// `boot`: the ID of the running kernel.
+fn view(path: &Path, boot: Option<&str>) -> PathView {
+    let mut view = PathView { kind: kind(path), is_network: false, identity: None };
+    // A missing folder will be created in the nearest one that exists.
+    let Some((above, metadata)) = path.ancestors().find_map(|it| Some((it, it.metadata().ok()?))) else { return view };
+    if let Ok(found) = nix::sys::statfs::statfs(above) {
+        view.is_network = NETWORK_FILE_SYSTEMS.contains(&(i128::from(found.filesystem_type().0) & 0xffff_ffff));
+    }
+    if let Some(boot) = boot {
+        let mut hasher = DefaultHasher::new();
+        (boot, metadata.dev(), metadata.ino(), above).hash(&mut hasher);
+        view.identity = Some(hasher.finish());
+    }
+    view
+}
+
+fn kind(path: &Path) -> PathKind {
+    match path.metadata() {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => PathKind::Missing,
+        Ok(found) if found.is_dir() && is_empty(path, &mut { MAX_ENTRIES }) => PathKind::EmptyFolder,
+        Ok(found) if found.is_file() && found.len() == 0 => PathKind::EmptyFile,
+        Ok(found) if !found.is_dir() && !found.is_file() => PathKind::Special,
+        // What the agent cannot read may be data.
+        Ok(_) | Err(_) => PathKind::Data,
+    }
+}
+
+/// Whether a folder has only placeholders and such folders.
+fn is_empty(folder: &Path, budget: &mut usize) -> bool {
+    let Ok(entries) = std::fs::read_dir(folder) else { return false };
+    for entry in entries {
+        let Some(entry) = entry.ok().filter(|_| *budget > 0) else { return false };
+        *budget -= 1;
+        let is_placeholder = PLACEHOLDERS.iter().any(|name| entry.file_name() == *name);
+        let is_folder = entry.file_type().is_ok_and(|it| it.is_dir());
+        if !(is_placeholder || is_folder && is_empty(&entry.path(), budget)) {
+            return false;
+        }
+    }
+    true
+}

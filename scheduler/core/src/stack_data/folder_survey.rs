@@ -1,0 +1,273 @@
+//! What the nodes have at the sources of bind mounts. The leader asks them, and an entry records their answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use orch_spec::id::NodeId;
+use orch_spec::model::{ServiceSpec, StackSpec};
+
+use super::former;
+use crate::log::command::{ApplyStack, FolderSurvey};
+use crate::operation::{Changes, Moment};
+use crate::settle::Settling;
+use crate::state::{Finding, Folder, NodeState, State, Task, data_binds};
+use crate::task::place::meets;
+
+/// A folder with a stack's data, and the path that a stack file mounts in its place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FolderChange {
+    /// `None` = all services that mount the folder.
+    pub service: Option<String>,
+    pub old: String,
+    pub new: String,
+    /// The nodes that have `old`; empty = unknown.
+    pub homes: BTreeSet<NodeId>,
+}
+
+/// The directory of the first of a stack's files.
+pub(super) fn project_of(files: &[String]) -> &str {
+    files.first().and_then(|file| Path::new(file).parent()?.to_str()).unwrap_or_default()
+}
+
+impl State {
+    /// The paths that decide where the services of a stack run.
+    pub fn folder_paths(&self, stack: &str) -> BTreeSet<String> {
+        let Some(record) = self.stacks.get(stack) else { return BTreeSet::new() };
+        let specs = record.services.values().map(|it| &self.revision(it.revision).spec);
+        let mounted = specs.flat_map(|spec| data_binds(spec)).map(|(path, _)| path.clone());
+        mounted.chain(self.included(record).into_values()).collect()
+    }
+
+    /// Whether a ready node has not answered for a path of a stack.
+    pub fn lacks_findings(&self, stack: &str) -> bool {
+        let ready = || self.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready);
+        let is_known = |folder: &Folder| ready().all(|(id, _)| folder.found.contains_key(id));
+        !self.folder_paths(stack).iter().all(|path| self.folder(stack, path).is_some_and(is_known))
+    }
+
+    /// Whether a new version of a service needs no answer of the nodes: its replicas stay where they run, with the same folders.
+    pub fn keeps_folders(&self, stack: &str, service: &str, spec: &ServiceSpec) -> bool {
+        if data_binds(spec).next().is_none() {
+            return true;
+        }
+        let Some(record) = self.stacks.get(stack).and_then(|it| it.services.get(service)) else { return false };
+        let present = &self.revision(record.revision).spec;
+        let is_usable = |id: &NodeId| {
+            let fits = |node| !self.places_tasks() || meets(self, spec, id, node);
+            self.nodes.get(id).is_some_and(|node| node.takes_tasks() && fits(node))
+        };
+        let mut replicas = self.service_tasks(stack, service).filter(|task| task.is_replica());
+        data_binds(present).eq(data_binds(spec))
+            && present.deploy.placement == spec.deploy.placement
+            && present.deploy.replicas == spec.deploy.replicas
+            && replicas.all(|task| !task.is_kept_stopped() && task.node.as_ref().is_some_and(is_usable))
+    }
+
+    /// The folders that an `up` exchanges although its file does not ask for that, because it is in another directory.
+    /// An included folder counts in any case.
+    pub fn unasked_folder_changes(&self, up: &ApplyStack) -> Vec<FolderChange> {
+        let stack = &up.spec.name;
+        let mut changes = Vec::new();
+        let included = up.spec.snapshot_policy().include;
+        let policy = if included.is_empty() { None } else { self.settings_of(stack).and_then(|it| it.policy) };
+        for (key, old) in policy.iter().flat_map(|policy| &policy.include) {
+            if let Some(new) = included.get(key).filter(|new| *new != old) {
+                let homes = self.homes_of(stack, old).cloned().unwrap_or_default();
+                changes.push(FolderChange { service: None, old: old.clone(), new: new.clone(), homes });
+            }
+        }
+        let project = project_of(&up.files);
+        for (old, folder) in self.folders.get(stack).into_iter().flatten() {
+            for (service, writer) in folder.writers.iter().filter(|(_, it)| it.project != project) {
+                let mut binds = up.spec.services.get(service).into_iter().flat_map(data_binds);
+                if let Some((new, _)) = binds.find(|(_, mount)| writer.target.as_ref() == Some(&mount.target))
+                    && new != old
+                    && Path::new(new).file_name() == Path::new(old).file_name()
+                {
+                    let service = Some(service.clone());
+                    let homes = writer.nodes.clone();
+                    changes.push(FolderChange { service, old: old.clone(), new: new.clone(), homes });
+                }
+            }
+        }
+        changes
+    }
+
+    /// The folders with the data of a stack that is down, as far as this file writes to them.
+    /// A folder that had files before, such as one with source code, counts only if snapshots include it.
+    pub fn left_folders(&self, spec: &StackSpec) -> BTreeSet<String> {
+        let mut left = BTreeSet::new();
+        if self.stacks.contains_key(&spec.name) {
+            return left;
+        }
+        let policy = self.settings_of(&spec.name).and_then(|it| it.policy);
+        let is_included =
+            |path: &str| policy.iter().flat_map(|it| it.include.values()).any(|it| Path::new(path).starts_with(it));
+        for (path, mount) in spec.services.values().flat_map(data_binds) {
+            if let Some(folder) = self.folder(&spec.name, path).filter(|it| it.is_mounted_for_writing())
+                && !mount.read_only
+                && (folder.had_files != Some(true) || is_included(path))
+            {
+                left.insert(path.clone());
+            }
+        }
+        left
+    }
+
+    /// Whether the entry of a survey would change a record.
+    pub fn is_news(&self, survey: &FolderSurvey) -> bool {
+        let (folders, _) = self.surveyed_folders(survey);
+        let has_changed = self.folders.get(&survey.stack).map_or(!folders.is_empty(), |present| *present != folders);
+        has_changed || !self.recovered_included_folders(survey).is_empty()
+    }
+
+    /// Records a survey, and places the tasks that have waited for it. Returns warnings.
+    pub(crate) fn record_folders(
+        &mut self,
+        moment: Moment,
+        survey: &FolderSurvey,
+        changes: &mut Changes,
+    ) -> Vec<String> {
+        if former::has_no_folder_records(self) {
+            return Vec::new();
+        }
+        let stack = &survey.stack;
+        let (folders, mut warnings) = self.surveyed_folders(survey);
+        let before = folders.clone();
+        if folders.is_empty() {
+            self.folders.remove(stack);
+        } else {
+            self.folders.insert(stack.clone(), folders);
+        }
+        for (path, node) in self.recovered_included_folders(survey) {
+            self.stack_backups.entry(stack.clone()).or_default().homes.insert(path, BTreeSet::from([node]));
+        }
+        if self.stacks.contains_key(stack) {
+            let mut settling = Settling::new(self, moment, changes);
+            settling.mark_stack(stack);
+            settling.mark_relocation(stack);
+            settling.mark_placement();
+            settling.run();
+        }
+        warnings.extend(self.moves_since(stack, &before));
+        warnings
+    }
+
+    /// A warning for each service that has gone from its home in these records to a node with a copy.
+    fn moves_since(&self, stack: &str, before: &BTreeMap<String, Folder>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (path, folder) in before {
+            for (service, writer) in folder.writers.iter().filter(|(_, it)| !it.nodes.is_empty()) {
+                let present = self.folder(stack, path).and_then(|it| it.writers.get(service));
+                if let Some(home) =
+                    present.filter(|it| it.nodes.is_disjoint(&writer.nodes)).and_then(|it| it.nodes.first())
+                {
+                    let host = self.hostname(home);
+                    warnings.push(format!("service {service} moves, and uses the files that {host} has in {path}"));
+                }
+            }
+        }
+        warnings
+    }
+
+    /// The included folders whose homes were removed, each with a node to which a user has brought the files.
+    fn recovered_included_folders(&self, survey: &FolderSurvey) -> Vec<(String, NodeId)> {
+        let mut recovered = Vec::new();
+        for (path, answers) in survey.found.iter().filter(|_| survey.is_requested) {
+            if let Some(homes) = self.homes_of(&survey.stack, path)
+                && homes.iter().all(|node| !self.nodes.contains_key(node))
+                && let Some((node, _)) = answers.iter().find(|(_, it)| it.has_files())
+            {
+                recovered.push((path.clone(), node.clone()));
+            }
+        }
+        recovered
+    }
+
+    /// The records of a stack after a survey, and a warning for each service that follows its folder.
+    fn surveyed_folders(&self, survey: &FolderSurvey) -> (BTreeMap<String, Folder>, Vec<String>) {
+        let mut folders = self.folders.get(&survey.stack).cloned().unwrap_or_default();
+        let mut warnings = Vec::new();
+        if survey.is_requested {
+            // A rollback returns to the folders of former releases.
+            let written = self.stacks.get(&survey.stack).map(|stack| BTreeSet::from_iter(self.binds_of(stack)));
+            let may_return = |path: &String| written.as_ref().is_none_or(|written| written.contains(path));
+            folders.retain(|path, it| survey.found.contains_key(path) || !it.writers.is_empty() && may_return(path));
+        }
+        for (path, answers) in &survey.found {
+            let folder = folders.entry(path.clone()).or_default();
+            add_findings(folder, answers, survey.is_requested);
+            if survey.is_requested {
+                warnings.extend(self.follow_files(&survey.stack, path, folder, answers));
+                if answers.values().any(Finding::exists) {
+                    folder.found.retain(|node, _| self.nodes.contains_key(node));
+                }
+            }
+        }
+        (folders, warnings)
+    }
+
+    /// Gives a new home to each service that does not run, and whose home was removed or no longer has the folder.
+    fn follow_files(
+        &self,
+        stack: &str,
+        path: &str,
+        folder: &mut Folder,
+        answers: &BTreeMap<NodeId, Finding>,
+    ) -> Vec<String> {
+        let is_removed = |node: &NodeId| !self.nodes.contains_key(node);
+        let has_lost = |node: &NodeId| is_removed(node) || answers.get(node).is_some_and(|it| !it.exists());
+        // The files on the home of another service are no copy.
+        let taken = BTreeSet::from_iter(folder.writers.values().flat_map(|it| &it.nodes).cloned());
+        let find = |is_wanted: fn(&Finding) -> bool| {
+            answers.iter().find(|(node, it)| is_wanted(it) && !taken.contains(*node)).map(|(node, _)| node)
+        };
+        let mut warnings = Vec::new();
+        for (service, writer) in &mut folder.writers {
+            let may_run = |task: &Task| task.has_process() || task.node.is_some() && !task.is_kept_stopped();
+            let runs = self.service_tasks(stack, service).any(may_run);
+            if runs || writer.target.is_none() || writer.nodes.is_empty() || !writer.nodes.iter().all(has_lost) {
+                continue;
+            }
+            let (home, what) = match (find(Finding::has_files), find(Finding::exists)) {
+                (Some(node), _) => (node, "the files"),
+                (None, Some(node)) if writer.nodes.iter().all(is_removed) => (node, "the empty folder"),
+                _ => continue,
+            };
+            writer.nodes = BTreeSet::from([home.clone()]);
+            if self.places_tasks() {
+                let host = self.hostname(home);
+                warnings.push(format!(
+                    "service {service}: {path} is gone from its former node, so it uses {what} on {host}"
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+/// Takes the answers of the nodes into a record.
+fn add_findings(folder: &mut Folder, answers: &BTreeMap<NodeId, Finding>, is_requested: bool) {
+    // An identity changes when the folder is created. A silent node still shares the folder with the same others.
+    let mut renamed = BTreeMap::new();
+    for (node, answer) in answers {
+        if let Some(identity) = folder.found.get(node).and_then(|it| it.identity) {
+            renamed.insert(identity, answer.identity);
+        }
+    }
+    for finding in folder.found.values_mut() {
+        if let Some(identity) = finding.identity.and_then(|it| renamed.get(&it)) {
+            finding.identity = *identity;
+        }
+    }
+    for (node, answer) in answers {
+        let mut finding = *answer;
+        let is_home = folder.writers.values().any(|it| it.nodes.contains(node));
+        // A user may still be copying the data to this node. The next request says that the copy is complete.
+        let may_be_partial = !is_requested && !is_home && folder.is_mounted_for_writing() && answer.has_files();
+        if may_be_partial && let Some(known) = folder.found.get(node) {
+            finding.content = known.content;
+        }
+        folder.found.insert(node.clone(), finding);
+    }
+}

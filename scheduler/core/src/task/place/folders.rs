@@ -1,0 +1,264 @@
+//! On which nodes a service finds the files of its bind mounts.
+//!
+//! | the service | runs on |
+//! |---|---|
+//! | mounts a folder of `x-snapshots.include` that has a home | that home |
+//! | has written to the folder | its home; if a constraint excludes that, a node with a copy |
+//! | mounts what another service writes | the home of that service |
+//! | is the first to mount the folder, or only reads it | a node that has files there; any node, if none has |
+//! | writes to the folder on several nodes, or asks for that | any node |
+//!
+//! Nodes that see the same files, as on a network share, count as one. `stack_data::folder_homes` keeps the records.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use orch_spec::id::NodeId;
+use orch_spec::model::{MountSource, MountSpec, PublishMode, ServiceSpec};
+
+use super::{former, local_volumes, meets};
+use crate::state::{Finding, Folder, PathContent, Revision, State, Task, data_binds, paths_overlap, writing_mount};
+
+/// A folder that a service mounts.
+#[derive(Debug)]
+pub(crate) struct MountedFolder<'s> {
+    pub(crate) path: String,
+    pub(crate) is_written: bool,
+    /// Snapshots include the folder, and `nodes` are its homes.
+    pub(crate) is_included: bool,
+    /// The nodes on which the service may run; `None` = all.
+    pub(crate) nodes: Option<BTreeSet<&'s NodeId>>,
+    /// The next task that writes to the folder decides where it is.
+    pub(crate) is_new: bool,
+}
+
+/// Stands in for the record of a folder that no node was asked about.
+static UNKNOWN: Folder =
+    Folder { found: std::collections::BTreeMap::new(), writers: std::collections::BTreeMap::new(), had_files: None };
+
+/// One version of a service.
+struct User<'s, 'a> {
+    state: &'s State,
+    stack: &'a str,
+    service: &'a str,
+    revision: &'a Revision,
+    replicas: u32,
+}
+
+impl<'s> User<'s, '_> {
+    /// Whether the service asks for replicas on several nodes. Swarm spreads them whatever they mount.
+    fn is_spread(&self) -> bool {
+        let spec = &self.revision.spec;
+        let placement = &spec.deploy.placement;
+        let has_host_port = spec.ports.iter().any(|port| port.mode == PublishMode::Host && port.published.is_some());
+        let asks = (1..self.replicas).contains(&placement.max_replicas_per_node)
+            || !placement.spread.is_empty()
+            || has_host_port
+            || spec.labels.contains_key(orch_spec::swarm::LABEL);
+        self.replicas > 1 && asks
+    }
+
+    /// Whether the constraints allow a node. A removed node may still have the files, so the service waits for them.
+    fn accepts(&self, id: &NodeId) -> bool {
+        self.state.nodes.get(id).is_none_or(|node| meets(self.state, &self.revision.spec, id, node))
+    }
+
+    /// Whether neither the constraints nor the other data of the service keep it from a node.
+    fn can_use(&self, id: &NodeId) -> bool {
+        let state = self.state;
+        let mut volumes = local_volumes(state, self.revision).filter_map(|name| state.volumes.get(name));
+        let is_reachable = |(path, mount): (&String, &MountSpec)| {
+            let folder = self.record(path);
+            let homes = folder.writers.get(self.service).map(|it| &it.nodes).filter(|it| it.len() == 1);
+            mount.read_only
+                || homes.is_none_or(|homes| folder.is_shared_by(homes.iter().chain([id])) || homes.contains(id))
+        };
+        self.accepts(id)
+            && volumes.all(|volume| volume.pinned.as_ref().is_none_or(|home| home == id))
+            && data_binds(&self.revision.spec).all(is_reachable)
+    }
+
+    fn record(&self, path: &str) -> &'s Folder {
+        self.state.folder(self.stack, path).unwrap_or(&UNKNOWN)
+    }
+
+    fn mounted(&self, path: &str, mount: &MountSpec, is_written: bool) -> MountedFolder<'s> {
+        let folder = self.record(path);
+        let mut mounted =
+            MountedFolder { path: path.to_owned(), is_written, is_included: false, nodes: None, is_new: false };
+        let is_special = folder.found.values().any(|it| it.content == PathContent::Special);
+        if is_special || is_written && self.is_spread() {
+            return mounted;
+        }
+        if is_written && let Some(own) = folder.writers.get(self.service).filter(|it| !it.nodes.is_empty()) {
+            mounted.nodes = self.own_nodes(folder, own.nodes.iter().collect());
+            return mounted;
+        }
+        let homes = folder.with_sharers(self.homes_of_others(path, is_written));
+        if !self.is_spread() && homes.iter().any(|node| self.can_use(node)) {
+            mounted.nodes = Some(homes);
+            return mounted;
+        }
+        let mut filled = folder.nodes_where(Finding::has_files);
+        if is_written {
+            // Its constraints ask for a folder of its own at the path of another service.
+            filled.retain(|node| !homes.contains(node));
+        }
+        if filled.is_empty() && matches!(mount.source, MountSource::Bind { create_host_path: false, .. }) {
+            filled = folder.nodes_where(Finding::exists);
+        }
+        let is_shared = folder.found.len() > 1 && folder.is_shared_by(folder.found.keys());
+        let has_copies = filled.len() > 1 && self.replicas > 1;
+        mounted.is_new = is_written && !is_shared && !has_copies;
+        if !filled.is_empty() {
+            if !filled.iter().any(|node| self.can_use(node)) {
+                filled.extend(folder.nodes_where(Finding::exists));
+            }
+            mounted.nodes = Some(folder.with_sharers(filled));
+        }
+        mounted
+    }
+
+    /// The nodes for a service that has written to a folder on `homes`.
+    fn own_nodes(&self, folder: &'s Folder, mut homes: BTreeSet<&'s NodeId>) -> Option<BTreeSet<&'s NodeId>> {
+        if homes.len() > 1 && self.replicas > 1 && !folder.is_shared_by(homes.iter().copied()) {
+            homes.extend(folder.nodes_where(Finding::has_files));
+            return if folder.had_files == Some(true) { Some(homes) } else { None };
+        }
+        let is_empty = homes.iter().all(|node| folder.found.get(*node).is_some_and(|it| !it.has_files()));
+        let homes = folder.with_sharers(homes);
+        if homes.iter().any(|node| self.accepts(node)) {
+            return Some(homes);
+        }
+        let mut copies = folder.nodes_where(|it| it.has_files() || is_empty && it.exists());
+        copies.retain(|node| self.state.nodes.contains_key(*node) && self.accepts(node));
+        Some(if copies.is_empty() { homes } else { copies })
+    }
+
+    /// The homes of the services that write to a path, or above or below it. A writer also succeeds former ones, as after a renaming.
+    fn homes_of_others(&self, path: &str, is_written: bool) -> BTreeSet<&'s NodeId> {
+        let state = self.state;
+        let mut present = BTreeSet::new();
+        let mut past = BTreeSet::new();
+        for (other, folder) in state.folders.get(self.stack).into_iter().flatten() {
+            if folder.writers.is_empty() || !paths_overlap(path, other) {
+                continue;
+            }
+            for (service, writer) in &folder.writers {
+                let record = state.stacks.get(self.stack).and_then(|it| it.services.get(service));
+                if record.is_some_and(|it| writing_mount(&state.revision(it.revision).spec, other).is_some()) {
+                    present.extend(&writer.nodes);
+                } else if is_written && other == path {
+                    past.extend(&writer.nodes);
+                }
+            }
+        }
+        if present.is_empty() { past } else { present }
+    }
+}
+
+impl State {
+    /// The record of a source of bind mounts.
+    pub fn folder(&self, stack: &str, path: &str) -> Option<&Folder> {
+        self.folders.get(stack)?.get(path)
+    }
+
+    /// The folders that decide where one version of a service runs.
+    pub(crate) fn mounted_folders(&self, stack: &str, service: &str, revision: &Revision) -> Vec<MountedFolder<'_>> {
+        let spec = &revision.spec;
+        // Placement asks this for each task, and `included` parses the whole of `x-snapshots`.
+        let has_binds = spec.volumes.iter().any(|it| matches!(it.source, MountSource::Bind { .. }));
+        if !has_binds || spec.deploy.mode.is_global() {
+            return Vec::new();
+        }
+        let Some(record) = self.stacks.get(stack) else { return Vec::new() };
+        let replicas = record.services.get(service).map_or(1, |it| it.replicas);
+        let user = User { state: self, stack, service, revision, replicas };
+        let judges_all = self.places_tasks() && !former::knows_only_included_folders(self);
+        let included = self.included(record);
+        let mut folders = Vec::new();
+        for path in included.values() {
+            let Some(mount) = binds_within(spec, path).next() else { continue };
+            let is_written = binds_within(spec, path).any(|mount| !mount.read_only);
+            let homes = self.homes_of(stack, path);
+            if homes.is_none() && judges_all {
+                folders.push(MountedFolder { is_new: true, ..user.mounted(path, mount, is_written) });
+                continue;
+            }
+            let nodes = homes.map(|homes| homes.iter().collect());
+            let is_new = homes.is_none();
+            folders.push(MountedFolder { path: path.clone(), is_written, is_included: true, nodes, is_new });
+        }
+        if judges_all {
+            for (path, mount) in data_binds(spec) {
+                if !included.values().any(|folder| Path::new(path).starts_with(folder)) {
+                    folders.push(user.mounted(path, mount, !mount.read_only));
+                }
+            }
+        }
+        folders
+    }
+
+    /// The folders that decide where a task runs.
+    pub(crate) fn folders_of(&self, task: &Task) -> Vec<MountedFolder<'_>> {
+        self.mounted_folders(&task.stack, &task.service, self.revision(task.revision))
+    }
+
+    /// The folders that keep a task from leaving its node.
+    pub(crate) fn pinning_folders(&self, task: &Task) -> Vec<String> {
+        let Some(node) = task.node.as_ref().filter(|node| !self.removed_nodes.contains(*node)) else {
+            return Vec::new();
+        };
+        let pins = |folder: &MountedFolder<'_>| {
+            let is_home = folder.is_included && folder.nodes.as_ref().is_some_and(|nodes| nodes.contains(node));
+            is_home || self.is_only_on(folder, node)
+        };
+        self.folders_of(task).into_iter().filter(pins).map(|it| it.path).collect()
+    }
+
+    /// Whether a node has the files of a folder, and no other node of the cluster does.
+    pub(crate) fn is_only_on(&self, folder: &MountedFolder<'_>, node: &NodeId) -> bool {
+        let Some(nodes) = &folder.nodes else { return false };
+        nodes.contains(node) && nodes.iter().all(|other| *other == node || !self.nodes.contains_key(*other))
+    }
+
+    /// Whether a task cannot leave its node without the files of a folder.
+    pub(crate) fn is_held_by_folder(&self, task: &Task) -> bool {
+        !self.pinning_folders(task).is_empty()
+    }
+
+    /// Whether a user has moved the folder of a stopped task to another node. The task would start on an empty one.
+    pub(crate) fn has_folder_elsewhere(&self, task: &Task) -> bool {
+        let Some(node) = task.node.as_ref().filter(|_| task.is_kept_stopped() && !task.has_process()) else {
+            return false;
+        };
+        let has_left = |(path, mount): (&String, &MountSpec)| {
+            let Some(folder) = self.folder(&task.stack, path).filter(|_| !mount.read_only) else { return false };
+            let homes = folder.writers.get(&task.service).map(|it| &it.nodes);
+            homes.is_some_and(|homes| !homes.is_empty() && !homes.contains(node))
+                && folder.found.get(node).is_some_and(|it| !it.exists())
+        };
+        data_binds(&self.revision(task.revision).spec).any(has_left)
+    }
+}
+
+/// The bind mounts of a folder, and of the paths in it.
+fn binds_within<'s>(spec: &'s ServiceSpec, folder: &'s str) -> impl Iterator<Item = &'s MountSpec> {
+    let is_within = move |mount: &&MountSpec| match &mount.source {
+        MountSource::Bind { path, .. } => Path::new(path).starts_with(folder),
+        _ => false,
+    };
+    spec.volumes.iter().filter(is_within)
+}
+
+/// Adds the nodes on which replicas read a folder already. An update must not drive them away from there.
+pub(super) fn keep_readers<'s>(state: &'s State, task: &Task, folders: &mut [MountedFolder<'s>]) {
+    for folder in folders.iter_mut().filter(|it| !it.is_written && !it.is_included) {
+        let Some(nodes) = &mut folder.nodes else { continue };
+        for other in state.service_tasks(&task.stack, &task.service).filter(|it| !it.one_off) {
+            if data_binds(&state.revision(other.revision).spec).any(|(path, _)| *path == folder.path) {
+                nodes.extend(&other.node);
+            }
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! What the leader asks the nodes about the folders of a request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::plan::Verb;
+use orch_core::stack_data::FolderChange;
+use orch_core::{ApplyStack, Command, Finding, Initiator, PathContent, State, data_binds};
+use orch_spec::id::NodeId;
+use orch_spec::model::ServiceSpec;
+
+use super::Server;
+use crate::node_name::hostname;
+use crate::request;
+use crate::stack_snapshots::Data;
+
+/// By path and node.
+type Findings = BTreeMap<String, BTreeMap<NodeId, Finding>>;
+
+/// Refuses an `up` that would leave the files of a folder behind, or take them into a stack that expires.
+pub(super) async fn check(server: &Server, data: &Data, up: &ApplyStack) -> Result<(), ErrorDetail> {
+    let stack = &up.spec.name;
+    let changes = server.control.read(|state| planned_changes(state, up));
+    let left = match up.options.ttl_ms {
+        Some(_) => server.control.read(|state| state.left_folders(&up.spec)),
+        None => BTreeSet::new(),
+    };
+    let paths = changes.iter().flat_map(|it| [&it.old, &it.new]).chain(&left);
+    let paths = BTreeSet::from_iter(paths.cloned());
+    if paths.is_empty() {
+        return Ok(());
+    }
+    let found = data.inspect_paths(paths).await;
+    for change in &changes {
+        server.control.read(|state| check_change(state, stack, change, &found))?;
+    }
+    if let Some(path) = left.iter().find(|path| !nodes_with_data(&found, path).is_empty()) {
+        let text = format!("stack {stack} has files in {path}, and a time to live is only for data that may be lost");
+        let hint = "move the files away, or list the folder in `x-snapshots.include` and use `--copy NAME`";
+        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
+    }
+    Ok(())
+}
+
+/// The unasked changes of folders, without those of services that the `up` leaves alone.
+fn planned_changes(state: &State, up: &ApplyStack) -> Vec<FolderChange> {
+    let mut changes = state.unasked_folder_changes(up);
+    if changes.iter().any(|it| it.service.is_some()) {
+        let plan = state.plan_up(request::initiator().as_ref(), up).unwrap_or_default().plan;
+        let created = plan.unordered().filter(|it| matches!(it.verb, Verb::Create | Verb::Recreate));
+        let created = BTreeSet::from_iter(created.map(|it| &it.service));
+        // A scheduled job has no container to replace.
+        let is_job = |name: &String| up.spec.services.get(name).is_some_and(ServiceSpec::is_scheduled);
+        let is_deployed = |name: &String| created.contains(name) || up.options.services.is_empty() && is_job(name);
+        changes.retain(|it| it.service.as_ref().is_none_or(is_deployed));
+    }
+    changes
+}
+
+fn nodes_with_data<'f>(found: &'f Findings, path: &str) -> BTreeSet<&'f NodeId> {
+    let findings = found.get(path).into_iter().flatten();
+    findings.filter(|(_, it)| it.content == PathContent::Data).map(|(node, _)| node).collect()
+}
+
+/// Refuses a change if a node has files at the old path and none at the new one. A home that does not answer counts as having files.
+fn check_change(state: &State, stack: &str, change: &FolderChange, found: &Findings) -> Result<(), ErrorDetail> {
+    let FolderChange { old, new, .. } = change;
+    let homes = Vec::from_iter(change.homes.iter().filter(|node| state.nodes.contains_key(*node)));
+    let with_new = nodes_with_data(found, new);
+    let is_stranded = |node: &&NodeId| (homes.is_empty() || homes.contains(node)) && !with_new.contains(node);
+    let is_silent = |node: &&NodeId| with_new.is_empty() && found.get(old).is_none_or(|it| !it.contains_key(*node));
+    let stranded = nodes_with_data(found, old).into_iter().find(is_stranded);
+    let Some(node) = stranded.or_else(|| homes.iter().copied().find(is_silent)) else { return Ok(()) };
+    let place = if state.is_cluster() { format!(" on {}", hostname(state, node)) } else { String::new() };
+    let text =
+        format!("the files of stack {stack} are in {old}{place}, and this stack file would mount the empty {new}");
+    let hint = format!(
+        "write {old} in the stack file, or stop the stack and move the files to {new}; to start empty, rename {old}"
+    );
+    Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint))
+}
+
+/// Records what the nodes have at the folders of a command, so that its tasks are placed by that. Returns warnings.
+/// An ordinary release keeps its nodes and folders, and asks no node.
+pub(super) async fn survey(server: &Server, command: &Command) -> Vec<String> {
+    let Some(data) = &server.data else { return Vec::new() };
+    let mut included = BTreeMap::new();
+    let mut is_scaled = false;
+    let (stack, services): (&String, Vec<(&String, &ServiceSpec)>) = match command {
+        Command::ApplyStack(up) => {
+            included = up.spec.snapshot_policy().include;
+            is_scaled = !up.options.scale.is_empty();
+            (&up.spec.name, up.spec.services.iter().collect())
+        }
+        Command::RunOneOff(run) => {
+            let of_file = run.spec.iter().flat_map(|spec| &spec.services);
+            (&run.stack, of_file.chain([(&run.service, &*run.one_off)]).collect())
+        }
+        Command::UpdateService(update) => (&update.stack, vec![(&update.service, &*update.spec)]),
+        Command::PutService(put) => (&put.stack, vec![(&put.service, &*put.spec)]),
+        _ => return Vec::new(),
+    };
+    let binds = services.iter().flat_map(|(_, spec)| data_binds(spec));
+    let mut paths = BTreeSet::from_iter(binds.map(|(path, _)| path.clone()));
+    if paths.is_empty() {
+        return Vec::new();
+    }
+    paths.extend(included.into_values());
+    let is_ordinary = server.control.read(|state| {
+        services.iter().all(|(name, spec)| state.keeps_folders(stack, name, spec)) && !state.lacks_findings(stack)
+    });
+    if is_ordinary && !is_scaled || is_forbidden(server, command) {
+        return Vec::new();
+    }
+    data.survey_folders(stack, paths, !matches!(command, Command::RunOneOff(_))).await
+}
+
+/// Whether the state machine will refuse the command of a bound client. Such a request must change no record.
+fn is_forbidden(server: &Server, command: &Command) -> bool {
+    let Some(Initiator::Client(name)) = request::initiator() else { return false };
+    let is_bound =
+        server.control.read(|state| state.security.clients.get(&name).is_none_or(|it| !it.stacks.is_empty()));
+    is_bound && server.control.try_out(command).is_none()
+}

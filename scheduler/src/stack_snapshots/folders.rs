@@ -1,0 +1,147 @@
+//! Asks the nodes what they have at the sources of bind mounts, and records that for placement.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use orch_api::fan_out::fan_out;
+use orch_api::host_paths::{PathKind, PathView, PathsQuery};
+use orch_api::route::RawCall;
+use orch_api::routes;
+use orch_core::{Command, Finding, FolderSurvey, NodeState, PathContent, State};
+use orch_spec::id::NodeId;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::Data;
+use super::host_paths::{MAX_ANSWER_BYTES, NODE_TIMEOUT};
+
+/// How old the findings may be at a failover. Requests and drains ask again by themselves.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
+/// A node that has just joined may not accept requests yet. The delay doubles, up to the interval.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+fn finding(view: &PathView) -> Finding {
+    let content = match view.kind {
+        PathKind::Missing => PathContent::Missing,
+        PathKind::EmptyFolder => PathContent::EmptyFolder,
+        PathKind::EmptyFile => PathContent::EmptyFile,
+        PathKind::Data => PathContent::Data,
+        PathKind::Special => PathContent::Special,
+    };
+    Finding { content, is_network: view.is_network, identity: view.identity }
+}
+
+impl Data {
+    /// By path, the findings of the nodes that answer.
+    pub(crate) async fn inspect_paths(&self, paths: BTreeSet<String>) -> BTreeMap<String, BTreeMap<NodeId, Finding>> {
+        let paths = Vec::from_iter(paths);
+        let nodes: Vec<NodeId> = self.read(|state| {
+            state.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).map(|(id, _)| id.clone()).collect()
+        });
+        let answers = fan_out(&nodes, |node| self.findings_of(node, &paths)).await;
+        let mut found: BTreeMap<String, BTreeMap<NodeId, Finding>> =
+            paths.iter().map(|path| (path.clone(), BTreeMap::new())).collect();
+        for (node, findings) in nodes.iter().zip(answers) {
+            for (of_path, finding) in found.values_mut().zip(findings.unwrap_or_default()) {
+                of_path.insert(node.clone(), finding);
+            }
+        }
+        found
+    }
+
+    /// The findings of a node in the order of the paths; `None` if it does not answer.
+    async fn findings_of(&self, node: &NodeId, paths: &[String]) -> Option<Vec<Finding>> {
+        let answer = async {
+            let call = routes::INSPECT_PATHS.with([], &paths.to_vec()).into_raw();
+            if let Some(views) = self.answer_of::<Vec<PathView>>(node, call).await {
+                return Some(views.iter().map(finding).collect());
+            }
+            // An older agent only tells which paths have no files.
+            let mut findings = Vec::new();
+            for path in paths {
+                let query = PathsQuery { path: vec![path.clone()], skips_hidden: false };
+                let empty: Vec<String> = self.answer_of(node, routes::EMPTY_PATHS.with([], &query).into_raw()).await?;
+                let content = if empty.is_empty() { PathContent::Data } else { PathContent::EmptyFolder };
+                findings.push(Finding { content, ..Finding::default() });
+            }
+            Some(findings)
+        };
+        tokio::time::timeout(NODE_TIMEOUT, answer).await.ok()?
+    }
+
+    async fn answer_of<T: DeserializeOwned>(&self, node: &NodeId, call: RawCall) -> Option<T> {
+        let body = self.ask(node, call, None).await.ok()?;
+        serde_json::from_slice(&to_bytes(body, MAX_ANSWER_BYTES).await.ok()?).ok()
+    }
+
+    /// Records what the nodes have at the paths of a stack, and at further `paths`. Returns warnings. After a failure the former findings
+    /// stay. For `is_requested`, see [`FolderSurvey`].
+    pub(crate) async fn survey_folders(
+        &self,
+        stack: &str,
+        mut paths: BTreeSet<String>,
+        is_requested: bool,
+    ) -> Vec<String> {
+        paths.extend(self.read(|state| state.folder_paths(stack)));
+        if paths.is_empty() || !self.read(State::records_folders) {
+            return Vec::new();
+        }
+        let survey = FolderSurvey { stack: stack.to_owned(), found: self.inspect_paths(paths).await, is_requested };
+        if !self.read(|state| state.is_news(&survey)) {
+            return Vec::new();
+        }
+        // In a task of its own, the entry is the leader's: it has neither the number nor the rights of the client's request.
+        let control = self.control().clone();
+        match tokio::spawn(async move { control.propose(Command::RecordFolders(survey)).await }).await {
+            Ok(Ok((_, answer))) => answer.warnings,
+            Ok(Err(error)) => {
+                tracing::debug!(stack, %error, "failed to record the folders of a stack");
+                Vec::new()
+            }
+            Err(_) => Vec::new(),
+        }
+    }
+}
+
+/// Runs until the control plane stops.
+pub(super) async fn run(data: Data) {
+    data.control().while_leading(|| lead(&data)).await;
+}
+
+/// Changes when a node or a path may have been added.
+fn progress(state: &State) -> (bool, usize, usize, u64) {
+    let ready = state.nodes.values().filter(|node| node.state == NodeState::Ready).count();
+    (state.records_folders(), state.nodes.len(), ready, state.revision_sequence)
+}
+
+/// Asks new nodes at once, and all nodes from time to time.
+async fn lead(data: &Data) {
+    let has_choice = |state: &State| state.records_folders() && state.has_several_nodes();
+    let mut next_round = Instant::now() + SURVEY_INTERVAL;
+    let mut retry_delay = FIRST_RETRY_DELAY;
+    loop {
+        let seen = data.read(progress);
+        let is_round = Instant::now() >= next_round;
+        if is_round {
+            next_round = Instant::now() + SURVEY_INTERVAL;
+        }
+        let stacks = data.read(|state| {
+            let is_due = |stack: &&String| has_choice(state) && (is_round || state.lacks_findings(stack));
+            Vec::from_iter(state.stacks.keys().filter(is_due).cloned())
+        });
+        for stack in &stacks {
+            data.survey_folders(stack, BTreeSet::new(), false).await;
+        }
+        let mut delay = next_round.saturating_duration_since(Instant::now());
+        if data.read(|state| stacks.iter().any(|stack| state.lacks_findings(stack))) {
+            delay = delay.min(retry_delay);
+            retry_delay = SURVEY_INTERVAL.min(retry_delay * 2);
+        }
+        if data.control().wait_until(delay, |state| has_choice(state) && progress(state) != seen).await {
+            retry_delay = FIRST_RETRY_DELAY;
+        }
+        // `wait_until` returns at once after the control plane has stopped.
+        tokio::task::yield_now().await;
+    }
+}
