@@ -10,8 +10,8 @@ use orch_spec::role::Role;
 
 use super::{Server, folders};
 use crate::request;
-use crate::stack_snapshots::Creation;
 use crate::stack_snapshots::job::Job;
+use crate::stack_snapshots::{Creation, Data};
 
 /// The services whose containers a plan replaces. A refused request has no plan, and its entry then says why.
 fn replaced_by(answer: Option<Answer>) -> Vec<String> {
