@@ -31,6 +31,11 @@ pub trait ImageResolver: Send + Sync + 'static {
     /// Each reference with the id (`sha256:…`) of the image it names now, or `None` when there is none. Every reference that was
     /// asked for is a key of the answer.
     fn resolve<'a>(&'a self, references: &'a [String]) -> BoxFuture<'a, BTreeMap<String, Option<String>>>;
+
+    /// Whether a reference names an image that has not got this name from a registry.
+    fn is_local<'a>(&'a self, _reference: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 /// `up`, `create` and `plan`: apply a stack file.

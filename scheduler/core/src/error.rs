@@ -467,6 +467,42 @@ pub enum Forbidden {
         stacks.join("- or ")
     )]
     Image { name: String, client: String, stacks: Vec<String> },
+    /// An image without its name.
+    #[error("client {client} may not use the image {image} by its ID: it could have the files of another stack")]
+    ImageId { image: String, client: String },
+    /// A subnet that would hide other machines or networks.
+    #[error("network {network}: the subnet {subnet} {why}, and is not allowed for client {client}")]
+    Subnet { network: String, subnet: ipnet::IpNet, why: &'static str, client: String },
+    /// The content of a secret that an admin has taken away.
+    #[error("the stack no longer has this content of secret {name}, and client {client} may not bring it back")]
+    FormerSecret { name: String, client: String },
+    /// The end or a change of an admin's `x-snapshots`.
+    #[error("{author} has set the `x-snapshots` of stack {stack}, and client {client} may not remove or change it")]
+    Policy { stack: String, author: String, client: String },
+    /// The end of an admin's login.
+    #[error("{author} has set the login of {route}, and client {client} may not lift it")]
+    Login { route: String, author: String, client: String },
+}
+
+impl Forbidden {
+    fn hint(&self) -> &'static str {
+        match self {
+            Self::Stack { .. } | Self::Setting { .. } | Self::Object { .. } | Self::Image { .. } => {
+                "the client is bound to stacks; ask an administrator of the cluster"
+            }
+            Self::ImageId { .. } => "write the name of the image",
+            Self::Subnet { .. } => "choose another subnet, or remove `ipam` so that orch chooses one",
+            Self::FormerSecret { .. } => {
+                "deploy that version with `orch up` and your own file of the secret, or ask an administrator"
+            }
+            Self::Policy { .. } => {
+                "deploy with the same `x-snapshots`; while the stack has it, `orch up SERVICE` keeps it. An administrator can change it"
+            }
+            Self::Login { .. } => {
+                "keep its route with the same `basic_auth` and `forward_auth`, or ask an administrator"
+            }
+        }
+    }
 }
 
 impl Hint for Refusal {
@@ -508,7 +544,7 @@ impl Hint for Refusal {
             Self::Consequence(fault) => fault.hint(),
             Self::Release(fault) => fault.hint(),
             Self::Security(fault) => fault.hint(),
-            Self::Forbidden(_) => Some("the client is bound to stacks; ask an administrator of the cluster".to_owned()),
+            Self::Forbidden(fault) => Some(fault.hint().to_owned()),
             Self::Busy { stack } => Some(format!("try again when `orch ls` no longer lists {stack}")),
             Self::Superseded { .. } => None,
             Self::Alive { node } => Some(format!(

@@ -122,6 +122,10 @@ pub use state::security;
 pub use state::{AuthorityCommand, Predecessor, Security, SecurityCommand, SecurityFault};
 pub use state::{Encryption, EncryptionCommand, KeyStep};
 
+// What stacks have been given.
+pub use guards::rights::BorrowedImage;
+pub use state::{Authored, ChosenRepository, GivenPolicy, Grant, Grants, SecretId};
+
 // Problems and notifications.
 pub use problem::Now;
 pub use state::{Consequence, Lifted, OpenPort, Opening, Protection, Store, Unconfirmed};

@@ -44,6 +44,7 @@ use std::collections::BTreeSet;
 
 use orch_spec::model::StackSpec;
 
+pub(crate) use allocate::host_routes;
 pub(crate) use auto_update::plan_auto_update;
 pub(crate) use blocked_update::{plan_after_pause, plan_before_relocation};
 pub(crate) use diff::changed_keys;

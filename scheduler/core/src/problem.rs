@@ -78,6 +78,7 @@ impl State {
         let status = self.backup_status(stack, now.wall).filter(|status| !status.problems.is_empty())?;
         let name = &stack.name;
         let hint = match (&status.repo, &status.newest) {
+            _ if self.former_repo_client(stack).is_some() => format!("orch -p {name} up"),
             (Some(_), None) => format!("orch -p {name} snapshot push $(orch -p {name} snapshot create)"),
             _ => format!("orch -p {name} snapshot ls"),
         };

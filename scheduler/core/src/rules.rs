@@ -165,6 +165,8 @@ pub(crate) const GRANTED_SETTINGS: u32 = 27;
 /// Every plan is compared with the present situation of its stack, and one table judges its consequences. A way back keeps the addresses
 /// of ports. A new secret starts nothing that no other service needs.
 pub(crate) const CONSEQUENCES: u32 = 28;
+/// Stacks record their grants with their authors, and a client that is bound to stacks is judged by that record.
+pub(crate) const GRANTS: u32 = 28;
 
 // Networks, ports and the ingress
 

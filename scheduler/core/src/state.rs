@@ -10,6 +10,7 @@ mod encryption;
 mod event;
 mod file_object;
 mod folder;
+mod grant;
 mod hold;
 mod id_map;
 pub(crate) mod identity;
@@ -52,6 +53,7 @@ pub use event::{Event, EventRing};
 pub use file_object::{FileObject, ObjectKind};
 pub use folder::{Finding, Folder, FolderWriter, PathContent, data_binds, is_system_path};
 pub(crate) use folder::{paths_overlap, writing_mount};
+pub use grant::{Authored, ChosenRepository, GivenPolicy, Grant, Grants, SecretId};
 pub use hold::Hold;
 pub use id_map::IdMap;
 pub use ingress::{
@@ -179,6 +181,9 @@ pub struct State {
     /// The sources of bind mounts, by stack and path. They outlive their stack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub folders: BTreeMap<String, BTreeMap<String, Folder>>,
+    /// What each stack has been given, and by which author.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub grants: BTreeMap<String, Grants>,
     /// Settings and certificates of the ingress.
     #[serde(default, skip_serializing_if = "Ingress::is_default")]
     pub ingress: Ingress,
@@ -262,6 +267,17 @@ impl State {
             .into_iter()
             .flat_map(|services| services.values().flat_map(TaskIndex::iter))
             .filter_map(|id| self.tasks.get(id))
+    }
+
+    /// Whether a stack is deployed, or is down and has left its data. A stack copy does not return.
+    pub(crate) fn may_return(&self, stack: &str) -> bool {
+        self.stacks.contains_key(stack)
+            || self.releases.get(stack).is_some_and(|it| !it.is_reset && it.data.copy.is_none())
+    }
+
+    /// The client that has chosen the repository of a stack, if it may no longer deploy that stack.
+    pub(crate) fn former_repo_client(&self, stack: &Stack) -> Option<&str> {
+        self.grants.get(&stack.name)?.former_repo_client(stack, &self.security.clients)
     }
 
     /// The youngest task with this container name.

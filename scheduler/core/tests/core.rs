@@ -26,6 +26,8 @@ mod faulty;
 mod fleet;
 #[path = "core/folders.rs"]
 mod folders;
+#[path = "core/grants.rs"]
+mod grants;
 #[path = "core/leases.rs"]
 mod leases;
 #[path = "core/object_users.rs"]

@@ -3,6 +3,7 @@
 //! A handler cannot propose. It gets a [`Plannable`] by waiting, and exchanges that and its command for a [`Checked`]. Only a `Checked`
 //! reaches the [`Log`]. A dry run stops there, and so gets the refusals of the real request.
 
+mod borrowed_images;
 mod checks;
 
 use std::time::Duration;
@@ -109,7 +110,8 @@ impl<'s> Plannable<'s> {
     /// Changes nothing.
     pub(super) async fn check(self, command: Command) -> Result<Checked<'s>, Refused> {
         let existing_volumes = checks::run(self.server, &command).await?;
-        Ok(Checked { server: self.server, command, existing_volumes, new_snapshot: false })
+        let image_warnings = borrowed_images::check(self.server, &command).await?;
+        Ok(Checked { server: self.server, command, existing_volumes, image_warnings, new_snapshot: false })
     }
 }
 
@@ -120,6 +122,8 @@ pub(super) struct Checked<'s> {
     command: Command,
     /// The volumes that nodes have without a record, and that the command takes over.
     existing_volumes: Vec<String>,
+    /// Of the images that bound clients of other stacks may have built.
+    image_warnings: Vec<String>,
     /// See [`ApplyRequest::new_snapshot`](orch_api::control::ApplyRequest::new_snapshot).
     pub(super) new_snapshot: bool,
 }
@@ -222,6 +226,7 @@ impl Checked<'_> {
             before_up::take_snapshots(self.server, &self.command, self.new_snapshot, job).await?;
         warnings.extend(of_keys);
         warnings.extend(folders::survey(self.server, &self.command).await);
+        warnings.extend_from_slice(&self.image_warnings);
         Ok(Preparation { existing_volumes: self.existing_volumes.clone(), repository, snapshots, warnings })
     }
 }

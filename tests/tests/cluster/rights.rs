@@ -340,7 +340,11 @@ fn bound_client_restores_only_its_own_snapshots_and_settings() {
     admin.up();
     admin.orch(&["snapshot", "create", "newest"]).ok();
     admin.orch(&["down", "-t", "0"]).ok();
-    alice(&["snapshot", "restore", "own"]).fails().says(&["a folder as x-snapshots.repo"]);
+    // The stack returns with the admin's repository, which she can neither use nor drop.
+    alice(&["snapshot", "restore", "own"]).ok();
+    alice(&["snapshot", "push", "own"]).fails();
+    alice(&["up", "-d"]).fails().says(&["has set the `x-snapshots` of stack shop"]);
+    alice(&["up", "-d", "web"]).ok();
 }
 
 #[test]
@@ -393,4 +397,17 @@ fn bound_client_takes_no_request_from_another_stack() {
     assert_eq!(call(&hosts, &alice, &["ingress", "ls", "-q"]).ok().text(), "https://shop.test/");
     call(&hosts, &alice, &["ingress", "update", "--trusted-proxy", "0.0.0.0/0"]).fails();
     call(&hosts, &alice, &["ingress", "logs"]).fails();
+}
+
+#[test]
+fn image_of_a_bound_client_does_not_stand_in_for_a_public_one() {
+    let hosts = cluster();
+    let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
+    let (alice, _) = client(&hosts, "alice", &["--stack", "shop"]);
+    laptop.stack(&shop("build: .").replace("image: busybox", "image: 'shop:1'"));
+    laptop.write("Dockerfile", "FROM busybox\nRUN touch /hers\n");
+    call(&hosts, &alice, &["up", "-d", "--wait"]).ok();
+    admin.stack(&BLOG.replace("image: busybox", "image: 'shop:1', pull_policy: never"));
+    admin.orch(&["up", "-d"]).fails().says(&["bound to stack shop", "orch image pull shop:1"]);
+    assert_eq!(admin.orch(&["ls", "-q"]).ok().text(), "shop");
 }

@@ -21,6 +21,7 @@ use orch_api::cluster::{
 use orch_api::query::RoleQuery;
 use orch_api::routes;
 use orch_api::snapshot::{SnapshotQuery, SnapshotView};
+use orch_api::status::ProblemView;
 use orch_console::args::{ClientCommand, ClusterCommand, ClusterInit, ClusterJoin, ClusterToken};
 use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
@@ -301,15 +302,28 @@ async fn clients(settings: &Settings, command: ClientCommand) -> Result<Exit> {
         ClientCommand::Rm { names } => {
             let views = client.call(&routes::CLIENTS, [], &()).await?;
             let names: Vec<String> = names.iter().flat_map(|name| matching_certificates(&views, name)).collect();
-            return each::each(settings, &names, async |name| {
+            let before = backup_problems(&client).await;
+            let exit = each::each(settings, &names, async |name| {
                 client.call(&routes::REVOKE_CLIENT, [name], &()).await?;
                 printer::line(name);
                 Ok(())
             })
             .await;
+            // A schedule stops when the client that has chosen its repository is gone.
+            let mut new = backup_problems(&client).await;
+            new.retain(|it| !before.iter().any(|known| known.stack == it.stack && known.hint == it.hint));
+            printer::warnings(&Vec::from_iter(new.into_iter().map(|it| it.message)));
+            return exit;
         }
     }
     Ok(Exit::Done)
+}
+
+/// The problems of backups. An older agent reports none.
+async fn backup_problems(client: &Client) -> Vec<ProblemView> {
+    let mut problems = client.call(&routes::PROBLEMS, [], &()).await.unwrap_or_default();
+    problems.retain(|it| it.kind == "backup");
+    problems
 }
 
 /// The certificate with this name, or all certificates of this client (`alice` has `alice.177c19ed`).

@@ -88,6 +88,17 @@ impl ImageResolver for NodeImages {
             found.into_iter().map(|(reference, named)| (reference, named.map(|named| named.id))).collect()
         })
     }
+
+    fn is_local<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, bool> {
+        let agent = self.agent.clone();
+        let references = vec![reference.to_owned()];
+        Box::pin(async move {
+            let elsewhere = images::resolve(&self.leader, &references).await;
+            let here = tokio::task::spawn_blocking(move || agent.named_images(&references)).await.unwrap_or_default();
+            let all = here.into_iter().filter_map(|(_, named)| named).chain(elsewhere.into_values());
+            all.max_by_key(|named| (named.since, named.is_pulled)).is_some_and(|named| !named.is_pulled)
+        })
+    }
 }
 
 /// The control plane for the agent of this process: local, or on any manager.

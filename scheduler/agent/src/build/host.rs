@@ -157,10 +157,17 @@ impl RemoteImage for FoundImage {
 
 impl Host for BuildHost {
     fn image(&self, request: &ImageRequest) -> Result<String, Failure> {
-        if !self.stacks.is_empty() && orch_spec::sent_files::is_foreign(&request.reference, &self.stacks) {
+        let local = self.shared.engine.images().find(&request.reference).ok();
+        let is_foreign = |name: &String| orch_spec::sent_files::is_foreign(name, &self.stacks);
+        // Two stacks may have sent the same files, so only the name tells whose they are.
+        let has_foreign_files = if orch_spec::sent_files::is_image(&request.reference) {
+            is_foreign(&request.reference)
+        } else {
+            local.as_ref().is_some_and(|image| image.references.iter().any(is_foreign))
+        };
+        if !self.stacks.is_empty() && has_foreign_files {
             return Err(Failure::new("it has the files of another stack, and this client is bound to stacks"));
         }
-        let local = self.shared.engine.images().find(&request.reference).ok();
         let fits = |image: &orch_engine::image::Image| {
             image.platform.architecture.is_empty() || image.platform.satisfies(&request.platform)
         };

@@ -151,6 +151,8 @@ pub(crate) fn admit(
     if matches!(origin, Origin::Rollback | Origin::AutomaticRollback) {
         answer.warnings.extend(routes::drop_taken(state, &mut records));
     }
+    let of_release = if origin == Origin::AutomaticRollback { state.bound_of_release(&records) } else { None };
+    let bound = bound.or(of_release.as_ref());
     if former::compares_no_situations(state) {
         let effects = Effects { state, records: &records };
         check(effects, origin, bound)?;
@@ -162,6 +164,9 @@ pub(crate) fn admit(
         consequences::judge(state, origin, &mut records)?;
         answer.warnings.splice(0..0, records.consequences.iter().map(ToString::to_string));
         answer.plan.consequences.clone_from(&records.consequences);
+    }
+    if origin != Origin::Continuation {
+        answer.warnings.extend(state.plan_grants(&mut records, bound.is_some()));
     }
     answer.warnings.extend(warnings(Effects { state, records: &records }, origin));
     Ok((Admitted(records), answer))

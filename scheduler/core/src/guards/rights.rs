@@ -3,30 +3,57 @@
 //! Such a client must not reach the host or the containers of others. Every command is checked here, as a part of applying it, so no route
 //! of the API is a way around. The client's own settings are limited, and so are those that others have given its stacks: it could otherwise enter a
 //! privileged container, or share its namespaces and mounts. Only a release may keep those: see `granted`.
+//!
+//! What belongs to others is open to the client only as far as an admin has given it to the stack: see `record`.
 
 mod backup;
+mod claims;
 mod former;
 mod granted;
+mod images;
+mod limits;
+mod protection;
+mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_assignment::FileAssignment;
 use orch_spec::id::NetworkName;
-use orch_spec::lan::is_lan_driver;
-use orch_spec::model::{NetworkSpec, ServiceSpec, StackSpec};
-use orch_spec::network_option::BRIDGE_NAME;
+use orch_spec::model::{ServiceSpec, StackSpec};
 
+pub use self::images::BorrowedImage;
+use self::record::{given, is_given};
 use crate::error::{Forbidden, Refusal};
 use crate::log::command::{ApplyStack, Command, DataCommand, Entry, RunOneOff};
 use crate::plan::Records;
 use crate::situation::host_rights;
-use crate::state::{AuthorityCommand, Initiator, Revision, SecurityCommand, SecurityFault, Stack, State};
+use crate::state::{
+    AuthorityCommand, Grant, Initiator, Revision, RevisionId, SecurityCommand, SecurityFault, Stack, State,
+};
 
 /// A client that is bound to stacks.
 #[derive(Debug, Clone)]
 pub(crate) struct Bound {
     client: String,
     stacks: BTreeSet<String>,
+}
+
+/// A service that a plan changes. What it has now is not judged again.
+#[derive(Clone, Copy)]
+struct Keeper<'s> {
+    state: &'s State,
+    stack: &'s str,
+    service: &'s str,
+}
+
+impl Keeper<'_> {
+    /// Whether its deployed version passes a test.
+    fn has(self, test: impl Fn(&Revision) -> bool) -> bool {
+        if former::infers_grants_from_services(self.state) {
+            return present_revisions(self.state, self.stack).any(test);
+        }
+        self.state.service_record(self.stack, self.service).is_ok_and(|it| test(self.state.revision(it.revision)))
+    }
 }
 
 impl Bound {
@@ -60,11 +87,15 @@ impl Bound {
         for (name, service) in &spec.services {
             let deployed = present.and_then(|it| it.services.get(name)).map(|it| state.revision(it.revision));
             if deployed.is_none_or(|it| self.check_revision(state, name, it).is_ok()) {
-                self.check_service(name, service, !former::allows_log_drivers(state))?;
+                let mut rest = service.clone();
+                if may_keep {
+                    granted::remove_recorded(state, (&spec.name, name), &mut rest);
+                }
+                self.check_service(name, &rest, !former::allows_log_drivers(state))?;
             }
         }
         self.check_volume_options(state, spec, present.is_some())?;
-        self.check_network_options(state, spec, present.is_some())
+        former::check_networks_of_file(self, state, spec, present.is_some())
     }
 
     /// `present`: the deployed stack, if its `x-snapshots` may stay.
@@ -76,37 +107,22 @@ impl Bound {
         if let Some(copy) = &spec.copy {
             self.require_stack(&copy.original)?;
         }
-        match present.filter(|it| it.data.policy.as_ref() == spec.stored_policy()) {
-            Some(_) => self.check_policy_secrets(state, spec),
-            None => self.check_policy(state, spec),
-        }
+        former::check_policy_of_file(self, state, spec, present)
     }
 
     /// `may_keep`: a volume that mounts a path of the host may stay as it is.
     fn check_volume_options(&self, state: &State, spec: &StackSpec, may_keep: bool) -> Result<(), Forbidden> {
         for (key, volume) in &spec.volumes {
             let full = if volume.name.is_empty() { format!("{}_{key}", spec.name) } else { volume.name.clone() };
-            let is_present = state.volumes.get(&full).is_some_and(|present| present.driver_opts == volume.driver_opts);
+            let is_remote_and_given = || {
+                let grant = Grant::VolumeOptions { volume: full.clone(), options: volume.driver_opts.clone() };
+                !is_of_host(&volume.driver_opts) && is_given(state, &spec.name, &grant)
+            };
+            let is_present =
+                state.volumes.get(&full).map_or_else(is_remote_and_given, |it| it.driver_opts == volume.driver_opts);
             // The local driver has the options of mount(8). Others may have created a remote file system for the stack.
             if !volume.driver_opts.is_empty() && (!is_present || is_of_host(&volume.driver_opts) && !may_keep) {
                 return Err(self.setting(format!("volume {key}"), "driver_opts"));
-            }
-        }
-        Ok(())
-    }
-
-    /// `may_keep`: a network that exists may stay as it is.
-    fn check_network_options(&self, state: &State, spec: &StackSpec, may_keep: bool) -> Result<(), Forbidden> {
-        for (key, network) in &spec.networks {
-            if may_keep && is_present_network(state, &spec.name, key, network) {
-                continue;
-            }
-            if let Some(driver) = network.driver.as_deref().filter(|driver| is_lan_driver(driver)) {
-                return Err(self.setting(format!("network {key}"), format!("driver: {driver}")));
-            }
-            // Rules of the host's firewall may trust an interface by its name.
-            if network.driver_opts.contains_key(BRIDGE_NAME) {
-                return Err(self.setting(format!("network {key}"), format!("driver_opts: {BRIDGE_NAME}")));
             }
         }
         Ok(())
@@ -155,33 +171,9 @@ impl Bound {
         self.require_stack(stack)
     }
 
-    /// A folder as repository is a file of the host, and an external secret is not the stack's.
-    pub(crate) fn check_policy(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
-        let policy = spec.snapshot_policy();
-        let of = || format!("stack {}", spec.name);
-        if policy.repo.as_deref().is_some_and(orch_spec::snapshot::is_folder) {
-            return Err(self.setting(of(), "a folder as x-snapshots.repo"));
-        }
-        if !policy.include.is_empty() && !former::allows_included_folders(state) {
-            return Err(self.setting(of(), "x-snapshots.include"));
-        }
-        self.check_policy_secrets(state, spec)
-    }
-
-    fn check_policy_secrets(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
-        let policy = spec.snapshot_policy();
-        let present = state.stacks.get(&spec.name).map(|stack| &stack.data);
-        let is_unchanged = |key: &str| {
-            let is_same = |data: &crate::StackData| {
-                data.secrets.get(key).map(|it| &it.name) == spec.secrets.get(key).map(|it| &it.name)
-            };
-            present.is_some_and(|data| is_same(data) && data.policy.as_ref() == spec.stored_policy())
-        };
-        let mut external = policy.secrets().filter(|key| !is_unchanged(key)).filter_map(|key| spec.secrets.get(key));
-        match external.find(|secret| secret.external) {
-            Some(secret) => Err(self.object("secret", &secret.name)),
-            None => Ok(()),
-        }
+    /// Checks the last `x-snapshots` of a stack that a restore brings back, before the plan.
+    pub(crate) fn check_revived_policy(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
+        former::check_policy(self, state, spec)
     }
 
     fn check_data(&self, state: &State, command: &DataCommand) -> Result<(), Forbidden> {
@@ -241,7 +233,8 @@ impl Bound {
                 let stack = of_task(&request.task);
                 self.check_present(state, stack)?;
                 let owner = state.networks.get(&request.network).map(|network| network.stack.as_str());
-                self.check_network(state, stack, &request.network, owner)
+                let service = state.tasks.get(&request.task).map_or("", |task| &task.service);
+                self.check_network(Keeper { state, stack, service }, &request.network, owner)
             }
             Command::DetachTask(request) => self.check_present(state, of_task(&request.task)),
             Command::RemoveNetwork { name } => {
@@ -314,66 +307,64 @@ impl Bound {
         }
     }
 
-    /// A network of the client's stacks, or one that the stack uses already: others have connected it.
-    fn check_network(
-        &self,
-        state: &State,
-        stack: &str,
-        name: &NetworkName,
-        owner: Option<&str>,
-    ) -> Result<(), Forbidden> {
-        let uses = |revision: &Revision| revision.networks.values().any(|used| used == name);
-        if owner.is_none_or(|owner| self.stacks.contains(owner)) || present_revisions(state, stack).any(uses) {
+    /// A network of the client's stacks, or one that an admin has connected the stack to.
+    fn check_network(&self, keeper: Keeper<'_>, name: &NetworkName, owner: Option<&str>) -> Result<(), Forbidden> {
+        let Some(owner) = owner else { return Ok(()) };
+        if keeper.has(|present| present.networks.values().any(|used| used == name)) {
+            return Ok(());
+        }
+        if self.stacks.contains(owner) {
+            return self.check_own_network(keeper.state, name);
+        }
+        if is_given(keeper.state, keeper.stack, &Grant::Network { name: name.clone(), owner: owner.to_owned() }) {
             return Ok(());
         }
         Err(self.object("network", name.as_str()))
     }
 
-    /// A volume of the client's stacks, or one that the stack mounts already.
-    pub(crate) fn check_volume(&self, state: &State, stack: &str, name: &str) -> Result<(), Forbidden> {
+    /// A volume of the client's stacks, or one that an admin has given the stack.
+    fn check_volume(&self, keeper: Keeper<'_>, name: &str) -> Result<(), Forbidden> {
+        let Keeper { state, stack, .. } = keeper;
+        let is_given_by =
+            |owner: &str| is_given(state, stack, &Grant::Volume { name: name.to_owned(), owner: owner.to_owned() });
         // A name without a record may be that of a volume that only a node knows, for example of a standalone container.
         let is_on_node = || state.nodes.values().flat_map(|node| &node.volumes).any(|own| own.contains_key(name));
-        let is_own = match state.volumes.get(name) {
-            Some(volume) => self.stacks.contains(&volume.stack),
-            None => name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_')) && !is_on_node(),
+        let has_own_name = name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'));
+        let is_open = match state.volumes.get(name) {
+            Some(volume) => self.stacks.contains(&volume.stack) || is_given_by(&volume.stack),
+            None => (has_own_name || is_given_by(stack)) && !is_on_node(),
         };
-        let uses = |present: &Revision| present.volumes.values().any(|used| used == name);
-        if is_own || present_revisions(state, stack).any(uses) { Ok(()) } else { Err(self.object("volume", name)) }
+        if is_open || keeper.has(|present| present.volumes.values().any(|used| used == name)) {
+            return Ok(());
+        }
+        Err(self.object("volume", name))
     }
 
     fn check_container_name(&self, state: &State, stack: &str, name: &str) -> Result<(), Forbidden> {
-        if may_take(state, stack, name) {
-            return Ok(());
+        if !may_take(state, stack, name) {
+            return Err(self.setting(format!("container {name}"), format!("a name that does not begin with {stack}-")));
         }
-        Err(self.setting(format!("container {name}"), format!("a name that does not begin with {stack}-")))
+        if self.claims_of_others(state).any(|it| matches!(it, Grant::ContainerName(its) if its == name)) {
+            return Err(self.object("container", name));
+        }
+        Ok(())
     }
 
-    /// Checks what the names in the new specifications refer to.
+    /// Checks the settings of a planned stack, and what the names in its new specifications refer to.
     pub(crate) fn check_planned(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
         let Some(planned) = &records.stack else { return Ok(()) };
         let stack = planned.name.as_str();
         if !former::refuses_stacks_with_granted_settings(state) {
             self.check_changed_services(state, records)?;
         }
-        let foreign = state.foreign_hosts(|other| !self.stacks.contains(other));
-        let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect();
-        for revision in records.revisions.values().map(|it| &**it).chain(returning_revisions(state, planned)) {
-            let taken = revision.routes.iter().find(|it| foreign(it).is_some() && !present.contains(&it.place()));
-            if let Some(route) = taken {
-                return Err(self.object("host", &route.host));
-            }
-            self.check_login_services(state, stack, revision)?;
-            self.check_sent_files(state, revision)?;
-            self.check_planned_networks(state, records, stack, revision)?;
-            if let Some(name) = &revision.spec.container_name
-                && !present_revisions(state, stack).any(|present| present.spec.container_name.as_ref() == Some(name))
-            {
-                self.check_container_name(state, stack, name)?;
-            }
-            for name in revision.volumes.values() {
-                self.check_volume(state, stack, name)?;
-            }
-            self.check_external_files(state, stack, revision)?;
+        let new = records.revisions.iter().map(|(id, it)| (service_with(records, planned, *id), &**it));
+        for (service, revision) in new.chain(returning_revisions(state, planned)) {
+            self.check_planned_revision(Keeper { state, stack, service }, records, revision)?;
+        }
+        if !former::records_no_grants(state) {
+            self.check_network_definitions(state, records, stack)?;
+            self.check_planned_policy(state, records, planned)?;
+            self.check_logins(state, records, planned)?;
         }
         if former::checks_only_mounted_volumes(state) {
             return Ok(());
@@ -381,7 +372,49 @@ impl Bound {
         // Restores and `--all-resources` also record volumes that no service mounts. The record makes them the stack's.
         let new = records.volumes.keys().filter(|name| !state.volumes.contains_key(*name));
         for name in new.chain(&records.restored_volumes) {
-            self.check_volume(state, stack, name)?;
+            self.check_volume(Keeper { state, stack, service: "" }, name)?;
+        }
+        Ok(())
+    }
+
+    fn check_planned_revision(
+        &self,
+        keeper: Keeper<'_>,
+        records: &Records,
+        revision: &Revision,
+    ) -> Result<(), Forbidden> {
+        let Keeper { state, stack, .. } = keeper;
+        self.check_hosts(state, stack, revision)?;
+        self.check_login_services(state, stack, revision)?;
+        self.check_sent_files(keeper, revision)?;
+        self.check_planned_networks(keeper, records, revision)?;
+        if let Some(name) = &revision.spec.container_name
+            && !keeper.has(|present| present.spec.container_name.as_ref() == Some(name))
+            && !is_given(state, stack, &Grant::ContainerName(name.clone()))
+        {
+            self.check_container_name(state, stack, name)?;
+        }
+        for name in revision.volumes.values() {
+            self.check_volume(keeper, name)?;
+        }
+        self.check_external_files(keeper, revision)?;
+        self.check_secret_contents(keeper, records, revision)
+    }
+
+    /// Refuses a new route for a host of another stack.
+    fn check_hosts(&self, state: &State, stack: &str, revision: &Revision) -> Result<(), Forbidden> {
+        if revision.routes.is_empty() {
+            return Ok(());
+        }
+        let foreign = state.foreign_hosts(|other| !self.stacks.contains(other));
+        let present: BTreeSet<_> = state.stack_routes(stack).map(|it| it.route.place()).collect();
+        for route in revision.routes.iter().filter(|it| !present.contains(&it.place())) {
+            if given(state, stack).any(|it| record::place(it) == Some(route.place())) {
+                continue;
+            }
+            if foreign(route).is_some() || self.is_claimed_host(state, stack, route) {
+                return Err(self.object("host", &route.host));
+            }
         }
         Ok(())
     }
@@ -390,22 +423,13 @@ impl Bound {
     fn check_login_services(&self, state: &State, stack: &str, revision: &Revision) -> Result<(), Forbidden> {
         for auth in revision.routes.iter().filter_map(|route| route.forward_auth.as_ref()) {
             let (target, _) = auth.target(stack);
-            let is_own = target == stack || self.stacks.contains(target);
-            if !is_own && !state.stack_routes(stack).any(|it| it.route.forward_auth.as_ref() == Some(auth)) {
+            let is_open = target == stack
+                || self.stacks.contains(target)
+                || state.stack_routes(stack).any(|it| it.route.forward_auth.as_ref() == Some(auth))
+                || given(state, stack)
+                    .any(|it| matches!(it, Grant::Route { forward_auth: Some(its), .. } if its == auth));
+            if !is_open {
                 return Err(self.object("stack", target));
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses an image with the files that another stack has sent.
-    fn check_sent_files(&self, state: &State, revision: &Revision) -> Result<(), Forbidden> {
-        if former::allows_foreign_files(state) {
-            return Ok(());
-        }
-        for image in revision.spec.further_images().chain([&revision.spec.image]) {
-            if orch_spec::sent_files::is_foreign(image, &self.stacks) {
-                return Err(self.object("image", image));
             }
         }
         Ok(())
@@ -413,23 +437,29 @@ impl Bound {
 
     fn check_planned_networks(
         &self,
-        state: &State,
+        keeper: Keeper<'_>,
         records: &Records,
-        stack: &str,
         revision: &Revision,
     ) -> Result<(), Forbidden> {
+        let Keeper { state, stack, .. } = keeper;
         for name in revision.networks.values() {
             let network = state.networks.get(name).or_else(|| records.networks.get(name));
-            self.check_network(state, stack, name, network.map(|network| network.stack.as_str()))?;
-            if !state.networks.contains_key(name) && !may_take(state, stack, name.as_str()) {
+            self.check_network(keeper, name, network.map(|network| network.stack.as_str()))?;
+            if state.networks.contains_key(name)
+                || is_given(state, stack, &Grant::Network { name: name.clone(), owner: stack.to_owned() })
+            {
+                continue;
+            }
+            let is_of_others = |it: &Grant| matches!(it, Grant::Network { name: its, owner } if its == name && !self.stacks.contains(owner));
+            if !may_take(state, stack, name.as_str()) || self.claims_of_others(state).any(is_of_others) {
                 return Err(self.object("network", name.as_str()));
             }
         }
         Ok(())
     }
 
-    /// Refuses an external secret or config that the stack does not have already.
-    fn check_external_files(&self, state: &State, stack: &str, revision: &Revision) -> Result<(), Forbidden> {
+    /// Refuses an external secret or config that no admin has given the stack.
+    fn check_external_files(&self, keeper: Keeper<'_>, revision: &Revision) -> Result<(), Forbidden> {
         for file in revision.all_files().filter(|file| file.external) {
             let is_same = |used: &FileAssignment| used.name == file.name && used.secret == file.secret;
             // A key that others gave to a route does not get into a container.
@@ -437,11 +467,49 @@ impl Bound {
             let has = |present: &Revision| {
                 present.files.iter().any(is_same) || !is_mounted && present.unmounted_secrets.values().any(is_same)
             };
-            if !present_revisions(state, stack).any(has) {
+            let is_given_as = |is_mounted| {
+                is_given(
+                    keeper.state,
+                    keeper.stack,
+                    &Grant::External { name: file.name.clone(), is_secret: file.secret, is_mounted },
+                )
+            };
+            let is_open = keeper.has(has) || is_given_as(true) || is_given_as(is_mounted);
+            if !is_open {
                 return Err(self.object(if file.secret { "secret" } else { "config" }, &file.name));
             }
         }
         Ok(())
+    }
+
+    /// Refuses to mount a secret from an admin's file that the stack no longer has, as a way back would.
+    fn check_secret_contents(
+        &self,
+        keeper: Keeper<'_>,
+        records: &Records,
+        revision: &Revision,
+    ) -> Result<(), Forbidden> {
+        let Keeper { state, stack, .. } = keeper;
+        if former::records_no_grants(state) {
+            return Ok(());
+        }
+        for file in revision.files.iter().filter(|file| file.secret && !file.external) {
+            let is_open = keeper.has(|present| present.files.iter().any(|it| it.digest == file.digest))
+                || record::is_supplied(state, records, stack, &file.digest)
+                || is_given(state, stack, &Grant::Secret(file.digest.clone()));
+            if !is_open {
+                return Err(Forbidden::FormerSecret { name: file.name.clone(), client: self.client.clone() });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The service that a new specification is for: as its version, for one of its runs, or for a one-off.
+fn service_with<'r>(records: &'r Records, planned: &'r Stack, id: RevisionId) -> &'r str {
+    match planned.services.iter().find(|(_, it)| it.revision == id) {
+        Some((name, service)) => service.job(name).unwrap_or(name),
+        None => records.tasks.values().find(|task| task.revision == id).map_or("", |task| &task.service),
     }
 }
 
@@ -452,25 +520,14 @@ fn may_take(state: &State, stack: &str, name: &str) -> bool {
 }
 
 /// The stored specifications to which the services of a planned stack return. A way back brings no new one.
-fn returning_revisions<'s>(state: &'s State, planned: &Stack) -> Vec<&'s Revision> {
+fn returning_revisions<'s>(state: &'s State, planned: &'s Stack) -> Vec<(&'s str, &'s Revision)> {
     if former::checks_only_new_revisions(state) {
         return Vec::new();
     }
     let deployed = |name| Some(state.stacks.get(&planned.name)?.services.get(name)?.revision);
     let changed =
         planned.services.iter().filter(|(name, it)| it.job(name).is_none() && deployed(*name) != Some(it.revision));
-    changed.filter_map(|(_, service)| state.revisions.get(&service.revision)).map(|it| &**it).collect()
-}
-
-/// Whether a stack has this network already, with the same driver and options.
-fn is_present_network(state: &State, stack: &str, key: &str, network: &NetworkSpec) -> bool {
-    state.networks.values().any(|present| {
-        present.stack == stack
-            && present.key == key
-            && present.name.as_str() == network.name
-            && present.definition.driver == network.driver.as_deref().unwrap_or("bridge")
-            && present.definition.driver_opts == network.driver_opts
-    })
+    changed.filter_map(|(name, service)| Some((name.as_str(), &**state.revisions.get(&service.revision)?))).collect()
 }
 
 /// Whether the options of a volume may mount a path or a device of the host: they do not name a remote file system or memory.
@@ -500,6 +557,17 @@ impl State {
             return Ok(None);
         }
         Ok(Some(Bound { client: client.clone(), stacks: grant.stacks.clone() }))
+    }
+
+    /// The limits of the client whose release a plan takes back by itself. Otherwise a failure would bring back what an admin has taken away.
+    pub(crate) fn bound_of_release(&self, records: &Records) -> Option<Bound> {
+        if former::records_no_grants(self) {
+            return None;
+        }
+        let releases = self.releases.get(&records.stack.as_ref()?.name)?;
+        let failed = releases.kept.iter().rfind(|it| it.origin != crate::state::ReleaseOrigin::FailureAction)?;
+        let client = Initiator::client_in(&failed.initiator)?;
+        self.bound(Some(&Initiator::Client(client.to_owned()))).ok()?
     }
 
     /// Checks the command of an entry before it is planned.

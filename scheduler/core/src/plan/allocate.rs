@@ -151,7 +151,13 @@ impl UsedSubnets {
             tolerated: if former::avoids_all_host_routes(state) { Overlap::None } else { Overlap::Hides },
             pools: address_pools(state),
             skips_small_pools: former::skips_small_pools(state),
-            stale: state.nodes.values().flat_map(|node| &node.stale_subnets).copied().collect(),
+            stale: state
+                .nodes
+                .values()
+                .flat_map(|node| &node.stale_subnets)
+                .chain(declared_by_stacks(state))
+                .copied()
+                .collect(),
         }
     }
 
@@ -217,8 +223,14 @@ impl UsedSubnets {
     }
 }
 
+/// The subnets that stacks have declared. One that is down needs them again.
+fn declared_by_stacks(state: &State) -> impl Iterator<Item = &IpNet> {
+    let grants = state.grants.iter().filter(|(stack, _)| state.may_return(stack)).flat_map(|(_, it)| it.all());
+    grants.filter_map(|grant| if let crate::state::Grant::Subnet(subnet) = grant { Some(subnet) } else { None })
+}
+
 /// The routes of all hosts, each with its name in messages.
-fn host_routes(state: &State) -> Vec<(IpNet, String)> {
+pub(crate) fn host_routes(state: &State) -> Vec<(IpNet, String)> {
     let mut routes = Vec::new();
     for node in state.nodes.values() {
         let parsed = node.facts.routes.iter().filter_map(|route| route.parse::<IpNet>().ok());

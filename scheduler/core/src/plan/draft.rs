@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use orch_spec::id::{NetworkName, NodeId, TaskId};
+use orch_spec::model::StackSpec;
 use orch_spec::task::DesiredTask;
 
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
@@ -13,7 +14,7 @@ use crate::error::Missing;
 use crate::operation::{Answer, Targets};
 use crate::state::identity;
 use crate::state::{
-    Consequence, Network, Phase, Revision, RevisionId, Service, Stack, State, Task, TaskIndex, Tasks, Volume,
+    Consequence, Grants, Network, Phase, Revision, RevisionId, Service, Stack, State, Task, TaskIndex, Tasks, Volume,
 };
 use crate::task::gate;
 use crate::task::one_shot::Intent;
@@ -41,6 +42,22 @@ pub(crate) struct Records {
     pub(crate) consequences: Vec<Consequence>,
     /// Those of them that wait for a person.
     pub(crate) unconfirmed: Vec<Consequence>,
+    /// Set for an `up`, and for a way back of a whole stack.
+    pub(crate) stated: Option<Stated>,
+    /// The digests of the secrets whose contents the request has brought.
+    pub(crate) sent_secrets: BTreeSet<String>,
+    /// The grants of the stack, if they change. `admit` sets them.
+    pub(crate) grants: Option<Grants>,
+}
+
+/// What a request says in full, whether or not it differs from what is deployed.
+#[derive(Debug)]
+pub(crate) struct Stated {
+    pub(crate) services: BTreeSet<String>,
+    /// The request has named no single services.
+    pub(crate) is_whole: bool,
+    /// The request has a stack file, and is no way back.
+    pub(crate) is_file: bool,
 }
 
 /// Who gets the answer to a request.
@@ -55,6 +72,12 @@ pub(crate) enum Audience {
 }
 
 impl Records {
+    /// Notes that the request has brought the secrets of this file.
+    pub(crate) fn note_sent_secrets(&mut self, spec: &StackSpec) {
+        let contents = spec.secrets.values().filter(|it| !it.external).filter_map(|it| it.content.as_ref());
+        self.sent_secrets.extend(contents.map(|it| identity::sha256_hex(&it.0)));
+    }
+
     /// Stores a changed form of a specification. A stored one is never rewritten: tasks and the history refer to it.
     pub(crate) fn revise(&mut self, state: &State, id: RevisionId, revision: Revision) -> RevisionId {
         let stored = state.revisions.get(&id);

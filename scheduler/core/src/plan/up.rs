@@ -11,7 +11,7 @@ use orch_spec::task::TaskState;
 use orch_spec::{schedule, swarm};
 
 use super::desired::DesiredService;
-use super::draft::Draft;
+use super::draft::{Draft, Stated};
 use super::effect::have_same_containers;
 use super::kept_version::kept_version;
 use super::object_user::ObjectName;
@@ -72,7 +72,18 @@ pub(crate) fn plan_up_or_restore(
     stack_data::complete_jobs(&mut draft);
     stack_data::record_settings(&mut draft, &spec, &request.options, restored)?;
     task::check_ports(&mut draft)?;
+    note_stated(&mut draft, request, &selection, restored.is_none());
     Ok(draft.finish_with(Targets::of_versions(&spec.name, selection.all)))
+}
+
+fn note_stated(draft: &mut Draft<'_>, request: &ApplyStack, selection: &Selection, is_file: bool) {
+    if is_file {
+        draft.records.note_sent_secrets(&request.spec);
+    }
+    if !request.options.incidental {
+        let is_whole = request.options.services.is_empty();
+        draft.records.stated = Some(Stated { services: selection.all.clone(), is_whole, is_file });
+    }
 }
 
 /// Refuses a stack file that would take a service without a stack for its orphan, only because of its name.

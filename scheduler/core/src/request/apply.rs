@@ -53,6 +53,7 @@ impl State {
             self.record_versions(entry, &changes);
         }
         self.name_initiator(entry);
+        self.sign_grants(entry.initiator.as_ref());
         if let (Some(request), Ok(answer)) = (entry.request, &result) {
             self.remember_request(request, answer);
         }
@@ -313,6 +314,9 @@ impl State {
         let stack = records.stack?;
         let name = stack.name.clone();
         let has_new_services = may_change_needs || !records.consequences.is_empty();
+        if let Some(grants) = records.grants {
+            self.store_grants(&name, grants);
+        }
         self.store_stack(moment, action, stack, if may_change_needs { Some(of_tasks) } else { None });
         if may_change_needs {
             self.note_login_services(&name, changes);

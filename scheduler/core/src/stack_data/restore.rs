@@ -243,7 +243,7 @@ impl State {
             bound.require_stack(&source.stack)?;
             bound.check_restore(self, request)?;
             if let Some(last) = &last {
-                bound.check_policy(self, &last.content.spec)?;
+                bound.check_revived_policy(self, &last.content.spec)?;
             }
         }
         let mut planned = match content {
@@ -265,6 +265,10 @@ impl State {
         let Planned { answer, records } = &mut planned;
         if let RestoreTarget::Stack { folders, .. } = target {
             answer.warnings.extend(self.record_present_folders(records, folders));
+        }
+        // A bound client has pulled it, and so has read its secrets.
+        if source.is_imported && source.has_bound_repo {
+            records.note_sent_secrets(&source.content.spec);
         }
         let settings = last.as_ref().unwrap_or(source);
         self.record_who_chose_repo(records, if is_revived { settings.has_bound_repo } else { bound.is_some() });

@@ -124,7 +124,7 @@ impl State {
         if !is_at_rest || is_held {
             return None;
         }
-        stack.data.scheduled()
+        stack.data.scheduled().filter(|_| self.former_repo_client(stack).is_none())
     }
 
     /// Records the end of a run for the time `at`.

@@ -74,6 +74,12 @@ impl State {
         let is_damaged =
             verify_error.is_none() && policy.repo.as_ref().is_some_and(|repo| self.has_found_damage(name, repo));
         let mut problems = Vec::new();
+        if let Some((client, repo)) = self.former_repo_client(stack).zip(policy.repo.as_ref()) {
+            problems.push(format!(
+                "the schedule of {name} has stopped: client {client} has chosen its repository {repo}, and no longer has the stack; \
+                 `orch up` with another `x-snapshots.repo`, or with this one to keep it, starts it again"
+            ));
+        }
         if let Some(why) = &stack.data.snapshot_error {
             problems.push(format!("the last scheduled snapshot of {name} has failed: {why}"));
         }

@@ -12,6 +12,13 @@ pub enum Initiator {
     Client(String),
 }
 
+impl Initiator {
+    /// The client's name in an initiator as events and releases record it.
+    pub(crate) fn client_in(recorded: &str) -> Option<&str> {
+        recorded.strip_prefix("client:")
+    }
+}
+
 impl std::fmt::Display for Initiator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -51,6 +51,8 @@ pub(crate) struct Fleet {
     /// Nodes that do not confirm applied endpoints.
     pub(crate) mute: BTreeSet<NodeId>,
     pub(crate) clock: u64,
+    /// Who sends the next commands.
+    pub(crate) initiator: Option<orch_core::Initiator>,
     /// Whether the reports of all nodes in one step share an entry.
     pub(crate) batches: bool,
     /// Those of the step in progress.
@@ -89,6 +91,7 @@ impl Fleet {
             with_volume: BTreeSet::new(),
             mute: BTreeSet::new(),
             clock: 1_000_000,
+            initiator: None,
             batches: false,
             batch: None,
         };
@@ -158,7 +161,8 @@ impl Fleet {
     pub(crate) fn apply_with(&mut self, command: Command, goal: Option<Goal>) -> Outcome {
         self.clock += 1;
         let Moment { now_ms, nonce } = self.moment();
-        let entry = Entry { time_ms: None, now_ms, nonce, request: None, initiator: None, goal, command };
+        let entry =
+            Entry { time_ms: None, now_ms, nonce, request: None, initiator: self.initiator.clone(), goal, command };
         let before = self.state.clone();
         let outcome = self.state.apply(self.state.index + 1, &entry);
         self.assignments.refresh(&self.state, &outcome.changes);

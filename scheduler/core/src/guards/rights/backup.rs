@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_spec::model::ServiceSpec;
+use orch_spec::model::{ContentBytes, ServiceSpec};
 use orch_spec::snapshot;
 
+use super::record::is_given;
 use super::{former, present_revisions};
 use crate::error::Refusal;
 use crate::plan::Records;
-use crate::state::{Initiator, StackData, StackSnapshot, State};
+use crate::state::identity::sha256_hex;
+use crate::state::{Grant, Initiator, StackData, StackSnapshot, State};
 
 impl State {
     /// Records whether a bound client has chosen the repository, if a plan changes that of its stack.
@@ -21,7 +23,12 @@ impl State {
         if let Some(stack) = &mut records.stack
             && repo(&stack.data) != self.stacks.get(&stack.name).and_then(|present| repo(&present.data))
         {
-            stack.data.has_bound_repo = is_bound;
+            // The stack may return to a repository that another author has chosen.
+            let grants = self.grants.get(&stack.name);
+            let last = grants.and_then(|it| it.repository.as_ref()).filter(|it| stack.data.repo() == Some(&it.repo));
+            let given = grants.and_then(|it| it.policy.as_ref()).filter(|it| it.is_in(&stack.data));
+            stack.data.has_bound_repo =
+                last.map(|it| it.is_bound).or(given.map(|it| it.has_bound_repo)).unwrap_or(is_bound);
         }
     }
 
@@ -36,6 +43,7 @@ impl State {
     /// Takes from a snapshot what a bound client may not read: the contents of the secrets and external configs that its stack does not
     /// mount, and an `x-snapshots` with the keys to a repository of others. Returns their names.
     pub fn withhold_secrets(&self, snapshot: &mut StackSnapshot) -> BTreeSet<String> {
+        let taker = snapshot.taker();
         let spec = Arc::make_mut(&mut Arc::make_mut(&mut snapshot.content).spec);
         let mut withheld = BTreeSet::new();
         let policy = spec.snapshot_policy();
@@ -52,7 +60,10 @@ impl State {
         for (key, secret) in spec.secrets.iter_mut().filter(|(_, secret)| !secret.external) {
             let is_mounted = spec.services.values().flat_map(|it| &it.secrets).any(|it| it.source == *key);
             let is_own = snapshot.has_bound_repo && policy.secrets().any(|it| it == key);
-            if !is_mounted && !is_own {
+            // An old snapshot may have mounted what an admin has since taken away.
+            let is_kept = is_mounted
+                && secret.content.as_ref().is_none_or(|it| self.may_read_secret(&snapshot.stack, &taker, it));
+            if !is_kept && !is_own {
                 secret.content = None;
                 withheld.insert(format!("secret {}", secret.name));
             }
@@ -68,6 +79,17 @@ impl State {
             }
         }
         withheld
+    }
+
+    /// Whether the bound clients of a stack, or of the copy `taker`, may mount a secret from a file.
+    fn may_read_secret(&self, stack: &str, taker: &str, content: &ContentBytes) -> bool {
+        let digest = sha256_hex(&content.0);
+        let has_it = |stack: &str| {
+            present_revisions(self, stack).flat_map(|it| &it.files).any(|it| it.digest == digest)
+                || self.grants.get(stack).is_some_and(|it| it.supplied.contains(&digest))
+                || is_given(self, stack, &Grant::Secret(digest.clone()))
+        };
+        former::records_no_grants(self) || has_it(stack) || has_it(taker)
     }
 }
 

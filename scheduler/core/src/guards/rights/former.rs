@@ -1,7 +1,13 @@
 //! What former rules allowed or refused to a client that is bound to stacks.
 
+use orch_spec::lan::is_lan_driver;
+use orch_spec::model::{NetworkSpec, StackSpec};
+use orch_spec::network_option::BRIDGE_NAME;
+
+use super::Bound;
+use crate::error::Forbidden;
 use crate::rules;
-use crate::state::State;
+use crate::state::{Stack, StackData, State};
 
 /// Before [`rules::RIGHTS`], no client had limits.
 pub(super) fn binds_no_clients(state: &State) -> bool {
@@ -24,7 +30,7 @@ pub(super) fn ignores_copies_and_policy(state: &State) -> bool {
 }
 
 /// Before [`rules::BACKUP_RECORDS`], `x-snapshots.include` had no effect, so any client could set it.
-pub(super) fn allows_included_folders(state: &State) -> bool {
+fn allows_included_folders(state: &State) -> bool {
     !state.follows(rules::BACKUP_RECORDS)
 }
 
@@ -52,4 +58,110 @@ pub(super) fn refuses_stacks_with_granted_settings(state: &State) -> bool {
 /// Before [`rules::GRANTED_SETTINGS`], a service could mount the files that another stack had sent.
 pub(super) fn allows_foreign_files(state: &State) -> bool {
     !state.follows(rules::GRANTED_SETTINGS)
+}
+
+/// Before [`rules::GRANTS`], stacks had no record of their grants. So a client could drop any protection, and roll back to any secret from a file.
+pub(super) fn records_no_grants(state: &State) -> bool {
+    !state.follows(rules::GRANTS)
+}
+
+/// Before [`rules::GRANTS`], each service could get what any deployed service of its stack had.
+pub(super) fn infers_grants_from_services(state: &State) -> bool {
+    !state.follows(rules::GRANTS)
+}
+
+/// Before [`rules::GRANTS`], a client could replace a service that is as good as root by one that is not.
+pub(super) fn allows_dropped_host_access(state: &State) -> bool {
+    !state.follows(rules::GRANTS)
+}
+
+/// Before [`rules::GRANTS`], a client could use any image by its ID.
+pub(super) fn allows_image_ids(state: &State) -> bool {
+    !state.follows(rules::GRANTS)
+}
+
+/// Before [`rules::GRANTS`], networks were judged in the file and not in the plan, and their subnets not at all.
+///
+/// `may_keep`: a network that exists may stay as it is.
+pub(super) fn check_networks_of_file(
+    bound: &Bound,
+    state: &State,
+    spec: &StackSpec,
+    may_keep: bool,
+) -> Result<(), Forbidden> {
+    if state.follows(rules::GRANTS) {
+        return Ok(());
+    }
+    for (key, network) in &spec.networks {
+        if may_keep && is_present_network(state, &spec.name, key, network) {
+            continue;
+        }
+        if let Some(driver) = network.driver.as_deref().filter(|driver| is_lan_driver(driver)) {
+            return Err(bound.setting(format!("network {key}"), format!("driver: {driver}")));
+        }
+        if network.driver_opts.contains_key(BRIDGE_NAME) {
+            return Err(bound.setting(format!("network {key}"), format!("driver_opts: {BRIDGE_NAME}")));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a stack has this network already, with the same driver and options.
+fn is_present_network(state: &State, stack: &str, key: &str, network: &NetworkSpec) -> bool {
+    state.networks.values().any(|present| {
+        present.stack == stack
+            && present.key == key
+            && present.name.as_str() == network.name
+            && present.definition.driver == network.driver.as_deref().unwrap_or("bridge")
+            && present.definition.driver_opts == network.driver_opts
+    })
+}
+
+/// Before [`rules::GRANTS`], `x-snapshots` was judged in the file and not in the plan.
+///
+/// `present`: the deployed stack, if its `x-snapshots` may stay.
+pub(super) fn check_policy_of_file(
+    bound: &Bound,
+    state: &State,
+    spec: &StackSpec,
+    present: Option<&Stack>,
+) -> Result<(), Forbidden> {
+    if state.follows(rules::GRANTS) {
+        return Ok(());
+    }
+    match present.filter(|it| it.data.policy.as_ref() == spec.stored_policy()) {
+        Some(_) => check_policy_secrets(bound, state, spec),
+        None => check_policy(bound, state, spec),
+    }
+}
+
+/// Before [`rules::GRANTS`], a restore judged the `x-snapshots` of a stack as if the client had set it.
+pub(super) fn check_policy(bound: &Bound, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
+    if state.follows(rules::GRANTS) {
+        return Ok(());
+    }
+    let policy = spec.snapshot_policy();
+    let of = || format!("stack {}", spec.name);
+    if policy.repo.as_deref().is_some_and(orch_spec::snapshot::is_folder) {
+        return Err(bound.setting(of(), "a folder as x-snapshots.repo"));
+    }
+    if !policy.include.is_empty() && !allows_included_folders(state) {
+        return Err(bound.setting(of(), "x-snapshots.include"));
+    }
+    check_policy_secrets(bound, state, spec)
+}
+
+fn check_policy_secrets(bound: &Bound, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
+    let policy = spec.snapshot_policy();
+    let present = state.stacks.get(&spec.name).map(|stack| &stack.data);
+    let is_unchanged = |key: &str| {
+        let is_same =
+            |data: &StackData| data.secrets.get(key).map(|it| &it.name) == spec.secrets.get(key).map(|it| &it.name);
+        present.is_some_and(|data| is_same(data) && data.policy.as_ref() == spec.stored_policy())
+    };
+    let mut external = policy.secrets().filter(|key| !is_unchanged(key)).filter_map(|key| spec.secrets.get(key));
+    match external.find(|secret| secret.external) {
+        Some(secret) => Err(bound.object("secret", &secret.name)),
+        None => Ok(()),
+    }
 }

@@ -11,10 +11,11 @@ use orch_assignment::NodeFacts;
 use orch_spec::model::{MountSource, MountSpec, NamespaceMode, NetworkMode, ServiceSpec};
 use orch_spec::task::DesiredTask;
 
-use super::Bound;
-use crate::error::{Forbidden, Refusal};
+use super::record::given_to;
+use super::{Bound, former, is_of_host};
+use crate::error::Forbidden;
 use crate::plan::Records;
-use crate::state::{Initiator, Revision, Service, Stack, State};
+use crate::state::{Grant, Revision, Service, Stack, State};
 
 /// Nothing in or below these is a service's data.
 const SYSTEM_FOLDERS: [&str; 15] = [
@@ -57,8 +58,14 @@ impl Bound {
             {
                 continue;
             }
-            let rest = without_granted(state, new, old);
+            let mut rest = without_granted(state, new, old);
+            remove_recorded(state, (&planned.name, name), Arc::make_mut(&mut rest.spec));
             self.check_revision(state, name, &rest)?;
+            if let Some(old) = old
+                && !former::allows_dropped_host_access(state)
+            {
+                self.check_released(state, name, old)?;
+            }
             self.check_joined(state, (planned, records), name, &rest.spec)?;
             for (other, record) in planned.services.iter().filter(|(other, _)| *other != name) {
                 let mounting = revision(record);
@@ -77,7 +84,7 @@ impl Bound {
     }
 
     /// Refuses a service that is as good as root.
-    fn check_released(&self, state: &State, name: &str, revision: &Revision) -> Result<(), Forbidden> {
+    pub(super) fn check_released(&self, state: &State, name: &str, revision: &Revision) -> Result<(), Forbidden> {
         self.check_revision(state, name, &without_granted(state, revision, Some(revision)))
     }
 
@@ -159,6 +166,34 @@ fn without_granted(state: &State, new: &Revision, former: Option<&Revision>) -> 
     rest
 }
 
+/// Takes from a service the settings that an admin has given it, and that it may have again.
+pub(super) fn remove_recorded(state: &State, (stack, service): (&str, &str), spec: &mut ServiceSpec) {
+    let given = given_to(state, stack, service);
+    if is_root_by_record(state, &given) {
+        return;
+    }
+    for grant in given {
+        match grant {
+            Grant::Bind(mount) => spec.volumes.retain(|it| it != mount),
+            Grant::Logging(logging) if spec.logging.as_ref() == Some(logging) => spec.logging = None,
+            Grant::NetworkOf(other) if spec.network_mode == NetworkMode::Service(other.clone()) => {
+                spec.network_mode = NetworkMode::None;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Whether these grants make a service as good as root. Only an admin brings it back: the client could have changed its files meanwhile.
+pub(super) fn is_root_by_record(state: &State, given: &[&Grant]) -> bool {
+    given.iter().any(|grant| match grant {
+        Grant::HostAccess(_) => true,
+        Grant::Bind(mount) => !is_data(state, mount),
+        Grant::VolumeOptions { options, .. } => is_of_host(options),
+        _ => false,
+    })
+}
+
 /// Whether a mount is a bind of plain data, by which a container gains nothing else of its host.
 fn is_data(state: &State, mount: &MountSpec) -> bool {
     let MountSource::Bind { path, .. } = &mount.source else { return false };
@@ -182,48 +217,4 @@ fn is_data(state: &State, mount: &MountSpec) -> bool {
         && !path.components().any(is_hidden)
         && path.extension().is_none_or(|it| it != "sock")
         && (mount.read_only || !has_mount_below())
-}
-
-/// The repository of an image: its name without tag, digest and default registry.
-fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
-    let name = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/")).unwrap_or(name);
-    name.strip_prefix("library/").unwrap_or(name)
-}
-
-impl State {
-    /// Checks that a client may give an image this name: it begins with one of its stacks, and nothing runs it that the client may not change.
-    ///
-    /// # Errors
-    /// For a bound client and any other name.
-    pub fn check_image_name(&self, client: &str, image: &str) -> Result<(), Refusal> {
-        let Some(bound) = self.bound(Some(&Initiator::Client(client.to_owned())))? else { return Ok(()) };
-        let name = repository(image);
-        let has_registry = name.split_once('/').is_some_and(|(first, _)| first.contains(['.', ':']));
-        let fits = |stack: &&String| {
-            name.strip_prefix(*stack).is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '_', '/']))
-        };
-        // `shop-eu-web` is of the stack `shop-eu`, not of `shop`.
-        let owner = bound
-            .stacks
-            .iter()
-            .chain(self.stacks.keys())
-            .chain(self.releases.keys())
-            .filter(fits)
-            .max_by_key(|it| it.len());
-        let is_protected = |stack: &Stack, service: &String, record: &Service| {
-            let revision = self.revision(record.revision);
-            let runs_it = revision.spec.further_images().chain([&revision.spec.image]).any(|it| repository(it) == name);
-            runs_it && (!bound.stacks.contains(&stack.name) || bound.check_released(self, service, revision).is_err())
-        };
-        let is_used =
-            self.stacks.values().any(|stack| stack.services.iter().any(|(name, it)| is_protected(stack, name, it)));
-        if has_registry || is_used || !owner.is_some_and(|owner| bound.stacks.contains(owner)) {
-            let client = bound.client;
-            let stacks = bound.stacks.into_iter().collect();
-            return Err(Forbidden::Image { name: image.to_owned(), client, stacks }.into());
-        }
-        Ok(())
-    }
 }

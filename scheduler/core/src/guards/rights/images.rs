@@ -1,0 +1,131 @@
+//! The images that a bound client may name and use, and those of hers that other stacks must not take for public ones.
+
+use orch_spec::sent_files;
+
+use super::granted::is_root_by_record;
+use super::record::is_given;
+use super::{Bound, Keeper, former};
+use crate::error::{Forbidden, Refusal};
+use crate::situation::host_rights;
+use crate::state::{Grant, Initiator, Revision, Service, Stack, State};
+
+/// The repository of an image: its name without tag, digest and default registry.
+fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
+    let name = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/")).unwrap_or(name);
+    name.strip_prefix("library/").unwrap_or(name)
+}
+
+/// Whether a reference may lead to sent files without their name, which says whose they are.
+fn is_anonymous(image: &str) -> bool {
+    let has_digest = image.contains('@') && repository(image).ends_with("-files") && !sent_files::is_image(image);
+    has_digest || host_rights::is_like_id(image.strip_prefix("sha256:").unwrap_or(image))
+}
+
+fn images_of(revision: &Revision) -> impl Iterator<Item = &String> {
+    revision.spec.further_images().chain([&revision.spec.image])
+}
+
+fn names(grant: &Grant, name: &str) -> bool {
+    matches!(grant, Grant::Image(image) if repository(image) == name)
+}
+
+impl Bound {
+    /// Refuses an image with the files that another stack has sent.
+    pub(super) fn check_sent_files(&self, keeper: Keeper<'_>, revision: &Revision) -> Result<(), Forbidden> {
+        let Keeper { state, stack, .. } = keeper;
+        if former::allows_foreign_files(state) {
+            return Ok(());
+        }
+        for image in images_of(revision) {
+            if sent_files::is_foreign(image, &self.stacks) {
+                return Err(self.object("image", image));
+            }
+            if is_anonymous(image)
+                && !former::allows_image_ids(state)
+                && !keeper.has(|present| images_of(present).any(|it| it == image))
+                && !is_given(state, stack, &Grant::Image(image.clone()))
+            {
+                return Err(Forbidden::ImageId { image: image.clone(), client: self.client.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a service that the client may not change runs an image of this repository, or will when it returns.
+    fn is_image_of_others(&self, state: &State, name: &str) -> bool {
+        let is_protected = |stack: &Stack, service: &String, record: &Service| {
+            let revision = state.revision(record.revision);
+            images_of(revision).any(|it| repository(it) == name)
+                && (!self.stacks.contains(&stack.name) || self.check_released(state, service, revision).is_err())
+        };
+        let mut own =
+            self.stacks.iter().filter_map(|stack| state.grants.get(stack)).flat_map(|it| it.services.values());
+        state.stacks.values().any(|stack| stack.services.iter().any(|(service, it)| is_protected(stack, service, it)))
+            || self.claims_of_others(state).any(|it| names(it, name))
+            || own.any(|entries| {
+                let given = Vec::from_iter(entries.iter().filter(|it| !it.is_of_bound_client).map(|it| &it.grant));
+                given.iter().any(|it| names(it, name)) && is_root_by_record(state, &given)
+            })
+    }
+}
+
+/// An image name that the bound clients of another stack can give to their own images.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BorrowedImage {
+    /// That stack.
+    pub stack: String,
+    /// The name is not of the form `STACK-NAME`, so its user may not think of that stack.
+    pub looks_public: bool,
+}
+
+impl State {
+    /// The stack whose name begins that of a repository. `shop-eu-web` is of the stack `shop-eu`, not of `shop`.
+    fn stack_of_repository<'s>(&'s self, name: &str) -> Option<&'s String> {
+        if name.split_once('/').is_some_and(|(registry, _)| registry.contains(['.', ':'])) {
+            return None;
+        }
+        let fits = |stack: &&String| {
+            name.strip_prefix(*stack).is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '_', '/']))
+        };
+        let bound = self.security.clients.values().flat_map(|it| &it.stacks);
+        bound.chain(self.stacks.keys()).chain(self.releases.keys()).filter(fits).max_by_key(|it| it.len())
+    }
+
+    /// Checks that a client may give an image this name: it begins with one of its stacks, and nothing runs it that the client may not change.
+    ///
+    /// # Errors
+    /// For a bound client and any other name.
+    pub fn check_image_name(&self, client: &str, image: &str) -> Result<(), Refusal> {
+        let Some(bound) = self.bound(Some(&Initiator::Client(client.to_owned())))? else { return Ok(()) };
+        let name = repository(image);
+        let is_own = self.stack_of_repository(name).is_some_and(|stack| bound.stacks.contains(stack));
+        if !is_own || bound.is_image_of_others(self, name) {
+            let client = bound.client;
+            let stacks = bound.stacks.into_iter().collect();
+            return Err(Forbidden::Image { name: image.to_owned(), client, stacks }.into());
+        }
+        Ok(())
+    }
+
+    /// Whether `stack` begins to use an image name that a bound client of another stack may have given. From then on she cannot change it.
+    pub fn borrowed_image(&self, initiator: Option<&Initiator>, stack: &str, image: &str) -> Option<BorrowedImage> {
+        let name = repository(image);
+        let owner = self.stack_of_repository(name).filter(|it| *it != stack && !image.contains('@'))?;
+        let mut entries = self.grants.get(owner).into_iter().flat_map(|it| it.services.values().flatten());
+        // Her image outlives her certificate.
+        let has_client = self.security.clients.values().any(|it| it.stacks.contains(owner))
+            || entries.any(|it| it.is_of_bound_client && names(&it.grant, name));
+        let is_hers = self.bound(initiator).ok().flatten().is_some_and(|it| it.stacks.contains(owner));
+        let is_used = super::present_revisions(self, stack).flat_map(images_of).any(|it| it == image)
+            || self
+                .grants
+                .get(stack)
+                .is_some_and(|it| it.all().any(|it| matches!(it, Grant::Image(its) if its == image)));
+        if !has_client || is_hers || is_used {
+            return None;
+        }
+        Some(BorrowedImage { stack: owner.clone(), looks_public: !name[owner.len()..].starts_with(['-', '_']) })
+    }
+}

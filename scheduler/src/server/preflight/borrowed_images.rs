@@ -1,0 +1,49 @@
+//! Keeps the image of a bound client from standing in for the public one that another stack names.
+
+use std::collections::BTreeSet;
+
+use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_core::{BorrowedImage, Command};
+use orch_spec::model::ServiceSpec;
+
+use crate::request;
+use crate::server::{Refused, Server};
+
+/// Checks the image names that a stack begins to use. Returns warnings.
+pub(super) async fn check(server: &Server, command: &Command) -> Result<Vec<String>, Refused> {
+    let (stack, original, services): (_, _, Vec<&ServiceSpec>) = match command {
+        Command::ApplyStack(up) => {
+            let selected = up.spec.services.values().filter(|it| up.images.contains_key(&it.image));
+            (&up.spec.name, up.spec.copy.as_ref().map(|it| &it.original), selected.collect())
+        }
+        Command::UpdateService(update) => (&update.stack, None, vec![&update.spec]),
+        Command::PutService(put) => (&put.stack, None, vec![&put.spec]),
+        Command::RunOneOff(run) => (&run.stack, None, vec![&run.one_off]),
+        _ => return Ok(Vec::new()),
+    };
+    let built = BTreeSet::from_iter(services.iter().filter(|it| it.build.is_some()).map(|it| &it.image));
+    let named = BTreeSet::from_iter(services.iter().flat_map(|it| it.further_images().chain([&it.image])));
+    let initiator = request::initiator();
+    let mut warnings = Vec::new();
+    for image in named.difference(&built) {
+        let borrowed = server.control.read(|state| {
+            let original = original.map_or(state.original_of(stack), String::as_str);
+            state.borrowed_image(initiator.as_ref(), stack, image).filter(|it| it.stack != original)
+        });
+        let Some(BorrowedImage { stack: owner, looks_public }) = borrowed else { continue };
+        if !server.images.is_local(image).await {
+            continue;
+        }
+        let text = format!(
+            "image {image} is not from a registry, and a client that is bound to stack {owner} may have built it"
+        );
+        if looks_public {
+            let hint = format!(
+                "`orch image pull {image}` gets the public image; to run this one, give it another name with `orch image tag`"
+            );
+            return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint).into());
+        }
+        warnings.push(text);
+    }
+    Ok(warnings)
+}
