@@ -95,7 +95,7 @@ impl ImageResolver for NodeImages {
         Box::pin(async move {
             let elsewhere = images::resolve(&self.leader, &references).await;
             let here = tokio::task::spawn_blocking(move || agent.named_images(&references)).await.unwrap_or_default();
-            let all = here.into_iter().filter_map(|(_, named)| named).chain(elsewhere.into_values());
+            let all = here.into_values().flatten().chain(elsewhere.into_values());
             all.max_by_key(|named| (named.since, named.is_pulled)).is_some_and(|named| !named.is_pulled)
         })
     }

@@ -131,12 +131,20 @@ impl Bound {
     /// Checks a present stack, whose services others may have applied.
     pub(crate) fn check_present(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
         self.require_stack(stack)?;
-        let Some(record) = state.stacks.get(stack) else { return Ok(()) };
-        let of_services = record.services.iter().map(|(name, service)| (name, service.revision));
-        let of_tasks = state.stack_tasks(stack).map(|task| (&task.service, task.revision));
-        let all: BTreeSet<_> = of_services.chain(of_tasks).collect();
-        for (service, revision) in all {
+        for (service, revision) in running_revisions(state, stack) {
             self.check_revision(state, service, state.revision(revision))?;
+        }
+        Ok(())
+    }
+
+    /// Checks a stack whose data the client reads or replaces. Her releases reach that data too, unless a service is as good as root.
+    fn check_present_data(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
+        if former::closes_data_by_any_setting(state) || includes_folders(state, stack) {
+            return self.check_present(state, stack);
+        }
+        self.require_stack(stack)?;
+        for (service, revision) in running_revisions(state, stack) {
+            self.check_released(state, service, state.revision(revision))?;
         }
         Ok(())
     }
@@ -157,10 +165,17 @@ impl Bound {
         self.check_release(state, &request.spec.name)
     }
 
-    /// A restore writes the data of all services, so none may have a setting of an admin.
+    /// A restore writes the data of all services, and the included folders of the host.
     pub(crate) fn check_restore(&self, state: &State, request: &ApplyStack) -> Result<(), Forbidden> {
-        self.check_spec(state, &request.spec, false)?;
-        self.check_present(state, &request.spec.name)
+        let stack = &request.spec.name;
+        let may_keep = !former::closes_data_by_any_setting(state);
+        self.check_spec(state, &request.spec, may_keep)?;
+        self.check_volume_options(state, &request.spec, false)?;
+        self.check_present_data(state, stack)?;
+        if may_keep && (includes_folders(state, stack) || !request.spec.snapshot_policy().include.is_empty()) {
+            return Err(self.setting(format!("stack {stack}"), "x-snapshots.include"));
+        }
+        Ok(())
     }
 
     /// Checks a stack before a release, whose plan is judged later.
@@ -536,6 +551,18 @@ fn is_of_host(options: &BTreeMap<String, String>) -> bool {
     !options.is_empty() && !matches!(kind, "ceph" | "cifs" | "glusterfs" | "nfs" | "nfs4" | "tmpfs")
 }
 
+/// The specifications of a stack's services and tasks, by service.
+fn running_revisions<'s>(state: &'s State, stack: &str) -> BTreeSet<(&'s String, RevisionId)> {
+    let services = state.stacks.get(stack).into_iter().flat_map(|it| &it.services);
+    let of_services = services.map(|(name, service)| (name, service.revision));
+    of_services.chain(state.stack_tasks(stack).map(|task| (&task.service, task.revision))).collect()
+}
+
+/// Whether the snapshots of a stack have folders of the host.
+fn includes_folders(state: &State, stack: &str) -> bool {
+    state.settings_of(stack).and_then(|it| it.policy).is_some_and(|it| !it.include.is_empty())
+}
+
 /// The present specifications of a stack's services.
 pub(crate) fn present_revisions<'s>(state: &'s State, stack: &str) -> impl Iterator<Item = &'s Revision> {
     let services = state.stacks.get(stack).into_iter().flat_map(|stack| stack.services.values());
@@ -604,6 +631,6 @@ impl State {
         if reaches_host {
             return Err(bound.setting(format!("stack {stack}"), "a folder as repository").into());
         }
-        Ok(bound.check_present(self, stack)?)
+        Ok(bound.check_present_data(self, stack)?)
     }
 }

@@ -20,7 +20,7 @@ const ADMIN: Option<&str> = None;
 /// She is bound to the stack `web`.
 const ALICE: Option<&str> = Some("alice.1");
 
-const PLAIN: &str = "services: {app: {image: app}}";
+const PLAIN: &str = "services: {app: {image: plain}}";
 
 /// Files with something that only an admin can give, each with the word that the refusal has.
 const GIFTS: [(&str, &str); 13] = [
@@ -69,7 +69,7 @@ fn with_rules(newest: u32) -> Fleet {
         send(&mut fleet, ADMIN, command).expect("it is new");
     }
     up_of(&mut fleet, ADMIN, "blog", "services: {app: {image: blog, x-ingress: {host: blog.test, tls: none}}}")
-        .unwrap();
+        .expect("the host is free");
     fleet
 }
 
@@ -118,6 +118,7 @@ fn restore(fleet: &mut Fleet, client: Option<&str>, source: &str) -> Result<Answ
         data_only: false,
         equal_images: BTreeMap::new(),
         folders: BTreeMap::new(),
+        spared: BTreeMap::new(),
     };
     let restore = RestoreStack { source: source.to_owned(), id, copied: ["data".to_owned()].into(), target };
     send(fleet, client, Command::Data(DataCommand::Restore(Box::new(restore))))
@@ -211,18 +212,16 @@ fn service_that_is_as_good_as_root_is_neither_replaced_nor_brought_back() {
     assert!(fleet.state.check_image_name("alice.1", "web-agent").is_err());
 }
 
-fn with_secret(image: &str, variable: &str) -> String {
-    format!(
-        "{{services: {{app: {{image: {image}, secrets: [key], volumes: ['data:/d']}}}}, secrets: {{key: {{environment: {variable}}}}}, volumes: {{data: {{}}}}}}"
-    )
-}
+const WITH_SECRET: &str = "services: {app: {image: app, secrets: [key], volumes: ['data:/d']}}
+secrets: {key: {environment: ONE}}
+volumes: {data: {}}";
 
 #[test]
-fn no_way_back_gives_her_a_secret_that_an_admin_has_replaced() {
+fn no_way_back_gives_her_a_secret_that_an_admin_has_taken_away() {
     let mut fleet = fleet();
-    up(&mut fleet, ADMIN, &with_secret("app", "ONE")).unwrap();
+    up(&mut fleet, ADMIN, WITH_SECRET).unwrap();
     snapshot(&mut fleet, "first");
-    up(&mut fleet, ADMIN, &with_secret("app", "TWO")).unwrap();
+    up(&mut fleet, ADMIN, DATA).unwrap();
     assert_forbidden(roll_back(&mut fleet, ALICE, 1), "web_key");
     let of_service = Command::RollbackService { stack: "web".to_owned(), service: "app".to_owned() };
     assert_forbidden(send(&mut fleet, ALICE, of_service), "web_key");
@@ -231,8 +230,8 @@ fn no_way_back_gives_her_a_secret_that_an_admin_has_replaced() {
     assert_eq!(Vec::from_iter(fleet.state.withhold_secrets(&mut pushed)), ["secret web_key"]);
 
     // Her own former secrets stay hers.
-    up(&mut fleet, ALICE, &with_secret("app", "ONE")).unwrap();
-    up(&mut fleet, ALICE, &with_secret("app", "TWO")).unwrap();
+    up(&mut fleet, ALICE, WITH_SECRET).unwrap();
+    up(&mut fleet, ALICE, DATA).unwrap();
     roll_back(&mut fleet, ALICE, 1).expect("she has sent that content");
 }
 
@@ -285,6 +284,32 @@ fn she_keeps_backups_that_she_could_not_set_again() {
         up(&mut fleet, ALICE, &file).expect("it is the admin's");
         assert!(!fleet.state.stacks["web"].data.has_bound_repo, "the repository is still the admin's");
         restore(&mut fleet, ALICE, "first").expect("the policy stays as it is");
+    }
+}
+
+#[test]
+fn she_restores_a_stack_with_a_folder_of_data_but_none_that_reaches_further() {
+    let file = |settings: &str| {
+        format!(
+            "services: {{app: {{image: app, volumes: ['data:/d', '/srv/u:/u'], {settings}}}}}\nvolumes: {{data: {{}}}}\n"
+        )
+    };
+    let included = file("") + "x-snapshots: {include: [/srv/u]}";
+    for (file, refused) in
+        [(file(""), None), (file("privileged: true"), Some("privileged")), (included, Some("/srv/u"))]
+    {
+        let mut fleet = fleet();
+        up(&mut fleet, ADMIN, DATA).unwrap();
+        snapshot(&mut fleet, "plain");
+        up(&mut fleet, ADMIN, &file).unwrap();
+        let alice = ALICE.map(|name| Initiator::Client(name.to_owned()));
+        assert_eq!(fleet.state.check_data_access(alice.as_ref(), "web", false).is_ok(), refused.is_none(), "{file}");
+        if let Some(word) = refused {
+            assert_forbidden(restore(&mut fleet, ALICE, "plain"), word);
+        } else {
+            snapshot(&mut fleet, "mounted");
+            restore(&mut fleet, ALICE, "mounted").expect("her releases write to the same data");
+        }
     }
 }
 

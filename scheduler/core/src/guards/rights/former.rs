@@ -75,6 +75,11 @@ pub(super) fn allows_dropped_host_access(state: &State) -> bool {
     !state.follows(rules::GRANTS)
 }
 
+/// Before [`rules::GRANTS`], a folder of data or a log driver also kept a client from restoring its stack.
+pub(super) fn closes_data_by_any_setting(state: &State) -> bool {
+    !state.follows(rules::GRANTS)
+}
+
 /// Before [`rules::GRANTS`], a client could use any image by its ID.
 pub(super) fn allows_image_ids(state: &State) -> bool {
     !state.follows(rules::GRANTS)
