@@ -4,6 +4,8 @@
 mod abilities;
 #[path = "core/admission.rs"]
 mod admission;
+#[path = "core/announcements.rs"]
+mod announcements;
 #[path = "core/authority.rs"]
 mod authority;
 #[path = "core/availability.rs"]
@@ -28,6 +30,9 @@ mod fleet;
 mod folders;
 #[path = "core/grants.rs"]
 mod grants;
+#[path = "core/key_samples.rs"]
+#[expect(dead_code, reason = "a test of orch-spec reads the keys without samples")]
+mod key_samples;
 #[path = "core/leases.rs"]
 mod leases;
 #[path = "core/object_users.rs"]

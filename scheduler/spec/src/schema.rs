@@ -7,6 +7,8 @@
 mod build;
 mod deploy;
 mod service;
+#[cfg(test)]
+mod tests;
 mod top;
 
 pub(crate) use top::{INCLUDE, SERVICE_KIND, STACK};
