@@ -170,14 +170,21 @@ pub(super) fn compare<'s>(
     found: &mut Vec<Consequence>,
 ) {
     if let Some(old) = old {
-        compare_mounts(&before.written_mounts(old), &after.mounts(new), new.name, found);
+        compare_mounts(&before.written_mounts(old), &before.mounts(old), &after.mounts(new), new.name, found);
         compare_secrets(after, old, new, found);
     }
     let known = old.map(|old| before.shared_by_replicas(old)).unwrap_or_default();
     found.extend(after.shared_by_replicas(new).into_iter().filter(|it| !known.contains(it)));
 }
 
-fn compare_mounts(written: &Mounts<'_>, mounts: &Mounts<'_>, service: &str, found: &mut Vec<Consequence>) {
+/// `of_file`: the former mounts without the anonymous volumes that only the image declares.
+fn compare_mounts(
+    written: &Mounts<'_>,
+    of_file: &Mounts<'_>,
+    mounts: &Mounts<'_>,
+    service: &str,
+    found: &mut Vec<Consequence>,
+) {
     for (path, Mount { store, .. }) in written {
         if shows(mounts, path, store) {
             continue;
@@ -188,9 +195,10 @@ fn compare_mounts(written: &Mounts<'_>, mounts: &Mounts<'_>, service: &str, foun
         if let Some(Mount { store: after, .. }) = own {
             found.push(Consequence::OtherData { service, path, before: store.clone(), after: after.clone() });
         } else if *store != Store::Anonymous {
-            // The image may still declare an anonymous volume.
             let moved_to = mounts.iter().find(|(_, it)| it.store == *store).map(|(path, _)| (*path).to_owned());
             found.push(Consequence::LostMount { service, path, store: store.clone(), moved_to });
+        } else if of_file.contains_key(path.as_str()) {
+            found.push(Consequence::LostMount { service, path, store: Store::Anonymous, moved_to: None });
         }
     }
 }

@@ -24,7 +24,8 @@ pub(super) fn compare(before: &Situation<'_>, after: &Situation<'_>, found: &mut
 }
 
 fn compare_policies(after: &Situation<'_>, old: &StackData, new: &StackData, ended: &mut Vec<Protection>) {
-    let Some(had) = old.policy.as_deref() else { return };
+    // A stack without `x-snapshots` has manual snapshots.
+    let had = old.policy.as_deref().cloned().unwrap_or_default();
     // Without `..`, so that a new key must be judged here.
     let Policy {
         before_up,

@@ -44,6 +44,8 @@ fn for_person(consequence: &Consequence, asked: Asked) -> Verdict {
         C::OtherData { .. } => [Confirm, Announce, Refuse],
         // Most folders that a file no longer mounts have source code or logs.
         C::LostMount { store: Store::Path(_), moved_to: None, .. } => [Announce, Announce, Confirm],
+        // The image may still declare that volume.
+        C::LostMount { store: Store::Anonymous, .. } => [Announce, Announce, Confirm],
         C::LostMount { .. } => [Confirm, Announce, Confirm],
         C::LeftVolume { .. } | C::LostWrites { .. } => [Confirm, Confirm, Confirm],
         C::RemovedService { .. } | C::FormerSecret { .. } => [Expected, Announce, Announce],

@@ -10,6 +10,12 @@ impl Display for Consequence {
             Self::OtherData { service, path, before, after } => {
                 write!(f, "service {service} gets {after} at {path}, and its data stays behind in {before}")
             }
+            Self::LostMount { service, path, store: Store::Anonymous, .. } => {
+                write!(
+                    f,
+                    "service {service} no longer has its anonymous volume at {path}, unless its image declares one"
+                )
+            }
             Self::LostMount { service, path, store, moved_to: None } => {
                 write!(f, "service {service} no longer has {store} at {path}")
             }
