@@ -74,10 +74,13 @@ impl<'s> Situation<'s> {
     fn written_mounts(&self, member: &Member<'s>) -> Mounts<'s> {
         let mut replicas = self.state.service_tasks(self.stack, member.name).filter(|task| !task.one_off).peekable();
         let first = replicas.peek().copied();
-        if first.is_some() && !replicas.any(|task: &Task| task.was_started()) {
-            return Mounts::new();
-        }
         let mut mounts = self.mounts(member);
+        if first.is_some() && !replicas.any(|task: &Task| task.was_started()) {
+            // Earlier tasks may have written, as when a replica waits for the node that has its data.
+            let earlier = self.mounts_when_ready(member);
+            mounts.retain(|path, mount| mount.is_writable && shows(&earlier, path, &mount.store));
+            return mounts;
+        }
         let mut declared = Vec::from_iter(first.iter().flat_map(|task| &task.status.anonymous_volumes));
         if member.presence == Presence::Down {
             let left = self.state.anonymous_volumes(self.stack).map(|(.., volume)| volume);
@@ -90,6 +93,14 @@ impl<'s> Situation<'s> {
         }
         mounts.retain(|_, mount| mount.is_writable);
         mounts
+    }
+
+    /// The mounts that a service had in the last ready release.
+    fn mounts_when_ready(&self, member: &Member<'s>) -> Mounts<'s> {
+        let releases = self.state.releases.get(self.stack).filter(|it| !it.is_reset);
+        let ready = releases.and_then(|it| it.kept.iter().rfind(|release| release.is_ready()));
+        let Some(version) = ready.and_then(|it| it.services.get(member.name)) else { return Mounts::new() };
+        self.mounts(&Member { revision: self.state.revision(version.revision), ..*member })
     }
 
     /// The volumes and paths of the host that a service can write to.

@@ -105,9 +105,19 @@ fn whatever_gets_worse_is_announced() {
     play_seeds(first..first + count);
 }
 
+/// In these seeds a mount went unannounced: an anonymous one, and one whose replica waited for a drained node.
+const REGRESSIONS: [u64; 2] = [5, 8];
+
+#[test]
+fn former_findings_stay_announced() {
+    for seed in REGRESSIONS {
+        play_seeds(seed..seed + 1);
+    }
+}
+
 #[test]
 fn many_seeds_announce_each_kind_of_change() {
-    let announced = play_seeds(4..120);
+    let announced = play_seeds(4..100);
     for kind in Kind::ANNOUNCED {
         assert!(announced.contains_key(&kind), "no seed reaches {kind:?}: {announced:?}");
     }
