@@ -6,19 +6,27 @@
 //! The model does not predict orch. It writes a marker into each volume and container that runs, and knows from one table
 //! (`permission`) what each command may take away. [`Invariant`] lists what it checks.
 
+mod announcement;
 mod backups;
 mod busy_store;
 mod die_events;
 mod generator;
 mod goal;
 mod intent;
+#[expect(dead_code, reason = "other tests use the rest of it")]
+#[path = "../../scheduler/core/tests/core/key_samples.rs"]
+mod key_samples;
 mod model;
 mod observation;
 mod permission;
+mod probe;
+mod samples;
+mod situation;
 mod stack_file;
 mod status;
 mod step;
 mod world;
+mod worsening;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,6 +52,9 @@ pub enum Invariant {
     JobsRunOnRequest,
     /// A protection ends only by `up`, or with a warning.
     ProtectionsStay,
+    /// Whatever got worse was announced, by the step and its dry run or by `status`: a port or a way out opens, a login or the backups end,
+    /// a mount sees other data, a secret gets its former content, a service starts unasked. No move or outage shows a mount other data.
+    WorseIsAnnounced,
     /// A client that is bound to its stack learns no secret of others.
     SecretsStay,
     /// An event comes after the state that it announces.
@@ -55,6 +66,7 @@ pub enum Invariant {
     /// A schedule makes backups or reports an error, and `keep` never deletes the newest backup of any data.
     BackupsStay,
     /// `status` is silent exactly when the services answer and the backups are current, but for its time of grace and for recent crashes.
+    /// It lists a consequence only with a cause, and until it is confirmed.
     StatusIsTrue,
     /// A container has the files that were sent with its version, also after a rollback, a restore or a prune.
     FilesMatchRelease,
@@ -108,20 +120,25 @@ fn unless_known(checked: Result<(), Finding>) -> Result<(), Finding> {
 pub fn play(sequence: &Sequence) -> Report {
     let mut world = world::World::new(sequence.setup);
     let (mut model, mut report) = (model::Model::default(), Report::default());
+    let mut announcements = announcement::Announcements::default();
     let mut play_steps = || {
         let mut before = world.observe(false)?;
         for step in &sequence.steps {
             report.steps += 1;
             report.transcript += &format!("\n{step}\n");
             let Some(done) = world.take(step, &before)? else { continue };
+            report.transcript.extend(done.dry_run.iter().map(intent::Outcome::warnings_of_dry_run));
             for outcome in &done.outcomes {
                 report.transcript += &outcome.transcript();
                 let (all, succeeded) = report.commands.entry(outcome.intent.command.clone()).or_default();
                 (*all, *succeeded) = (*all + 1, *succeeded + usize::from(outcome.has_succeeded()));
             }
             let mut after = world.observe(done.may_continue())?;
+            let change = worsening::Change { done: &done, before: &before, after: &after };
+            unless_known(announcements.check(change, world.situation(&after)))?;
             unless_known(model.check(&done, &before, &after))?;
             model.mark(&mut after);
+            announcements.note_markers(&after);
             before = after;
         }
         Ok(())
@@ -184,8 +201,10 @@ mod tests {
     #[test]
     fn sequence_is_read_back_from_its_text() {
         for (seed, setup) in (0..300).zip([Setup::Single, Setup::Cluster, Setup::Three].into_iter().cycle()) {
-            let sequence = draw(seed, setup, if seed % 2 == 0 { Focus::Any } else { Focus::Releases });
-            assert_eq!(sequence.to_string().parse(), Ok(sequence));
+            for focus in [Focus::Any, Focus::Releases, Focus::Consequences] {
+                let sequence = draw(seed, setup, focus);
+                assert_eq!(sequence.to_string().parse(), Ok(sequence));
+            }
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Draws sequences. The draw leans towards what people do after a mistake: they repeat a command, edit and try again, run `down` and `up`,
 //! or follow the hint.
 //!
-//! In the templates of commands, `<a|b>` is a choice, and `$name` a variable that has one value within a step. The world fills in `%spec` and
-//! `%task:CONTAINER` when the command runs.
+//! In the templates of commands, `<a|b>` is a choice, and `$name` a variable that has one value within a step. The world fills in `%spec`,
+//! `%task:CONTAINER` and `%keyNUMBER` (a file with that number) when the command runs.
+
+mod consequences;
 
 use std::collections::BTreeMap;
 
@@ -234,7 +236,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
 /// Every command line and request that the templates stand for: `orch volume rm $volume`, `api DELETE /v1/volumes/$volume`.
 #[must_use]
 pub fn generated() -> Vec<String> {
-    let templates = SUBJECTS.iter().flat_map(|(_, templates)| *templates);
+    let templates = SUBJECTS.iter().flat_map(|(_, templates)| *templates).chain(consequences::COMMANDS);
     // The longest list has a dozen choices. Each choice stands in one line, though not with each choice of the other lists.
     let lines = templates.flat_map(|template| (0..12).map(|turn| choose(template, |count| turn % count)));
     lines.map(|line| line.split(" = ").next().unwrap_or_default().to_owned()).collect()
@@ -265,6 +267,8 @@ pub enum Focus {
     Any,
     /// Releases and backups.
     Releases,
+    /// Changes that open, start or end something, or give a service other data.
+    Consequences,
 }
 
 struct Generator {
@@ -291,8 +295,14 @@ pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
     if focus == Focus::Releases {
         it.subjects[..2].fill(RELEASES_AND_SNAPSHOTS);
     }
+    if focus == Focus::Consequences {
+        it.subjects.extend([consequences::COMMANDS; 2]);
+    }
     for folder in ["shop", "blog"] {
         it.folder = folder;
+        if focus == Focus::Consequences {
+            it.add_settings();
+        }
         for _ in 0..4 {
             let feature = it.pick(SETTINGS);
             it.edit(&format!("+{feature}"));
@@ -310,9 +320,12 @@ pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
         it.run("orch snapshot create s1");
     }
     it.folder = "shop";
-    let end = it.steps.len() + LENGTH;
+    // Half of the steps about consequences are edits, which take no time.
+    let end = it.steps.len() + if focus == Focus::Consequences { 2 * LENGTH } else { LENGTH };
     while it.steps.len() < end {
-        if it.below(if focus == Focus::Releases { 2 } else { 20 }) == 0 {
+        if focus == Focus::Consequences && it.below(3) == 0 {
+            it.risk();
+        } else if it.below(if focus == Focus::Releases { 2 } else { 20 }) == 0 {
             it.release_or_backup()
         } else {
             it.next_steps()
@@ -362,6 +375,7 @@ impl Generator {
             ("$snapshot", self.pick(&["s1", "s1", "s2"]).to_owned()),
             ("$count", self.below(3).to_string()),
             ("$host", self.host().to_string()),
+            ("$serial", self.steps.len().to_string()),
         ]);
     }
 

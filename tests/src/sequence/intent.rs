@@ -106,6 +106,17 @@ impl Intent {
         matches!(self.command.as_str(), "undo" | "snapshot restore")
     }
 
+    pub(super) fn is_way_back(&self) -> bool {
+        self.is_restore() || matches!(self.command.as_str(), "rollback" | "service rollback")
+    }
+
+    /// Whether it takes `--dry-run`, and may change a service.
+    pub(super) fn has_dry_run(&self) -> bool {
+        let commands = "up, create, down, start, stop, restart, kill, pause, unpause, rm, rollback, undo, ci, snapshot restore, \
+            node drain, cluster rebalance";
+        commands.split(", ").any(|it| it == self.command) && !self.has("--dry-run")
+    }
+
     /// Whether it applies the stack file.
     pub(super) fn applies_file(&self) -> bool {
         matches!(self.command.as_str(), "up" | "create" | "run" | "scale" | "ci")
@@ -144,6 +155,12 @@ impl Outcome {
     pub(super) fn warns_of(&self, word: &str) -> bool {
         let is_warning = |line: &&str| line.contains("warning") || line.starts_with("note");
         self.end == End::Interrupted || self.output.lines().filter(is_warning).any(|line| line.contains(word))
+    }
+
+    /// The part of a transcript for a dry run.
+    pub(super) fn warnings_of_dry_run(&self) -> String {
+        let lines = self.output.lines().filter(|line| line.starts_with("warning:") || line.starts_with("error:"));
+        lines.map(|line| format!("    dry run: {line:.300}\n")).collect()
     }
 
     pub(super) fn transcript(&self) -> String {

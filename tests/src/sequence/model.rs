@@ -181,7 +181,8 @@ impl Model {
         }
         let removed = before.volumes.iter().map(|it| text(it, "name"));
         let mut removed = removed.filter(|name| after.volumes.iter().all(|it| it["name"] != *name));
-        match done.rehearsal.as_ref().and_then(|said| removed.find(|name| !said.contains(name))) {
+        let rehearsal = done.dry_run.as_ref().filter(|_| done.is_rehearsed);
+        match rehearsal.and_then(|said| removed.find(|name| !said.output.contains(name))) {
             Some(name) => Err(Invariant::DryRunIsComplete.broken(format!("it has not named volume {name}"))),
             None => Ok(()),
         }
@@ -451,7 +452,9 @@ fn check_snapshots_stay(done: &Done, before: &Observation, after: &Observation) 
         let has_only_settings = snapshot["volumes"].as_array().is_some_and(Vec::is_empty);
         let gives_it_up = |it: &Outcome| match it.intent.command.as_str() {
             "cluster leave" => has_only_settings && it.warns_of(&format!("{}/{name} is gone", text(snapshot, "stack"))),
-            command => it.intent.names(name) && (command == "snapshot rm" || it.intent.has("--force")),
+            "snapshot rm" => it.intent.names(name),
+            // A stack and its copies share their names.
+            _ => it.intent.names(name) && it.intent.has("--force") && it.intent.stack == taker(snapshot),
         };
         if !done.outcomes.iter().any(gives_it_up) {
             return Err(format!("snapshot {name} is gone"));

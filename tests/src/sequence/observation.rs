@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::stack_file::{BINDS, CONFIGURATION, FOLDERS};
+use super::stack_file::{BINDS, CONFIGURATION, DATABASE_FOLDER, FOLDERS};
 use crate::host::{Host, RUN};
 use crate::http::call_at_socket;
 
@@ -57,7 +57,13 @@ pub(super) fn markers_in(folder: &Path) -> Option<BTreeSet<String>> {
 
 /// The folders that stacks may mount.
 fn binds() -> impl Iterator<Item = String> {
-    FOLDERS.into_iter().flat_map(|(_, folder, _)| BINDS.map(|(_, name)| format!("{folder}/{name}")))
+    let names = [BINDS[0].1, BINDS[1].1, DATABASE_FOLDER];
+    FOLDERS.into_iter().flat_map(move |(_, folder, _)| names.map(|name| format!("{folder}/{name}")))
+}
+
+/// Where a host of three has the files of its own disks, below the working folder. The numbers begin with 1.
+pub(super) fn disks_of(host: usize) -> String {
+    format!("disks/host{host}")
 }
 
 /// A volume or a bind mount in a running container.
@@ -91,7 +97,8 @@ impl Container {
             let mut fields = line.split(' ').skip(3);
             let source = fields.next()?;
             let volume = source.split_once("/engine/volumes/").and_then(|(_, rest)| rest.split('/').next());
-            let volume = volume.map(str::to_owned).or_else(|| binds().find(|it| source.ends_with(it)))?;
+            let folder = || binds().filter(|it| source.ends_with(it)).max_by_key(String::len);
+            let volume = volume.map(str::to_owned).or_else(folder)?;
             Some(Mount {
                 volume,
                 folder: fields.next()?[1..].to_owned(),
@@ -189,9 +196,11 @@ impl Observation {
             self.releases
                 .extend(list.iter().filter_map(|it| Some((stack.to_owned(), it["releases"].as_array()?.clone()))));
         }
-        for bind in binds() {
-            for marker in markers_in(&hosts[0].folder().join(&bind)).into_iter().flatten() {
-                self.in_volumes.entry(marker).or_default().insert(bind.clone());
+        for disk in (1..=hosts.len()).map(disks_of).chain([String::new()]) {
+            for bind in binds() {
+                for marker in markers_in(&hosts[0].folder().join(&disk).join(&bind)).into_iter().flatten() {
+                    self.in_volumes.entry(marker).or_default().insert(bind.clone());
+                }
             }
         }
         for host in hosts {
@@ -273,6 +282,15 @@ impl Observation {
             .filter(|it| it["cause"] != "schedule")
             .map(|it| format!("snapshot {} {}", it["name"], it["created_at"]));
         tasks.chain(standalone).chain(volumes).chain(snapshots).collect()
+    }
+
+    /// The problems that stay until a person confirms them.
+    pub(super) fn consequences(&self) -> impl Iterator<Item = &Value> {
+        self.problems.iter().flatten().filter(|it| it["kind"] == "consequence")
+    }
+
+    pub(super) fn service(&self, stack: &str, name: &str) -> Option<&Value> {
+        self.services.iter().find(|it| it["stack"] == stack && it["name"] == name)
     }
 
     pub(super) fn container(&self, name: &str) -> Option<&Container> {

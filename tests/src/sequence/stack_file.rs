@@ -1,11 +1,16 @@
 //! The two stack files of a sequence, which the operator edits by switching features on and off.
 //!
 //! `shop` has a database, a web service, a job and a tool of a profile, and may have a migration, bind mounts and backups.
-//! `blog` has the first two, may read the volume of `shop`, and may have no named volume itself.
+//! `blog` has the first two, may read the volume of `shop`, and may have no named volume itself. Either may keep its database in a folder,
+//! publish ports, mount an external secret, and have a service `office` that guards one path of its site.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+
+use super::probe::OUTSIDE_PORTS;
+use super::samples;
+use crate::machine::NEIGHBOUR;
 
 /// Features that any file may begin with.
 pub(super) const SETTINGS: &[&str] = &[
@@ -34,6 +39,14 @@ pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration", "no-
 pub(super) const BINDS: [(&str, &str); 2] = [("included", "files"), ("bound", "loose")];
 /// The folder that `configured` mounts read-only. Its file `version` changes with the stack file.
 pub(super) const CONFIGURATION: &str = "conf";
+/// Each host of three has its own files in this folder.
+pub(super) const DISK: &str = "disk";
+/// Where `in-folder` keeps the database.
+pub(super) const DATABASE_FOLDER: &str = "disk/postgres";
+/// The external secret that `keyed` mounts. Its content is a number that grows with each update.
+pub(super) const KEY: &str = "apikey";
+/// The path that the service `office` guards.
+pub(super) const GUARDED_PATH: &str = "/etc";
 /// That of all repositories.
 pub(super) const PASSPHRASE: &str = "passphrase";
 /// Other edits.
@@ -52,11 +65,13 @@ pub(super) struct StackFile {
     pub(super) name: &'static str,
     pub(super) version: u32,
     features: BTreeSet<String>,
+    /// All features that it has ever had.
+    history: BTreeSet<String>,
 }
 
 impl StackFile {
     pub(super) fn new(name: &'static str) -> Self {
-        Self { name, version: 1, features: BTreeSet::new() }
+        Self { name, version: 1, features: BTreeSet::new(), history: BTreeSet::new() }
     }
 
     /// `+FEATURE`, `-FEATURE`, or `version` for a new version of all services.
@@ -66,6 +81,42 @@ impl StackFile {
             ("-", feature) => drop(self.features.remove(feature)),
             _ => self.version += 1,
         }
+        self.history.extend(self.features.iter().cloned());
+    }
+
+    pub(super) fn has_had(&self, feature: &str) -> bool {
+        self.history.contains(feature)
+    }
+
+    pub(super) fn has_had_login(&self) -> bool {
+        self.has_had("guarded") || self.has_had("own-users")
+    }
+
+    pub(super) fn has_had_port(&self, service: &str) -> bool {
+        self.has_had(&format!("{service}-open")) || self.has_had(&format!("{service}-local"))
+    }
+
+    /// The port that `SERVICE-open` publishes on all addresses, and `SERVICE-local` on loopback.
+    pub(super) fn port(&self, service: &str) -> u16 {
+        (if service == "db" { 5432 } else { 8080 }) + u16::from(self.name == "blog")
+    }
+
+    fn publish(&self, name: &str, service: &mut Value) {
+        if self.has(&format!("{name}-local")) {
+            service["ports"] = json!([format!("127.0.0.1:{}:80", self.port(name))]);
+        } else if self.has(&format!("{name}-open")) {
+            service["ports"] = json!([format!("{}:80", self.port(name))]);
+        }
+    }
+
+    /// The host name of its routes.
+    pub(super) fn host(&self) -> String {
+        format!("{}.test", self.name)
+    }
+
+    /// The mount of the database's files.
+    fn data(&self) -> String {
+        if self.has("in-folder") { format!("./{DATABASE_FOLDER}:/data") } else { format!("{}:/data", self.data_key()) }
     }
 
     pub(super) fn has(&self, feature: &str) -> bool {
@@ -107,14 +158,15 @@ impl StackFile {
     }
 
     fn database(&self, anonymous: &[String]) -> Value {
-        let mut volumes = [&[format!("{}:/data", self.data_key())], anonymous].concat();
+        let mut volumes = [&[self.data()], anonymous].concat();
         if self.has("unnamed") {
             volumes = vec!["/anonymous".to_owned()];
         }
         volumes.extend((self.has("shares") && self.name == "blog").then(|| "shared:/shared:ro".to_owned()));
         volumes.extend(BINDS.iter().filter(|(feature, _)| self.has(feature)).map(|(_, it)| format!("./{it}:/{it}")));
-        let mut db =
-            self.service(&json!(["sh", "-c", "rm -f /up; (sleep 1; touch /up) & exec sleep infinity"]), &volumes);
+        let script = "rm -f /up; httpd; (sleep 1; touch /up) & exec sleep infinity";
+        let mut db = self.service(&json!(["sh", "-c", script]), &volumes);
+        self.publish("db", &mut db);
         if self.has("slow") || self.has("unhealthy") {
             let (test, retries) = if self.has("unhealthy") { ("false", 2) } else { ("test -e /up", 1000) };
             db["healthcheck"] = json!({"test": test, "interval": "200ms", "retries": retries});
@@ -145,12 +197,14 @@ impl StackFile {
         if self.has_migration() {
             web["depends_on"]["migrate"] = json!({"condition": "service_completed_successfully"});
         }
-        web["x-ingress"] = json!([{"host": format!("{}.test", self.name), "tls": "none"}]);
+        web["x-ingress"] = json!([{"host": self.host(), "tls": "none"}]);
+        self.publish("web", &mut web);
         if self.has("guarded") || self.has("own-users") {
             web["x-ingress"][0]["basic_auth"] = json!("users");
         }
         if self.has("egress") {
-            web["x-egress"] = json!([]);
+            let outlet = self.has("outlet").then(|| format!("{NEIGHBOUR}:{}", OUTSIDE_PORTS[0]));
+            web["x-egress"] = json!(Vec::from_iter(outlet));
         }
         if self.has("start-first") {
             web["deploy"]["update_config"]["order"] = json!("start-first");
@@ -183,9 +237,14 @@ impl StackFile {
         if !self.has("no-web") {
             file["services"]["web"] = self.web(&anonymous);
         }
+        if self.has("office") {
+            let route = json!({"host": self.host(), "path": GUARDED_PATH, "tls": "none", "basic_auth": "users"});
+            file["services"]["office"] = self.service(&json!(["httpd", "-f"]), &[]);
+            file["services"]["office"]["x-ingress"] = json!([route]);
+        }
         if self.has("own-users") {
             file["secrets"] = json!({"users": {"file": "./users1"}});
-        } else if self.has("guarded") {
+        } else if self.has("guarded") || self.has("office") {
             file["secrets"] = json!({"users": {"external": true}});
         }
         if self.has("before_up") {
@@ -206,7 +265,7 @@ impl StackFile {
             file["services"]["migrate"] = self.service(&command, &[]);
         }
         if self.name == "shop" {
-            let data = format!("{key}:/data");
+            let data = self.data();
             file["services"]["seed"] = self.service(&json!(["true"]), std::slice::from_ref(&data));
             file["services"]["seed"]["deploy"] = json!({"mode": "replicated-job"});
             if self.has("turns") {
@@ -227,7 +286,15 @@ impl StackFile {
         } else if self.has("shares") {
             file["volumes"]["shared"] = json!({"external": true, "name": "shop_data"});
         }
-        format!("{file:#}{}\n", if self.has("syntax") { "]" } else { "" })
+        if self.has("keyed") {
+            file["secrets"][KEY] = json!({"external": true});
+            for name in ["db", "seed", "tool"] {
+                if let Some(service) = file["services"].get_mut(name) {
+                    service["secrets"] = json!([KEY]);
+                }
+            }
+        }
+        format!("{}{}\n", samples::text_with(file, self.features.iter()), if self.has("syntax") { "]" } else { "" })
     }
 
     /// Its database alone, as a caller of the API sends it.

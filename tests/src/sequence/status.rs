@@ -44,12 +44,15 @@ pub(super) fn check(hosts: &Observation) -> Result<(), String> {
                 || hosts.tasks.iter().any(|task| is_of(task, stack, service) && !is_well(hosts, task))
         };
         let services = Vec::from_iter(problem["services"].as_array().into_iter().flatten().filter_map(Value::as_str));
-        if problem["kind"] != "certificate" && !services.is_empty() && !services.iter().copied().any(has_failed) {
+        // `announcement` judges the consequences.
+        let is_of_health = !matches!(text(problem, "kind"), "certificate" | "consequence");
+        if is_of_health && !services.is_empty() && !services.iter().copied().any(has_failed) {
             return Err(format!("{services:?} are well, and status says: {}", problem["message"]));
         }
     }
-    let is_named =
-        |stack: &Value, wanted: &dyn Fn(&Value) -> bool| problems.iter().any(|it| it["stack"] == *stack && wanted(it));
+    let is_named = |stack: &Value, wanted: &dyn Fn(&Value) -> bool| {
+        problems.iter().any(|it| it["stack"] == *stack && it["kind"] != "consequence" && wanted(it))
+    };
     for task in
         hosts.tasks.iter().filter(|it| it["desired"] == "running" && it["one_off"] != true && it["again"] != true)
     {
@@ -113,7 +116,8 @@ pub(super) fn ask(host: &Host, hosts: &Observation) -> Result<(), String> {
     if (status.code == 0) != problems.is_empty() {
         return Err(format!("the API has {} problems, and {}", problems.len(), status.transcript()));
     }
-    if let Some((stack, service)) = lacking.iter().find(|(stack, _)| problems.iter().all(|it| it["stack"] != *stack)) {
+    let is_silent = |stack: &str| problems.iter().all(|it| it["stack"] != stack || it["kind"] == "consequence");
+    if let Some((stack, service)) = lacking.iter().find(|(stack, _)| is_silent(stack)) {
         return Err(format!("{service} of {stack} does not answer, and status is silent about that stack"));
     }
     // `check` judges the problems of services. All hosts are up, and no route has a certificate.

@@ -50,6 +50,8 @@ pub(super) enum Step {
     Crash(u64, Command),
     /// `lose`: the host of the volume `shop_data` is cut off until the others have given it up.
     Lose,
+    /// `outage`: the host of the database of `shop` is cut off until the others list it as down.
+    Outage,
     /// `backup`: the operator waits for the next scheduled backup of `shop`.
     Backup,
     /// `ask`: the operator requests the pages through `port-forward`, and runs `status` and `plan`.
@@ -84,6 +86,7 @@ impl fmt::Display for Step {
             Self::Kill(signal, delay, command) => write!(f, "kill {signal} {delay} {command}"),
             Self::Crash(delay, command) => write!(f, "crash {delay} {command}"),
             Self::Lose => f.write_str("lose"),
+            Self::Outage => f.write_str("outage"),
             Self::Backup => f.write_str("backup"),
             Self::Ask => f.write_str("ask"),
             Self::Hint => f.write_str("hint"),
@@ -142,6 +145,7 @@ impl Step {
                 Self::Crash(delay, Command::parse(command)?)
             }
             ("lose", "") => Self::Lose,
+            ("outage", "") => Self::Outage,
             ("backup", "") => Self::Backup,
             ("ask", "") => Self::Ask,
             ("hint", "") => Self::Hint,

@@ -11,8 +11,10 @@ use super::backups::{Awaited, time_of};
 use super::busy_store::while_loading;
 use super::die_events::Watcher;
 use super::intent::{End, Intent, Outcome};
-use super::observation::{Observation, get, text};
-use super::stack_file::{CONFIGURATION, FOLDERS, PASSPHRASE, StackFile};
+use super::observation::{Observation, disks_of, get, text};
+use super::probe::Outside;
+use super::situation::{Probes, Situation};
+use super::stack_file::{CONFIGURATION, DISK, FOLDERS, PASSPHRASE, StackFile};
 use super::step::{Command, Setup, Step};
 use super::{Finding, Invariant, generated, status};
 use crate::cluster::Hosts;
@@ -21,6 +23,7 @@ use crate::http::call_at_socket;
 use crate::image;
 use crate::machine::Place;
 use crate::segment::address;
+use crate::wait::until;
 
 /// The password in the administrator's secret, and the beginning of its content in base64.
 pub(super) const SECRET: [&str; 2] = ["swordfish", "YWRtaW46c3dvcmRmaXNo"];
@@ -36,8 +39,10 @@ const QUIET_TIME: Duration = Duration::from_millis(1000);
 #[derive(Debug, Default)]
 pub(super) struct Done {
     pub(super) outcomes: Vec<Outcome>,
-    /// What `--dry-run` has printed.
-    pub(super) rehearsal: Option<String>,
+    /// The same command with `--dry-run`, just before. Two commands at once have none.
+    pub(super) dry_run: Option<Outcome>,
+    /// Whether the dry run must name each volume that goes.
+    pub(super) is_rehearsed: bool,
     pub(super) has_lost_host: bool,
     pub(super) backup: Option<Awaited>,
 }
@@ -59,6 +64,7 @@ pub(super) struct World {
     setup: Setup,
     files: BTreeMap<&'static str, StackFile>,
     watcher: Watcher,
+    outside: Outside,
     /// The index of the last event that was observed.
     index: u64,
     hint: Option<Command>,
@@ -102,7 +108,8 @@ impl World {
             first.orch(&["cluster", "client", "create", "reader", "--role", "read"]).ok();
         }
         let files = ["shop", "blog"].map(|name| (name, StackFile::new(name))).into();
-        let mut world = Self { hosts, setup, files, watcher, index: 0, hint: None };
+        let outside = Outside::beside(&hosts.hosts);
+        let mut world = Self { hosts, setup, files, watcher, outside, index: 0, hint: None };
         for stack in ["shop", "blog"] {
             world.edit(stack, if setup == Setup::Single { "-cluster" } else { "+cluster" });
         }
@@ -111,7 +118,27 @@ impl World {
             let hidden = world.path(&format!("{folder}/{CONFIGURATION}"));
             world.hosts.host(3).sh(Place::Host, &format!("mount -t tmpfs tmpfs {hidden}"));
         }
+        if setup == Setup::Three {
+            world.mount_disks();
+        }
         world
+    }
+
+    /// Gives each host its own files in the folders [`DISK`].
+    fn mount_disks(&self) {
+        for (number, host) in (1..).zip(&self.hosts.hosts) {
+            let mount = |(_, folder, _)| {
+                let own = self.path(&format!("{}/{folder}/{DISK}", disks_of(number)));
+                let point = self.path(&format!("{folder}/{DISK}"));
+                format!("mkdir -p {own} {point}; mount --bind {own} {point}")
+            };
+            host.sh(Place::Host, &FOLDERS.map(mount).join("\n"));
+        }
+    }
+
+    /// Probes the hosts, which are at rest.
+    pub(super) fn situation(&self, now: &Observation) -> Situation {
+        Probes { hosts: &self.hosts.hosts, outside: &self.outside, now }.situation(self.files.values())
     }
 
     fn first(&self) -> &Host {
@@ -155,6 +182,10 @@ impl World {
         if !matches!(step, Step::Edit { .. }) {
             self.provide_images();
         }
+        if let Step::Run(command) | Step::Rehearse(command) | Step::Kill(.., command) | Step::Crash(_, command) = step {
+            done.is_rehearsed = matches!(step, Step::Rehearse(_));
+            done.dry_run = self.run_dry(command, before)?;
+        }
         done.outcomes = match step {
             Step::Edit { stack, change } => {
                 self.edit(stack, change);
@@ -163,6 +194,10 @@ impl World {
             Step::Hint => return self.hint.take().map_or(Ok(None), |hint| self.take(&Step::Run(hint), before)),
             Step::Lose => {
                 done.has_lost_host = self.lose_host(before)?;
+                Vec::new()
+            }
+            Step::Outage => {
+                done.has_lost_host = self.cut_off_database(before);
                 Vec::new()
             }
             Step::Ask => {
@@ -176,12 +211,11 @@ impl World {
             }
             Step::Run(command) => vec![self.run(command, before, None)?],
             Step::Rehearse(command) => {
-                let dry = Command { words: format!("--dry-run {}", command.words), ..command.clone() };
-                done.rehearsal = Some(self.run(&dry, before, None)?.output);
                 if Observation::of_api(&self.hosts.hosts).is_ok_and(|it| it.objects() != before.objects())
                     && !before.is_updating()
                 {
-                    return Err(Invariant::RefusalChangesNothing.broken(format!("`{dry}` has changed something")));
+                    let text = format!("the dry run of `{command}` has changed something");
+                    return Err(Invariant::RefusalChangesNothing.broken(text));
                 }
                 vec![self.run(command, before, None)?]
             }
@@ -218,6 +252,16 @@ impl World {
         Ok(Some(done))
     }
 
+    /// Runs a command with `--dry-run`, if it has that option.
+    fn run_dry(&self, command: &Command, before: &Observation) -> Result<Option<Outcome>, Finding> {
+        let has_option = command.meaning.is_none() && Intent::new(command, self.file(&command.folder)).has_dry_run();
+        let words = match command.words.strip_prefix("compose ") {
+            Some(words) => format!("compose --dry-run {words}"),
+            None => format!("--dry-run {}", command.words),
+        };
+        has_option.then(|| self.run(&Command { words, ..command.clone() }, before, None)).transpose()
+    }
+
     fn run_both(
         &self,
         first: &Command,
@@ -237,6 +281,10 @@ impl World {
         let file = self.file(&command.folder);
         let mut words = command.words.replace("%spec", &file.for_api().to_string());
         words = words.replace("%archive", &self.path("import.tar")).replace("%repository", &self.path("repository"));
+        if let Some((_, number)) = command.words.split_once("%key") {
+            self.first().write(&format!("key{number}"), number);
+            words = words.replace("%key", &self.path("key"));
+        }
         for task in &before.tasks {
             words =
                 words.replace(&format!("%task:{}/", text(task, "container_name")), &format!("{}/", text(task, "id")));
@@ -493,6 +541,26 @@ impl World {
         self.hosts.wait_for_nodes(usize::from(lost) % 3 + 1);
         self.hosts.wait_for_voters();
         Ok(true)
+    }
+
+    /// Cuts off the host of the database of `shop`, until the others have had the time to start it elsewhere. Returns whether it did.
+    fn cut_off_database(&self, before: &Observation) -> bool {
+        let database = before.replicas("shop", "db").find(|it| it.runs() && self.setup == Setup::Three);
+        let is_its_host =
+            |host: &Host| database.and_then(|it| it.root.as_ref()).is_some_and(|it| it.starts_with(host.path("/")));
+        let Some((lost, _)) = (1..).zip(&self.hosts.hosts).find(|(_, host)| is_its_host(host)) else { return false };
+        let other = usize::from(lost) % 3 + 1;
+        self.hosts.segment.cut(lost).expect("a cable can be cut");
+        until(LIMIT, "the host is down", || {
+            let nodes = get(self.hosts.host(other), "/v1/nodes").unwrap_or_default();
+            nodes.iter().any(|it| it["hostname"] == format!("host{lost}") && it["state"] == "down")
+        });
+        // The database may rightly wait, which no state tells from a replacement that is yet to come.
+        std::thread::sleep(QUIET_TIME);
+        self.hosts.segment.reconnect(lost).expect("a cable can be plugged in");
+        self.hosts.wait_for_nodes(other);
+        self.hosts.wait_for_voters();
+        true
     }
 
     /// Removes all stacks, containers, volumes and snapshots, and checks that nothing of them is left.

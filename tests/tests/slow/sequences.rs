@@ -12,7 +12,7 @@ use orch_tests::tidy::repository;
 /// Sequences that run at the same time. Each mostly waits.
 const PARALLEL: usize = 3;
 /// The seeds of a run without a time.
-const FIXED_SEEDS: std::ops::Range<u64> = 1..6;
+const FIXED_SEEDS: std::ops::Range<u64> = 1..8;
 
 fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is invalid")))
@@ -65,6 +65,18 @@ fn play_recorded(part: usize, parts: usize) {
     assert!(failures.is_empty(), "{failures}");
 }
 
+/// Six seeds have all setups, and every other six are about consequences.
+fn focus(seed: u64) -> Focus {
+    let is_of_releases = setting("ORCH_TESTS_RELEASES");
+    if setting("ORCH_TESTS_CONSEQUENCES").unwrap_or(seed / 6 % 2 == 1 && is_of_releases != Some(true)) {
+        Focus::Consequences
+    } else if is_of_releases.unwrap_or(seed % 5 == 4) {
+        Focus::Releases
+    } else {
+        Focus::Any
+    }
+}
+
 /// Plays the sequences of seeds, and prints each finding at once: a long search goes on after it.
 #[test]
 fn new_sequences_keep_the_invariants() {
@@ -79,9 +91,7 @@ fn new_sequences_keep_the_invariants() {
     let reports = in_parallel(|number| {
         let goes_on = end.map_or(number < FIXED_SEEDS.end - FIXED_SEEDS.start, |end| Instant::now() < end);
         let seed = goes_on.then_some(first + number)?;
-        let is_of_releases = setting("ORCH_TESTS_RELEASES").unwrap_or(seed % 5 == 4);
-        let focus = if is_of_releases { Focus::Releases } else { Focus::Any };
-        let sequence = draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)), focus);
+        let sequence = draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)), focus(seed));
         let report = play(&sequence);
         let (steps, commands) = (report.steps, report.commands.clone());
         if report.finding.is_none() {
