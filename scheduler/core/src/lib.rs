@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod assignment;
+mod consequence;
 mod error;
 mod guards;
 mod log;
@@ -127,6 +128,7 @@ pub use guards::rights::BorrowedImage;
 pub use state::{Authored, ChosenRepository, GivenPolicy, Grant, Grants, SecretId};
 
 // Problems and notifications.
+pub use consequence::{Consequence, Lifted, OpenPort, Opening, Protection, Store};
 pub use problem::Now;
-pub use state::{Consequence, Lifted, OpenPort, Opening, Protection, Store, Unconfirmed};
+pub use state::Unconfirmed;
 pub use state::{Message, Notification, NotificationCommand, NotificationSettings, Problem, ProblemKind};

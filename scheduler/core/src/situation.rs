@@ -19,7 +19,8 @@ pub(crate) use runs::starts_unasked;
 pub(crate) use view::Situation;
 use view::{Member, Presence};
 
-use crate::state::{Consequence, Revision, State};
+use crate::consequence::Consequence;
+use crate::state::{Revision, State};
 
 /// What gets worse from one situation of a stack to the next: first for data, then for access, runs and protection.
 pub(crate) fn consequences(before: &Situation<'_>, after: &Situation<'_>) -> Vec<Consequence> {

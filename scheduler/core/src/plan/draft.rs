@@ -10,11 +10,12 @@ use orch_spec::model::StackSpec;
 use orch_spec::task::DesiredTask;
 
 use super::{Moment, Operation, OperationId, Plan, Planned, ResourceKind, Verb};
+use crate::consequence::Consequence;
 use crate::error::Missing;
 use crate::operation::{Answer, Targets};
 use crate::state::identity;
 use crate::state::{
-    Consequence, Grants, Network, Phase, Revision, RevisionId, Service, Stack, State, Task, TaskIndex, Tasks, Volume,
+    Grants, Network, Phase, Revision, RevisionId, Service, Stack, State, Task, TaskIndex, Tasks, Volume,
 };
 use crate::task::gate;
 use crate::task::one_shot::Intent;

@@ -16,8 +16,9 @@ use orch_spec::model::PortSpec;
 pub(super) use self::secrets::keep_secrets;
 use super::draft::FormerSecrets;
 use super::revision::with_new_hash;
+use crate::consequence::OpenPort;
 use crate::network::ingress::{ServedRoute, guard_above};
-use crate::state::{OpenPort, Release, Revision, State};
+use crate::state::{Release, Revision, State};
 
 impl State {
     /// The services of a stack's last release that `down` has removed.

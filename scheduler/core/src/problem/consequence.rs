@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Problem, ProblemKind};
+use crate::consequence::Consequence;
 use crate::situation::Situation;
-use crate::state::{Consequence, State, Unconfirmed};
+use crate::state::{State, Unconfirmed};
 
 /// One problem for each service or volume.
 pub(super) fn problems(state: &State) -> Vec<Problem> {

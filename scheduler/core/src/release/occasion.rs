@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::request::{Action, Effect};
 
+use crate::consequence::Consequence;
 use crate::log::command::{ApplyStack, Command, DataCommand, PutService, RestoreStack, RestoreTarget, UpOptions};
 use crate::operation::{Answer, Operation, ResourceKind, Verb};
-use crate::state::{Consequence, Former, ReleaseOrigin, Stack};
+use crate::state::{Former, ReleaseOrigin, Stack};
 
 #[derive(Default)]
 pub(super) struct Occasion<'e> {

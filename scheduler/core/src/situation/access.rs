@@ -7,7 +7,7 @@ use orch_spec::model::NetworkMode;
 
 use super::host_rights;
 use super::view::{Member, Situation};
-use crate::state::{Consequence, OpenPort, Opening};
+use crate::consequence::{Consequence, OpenPort, Opening};
 
 /// Where a service can connect to, outside its networks.
 enum WayOut {

@@ -7,7 +7,8 @@ use orch_spec::model::{MountSource, MountSpec, VolumeSpec, VolumesFrom};
 use orch_spec::swarm;
 
 use super::view::{Member, Presence, Situation};
-use crate::state::{Consequence, Revision, Store, Task};
+use crate::consequence::{Consequence, Store};
+use crate::state::{Revision, Task};
 
 /// Paths of a host that the kernel or the system fills. They are no data of a stack.
 const SYSTEM_PATHS: [&str; 8] =

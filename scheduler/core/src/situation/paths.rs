@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use orch_spec::ingress::{Route, host};
 
 use super::view::{Presence, Situation};
+use crate::consequence::{Consequence, Lifted};
 use crate::network::ingress::{ServedRoute, routes_of};
-use crate::state::{Consequence, Lifted};
 
 /// Routes by host and path.
 pub(crate) struct Routes<'s>(BTreeMap<(&'s str, &'s str), ServedRoute<'s>>);

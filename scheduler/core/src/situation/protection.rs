@@ -6,7 +6,8 @@ use std::path::Path;
 use orch_spec::snapshot::Policy;
 
 use super::view::Situation;
-use crate::state::{Consequence, Protection, StackData, Store};
+use crate::consequence::{Consequence, Protection, Store};
+use crate::state::StackData;
 
 pub(super) fn compare(before: &Situation<'_>, after: &Situation<'_>, found: &mut Vec<Consequence>) {
     let (Some(old), Some(new)) = (before.settings, after.settings) else { return };

@@ -6,7 +6,8 @@ use orch_spec::task::DesiredTask;
 use orch_spec::{auto_update, schedule};
 
 use super::view::{Member, Situation};
-use crate::state::{Consequence, Revision, State, Task};
+use crate::consequence::Consequence;
+use crate::state::{Revision, State, Task};
 use crate::task::one_shot::Intent;
 
 /// The keys by which a service acts without a request.

@@ -1,7 +1,7 @@
 //! The one table: what becomes of a consequence, by its kind and by who has asked for it.
 
+use crate::consequence::{Consequence, Store};
 use crate::plan::Audience;
-use crate::state::{Consequence, Store};
 
 /// Who has asked for a consequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

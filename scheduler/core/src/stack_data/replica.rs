@@ -10,11 +10,12 @@ use orch_spec::snapshot::Cause;
 use orch_spec::task::DesiredTask;
 
 use super::{Due, former};
+use crate::consequence::Consequence;
 use crate::error::{DataFault, Refusal};
 use crate::operation::{Changes, Moment};
 use crate::state::{
-    Consequence, Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPart, SnapshotPhase,
-    StackSnapshot, State, Task, Volume,
+    Exchange, Failover, NodeState, Replica, RestoreKind, Restoring, SnapshotPart, SnapshotPhase, StackSnapshot, State,
+    Task, Volume,
 };
 
 /// Volumes that services mount together, which have one replica.

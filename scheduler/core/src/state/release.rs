@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::model::NetworkSpec;
 use serde::{Deserialize, Serialize};
 
-use super::consequence::Consequence;
 use super::revision::RevisionId;
 use super::rollout::Former;
 use super::stack_data::StackData;
 use super::tracked::OpenRequest;
+use crate::consequence::Consequence;
 
 /// The releases of one stack. They outlive its `down`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

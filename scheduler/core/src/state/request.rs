@@ -62,7 +62,7 @@ struct KeptPlan {
     operations: Vec<(Operation, Vec<u32>)>,
     settings: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    consequences: Vec<super::Consequence>,
+    consequences: Vec<crate::consequence::Consequence>,
     notes: Vec<String>,
     targets: Option<Targets>,
     is_whole: bool,

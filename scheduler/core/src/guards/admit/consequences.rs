@@ -1,11 +1,12 @@
 //! Passes the consequences of a plan through the table, and carries out each verdict.
 
 use super::{Origin, keep};
+use crate::consequence::Consequence;
 use crate::error::ConsequenceFault;
 use crate::plan::{Audience, Records};
 use crate::situation::table::{Asked, Verdict, verdict};
 use crate::situation::{Situation, consequences};
-use crate::state::{Consequence, State};
+use crate::state::State;
 
 /// Keeps the present value wherever the table says so. Returns a warning for each that a user may miss.
 pub(super) fn keep_present(state: &State, origin: Origin, records: &mut Records) -> Vec<String> {

@@ -4,9 +4,10 @@
 
 use orch_spec::task::DesiredTask;
 
+use crate::consequence::Consequence;
 use crate::plan::Records;
 use crate::situation::{Situation, present_routes, starts_unasked};
-use crate::state::{Consequence, Revision, State, Task};
+use crate::state::{Revision, State, Task};
 
 /// Does what it can; the plan is compared again afterwards. Returns a warning if a user may miss what has not happened.
 pub(super) fn present_value(state: &State, records: &mut Records, consequence: &Consequence) -> Option<String> {

@@ -3,7 +3,8 @@
 use orch_spec::id::{NodeId, TaskId};
 
 use super::former;
-use crate::state::{Consequence, Departure, State, Task};
+use crate::consequence::Consequence;
+use crate::state::{Departure, State, Task};
 
 impl State {
     /// For a task that gets the node `home`.

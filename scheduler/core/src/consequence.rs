@@ -1,4 +1,4 @@
-//! What a change makes worse for a stack's data, access, runs or protection, and the record of those that wait for a person.
+//! What a change makes worse for a stack's data, access, runs or protection.
 
 mod sentence;
 
@@ -7,11 +7,6 @@ use std::net::IpAddr;
 use orch_spec::id::NodeId;
 use orch_spec::model::PortSpec;
 use serde::{Deserialize, Serialize};
-
-use super::State;
-
-/// Unconfirmed consequences that a stack keeps. The oldest go first.
-const MAX_UNCONFIRMED: usize = 100;
 
 /// One difference for the worse. Its `Display` is the sentence for people.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,14 +159,6 @@ pub enum Protection {
     },
 }
 
-/// A consequence that is a problem until a person confirms it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unconfirmed {
-    pub consequence: Consequence,
-    /// Milliseconds since the epoch.
-    pub since: u64,
-}
-
 impl Consequence {
     /// The name in JSON.
     pub fn kind(&self) -> &'static str {
@@ -227,30 +214,6 @@ impl Consequence {
         match self {
             Self::LostWrites { volume, .. } => volume,
             _ => self.service().map_or(stack, String::as_str),
-        }
-    }
-}
-
-impl State {
-    /// Makes a consequence of a change of `stack` a problem, until a person confirms it.
-    pub(crate) fn await_confirmation(&mut self, stack: &str, consequence: Consequence, since: u64) {
-        let stack = match &consequence {
-            Consequence::OpenPath { stack, .. } => stack.clone(),
-            _ => stack.to_owned(),
-        };
-        let all = self.unconfirmed.entry(stack).or_default();
-        all.retain(|known| known.consequence != consequence);
-        all.push(Unconfirmed { consequence, since });
-        all.drain(..all.len().saturating_sub(MAX_UNCONFIRMED));
-    }
-
-    /// Ends the problems of the consequences of these objects; none = all.
-    pub(crate) fn confirm(&mut self, stack: &str, objects: &[String]) {
-        let Some(all) = self.unconfirmed.get_mut(stack) else { return };
-        let is_named = |it: &Unconfirmed| objects.iter().any(|name| name == it.consequence.object(stack));
-        all.retain(|it| !objects.is_empty() && !is_named(it));
-        if all.is_empty() {
-            self.unconfirmed.remove(stack);
         }
     }
 }
