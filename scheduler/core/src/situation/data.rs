@@ -8,11 +8,7 @@ use orch_spec::swarm;
 
 use super::view::{Member, Presence, Situation};
 use crate::consequence::{Consequence, Store};
-use crate::state::{Revision, Task};
-
-/// Paths of a host that the kernel or the system fills. They are no data of a stack.
-const SYSTEM_PATHS: [&str; 8] =
-    ["/dev", "/proc", "/sys", "/run", "/var/run", "/etc/localtime", "/etc/timezone", "/lib/modules"];
+use crate::state::{Revision, Task, is_system_path, paths_overlap};
 
 #[derive(Clone)]
 struct Mount {
@@ -145,23 +141,18 @@ impl<'s> Situation<'s> {
 }
 
 fn host_path(path: &str) -> Option<Store> {
-    let is_of_system = SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system));
-    if is_of_system || path.ends_with(".sock") { None } else { Some(Store::Path(path.to_owned())) }
+    if is_system_path(path) { None } else { Some(Store::Path(path.to_owned())) }
 }
 
 /// Whether a write to one can change the other.
 fn overlap(one: &Store, other: &Store) -> bool {
     match (one, other) {
         (Store::Volume { name: one, subpath: a }, Store::Volume { name: other, subpath: b }) => {
-            one == other && a.as_ref().zip(b.as_ref()).is_none_or(|(a, b)| are_nested(a, b))
+            one == other && a.as_ref().zip(b.as_ref()).is_none_or(|(a, b)| paths_overlap(a, b))
         }
-        (Store::Path(one), Store::Path(other)) => are_nested(one, other),
+        (Store::Path(one), Store::Path(other)) => paths_overlap(one, other),
         _ => false,
     }
-}
-
-fn are_nested(one: &str, other: &str) -> bool {
-    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }
 
 /// Whether a path of the container shows this data: by a mount of its own, or as a part of the folder that is mounted above it.
