@@ -127,7 +127,7 @@ pub struct PlanView {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ConsequenceView {
-    /// `other-data`, `lost-mount`, `removed-service`, `shared-data`, `former-secret`, `open-port`, `open-path`, `unguarded-port`,
+    /// `other-data`, `other-checkout`, `lost-mount`, `removed-service`, `shared-data`, `former-secret`, `open-port`, `open-path`, `unguarded-port`,
     /// `unpublished-port`, `way-out`, `shared-network`, `host-right`, `runs-again`, `starts`, `unattended` or `less-protection`. Later
     /// versions may have more.
     pub kind: String,

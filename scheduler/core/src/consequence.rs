@@ -12,14 +12,22 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Consequence {
-    /// A path that a service has written to shows other data.
+    /// A path that a service has written to shows other data. It may lie within a former mount.
     OtherData { service: String, path: String, before: Store, after: Store },
     /// Such a path has no mount any more. `moved_to`: where the service finds that data now.
     LostMount { service: String, path: String, store: Store, moved_to: Option<String> },
+    /// A folder that had files before the stack wrote to it, such as one with source code, gives way to that of another checkout, or to none.
+    OtherCheckout { service: String, path: String, before: Store, after: Option<Store> },
+    /// A service leaves the node of its folder for one that has other files at that path.
+    OtherNode { service: String, folder: String, hostname: String, node: NodeId },
+    /// A folder that a service has written to is gone from its node.
+    GoneFolder { service: String, folder: String },
+    /// A service can write to a path of the host that it could not before.
+    WritablePath { service: String, folder: String },
     /// A service with data is removed.
     RemovedService { service: String, store: Store },
-    /// A service begins to write to data that another stack writes to.
-    SharedData { service: String, store: Store, other_stack: String },
+    /// A service begins to write to data that another stack writes to. `is_its_own`: that stack has filled this very folder.
+    SharedData { service: String, store: Store, other_stack: String, is_its_own: bool },
     /// The replicas of a service of Swarm write to one volume. Its file may count on a volume for each node.
     SharedByReplicas { service: String, volume: String },
     /// A replica has left the node that has its anonymous volumes.
@@ -34,6 +42,8 @@ pub enum Consequence {
     NewPort { service: String, port: OpenPort },
     /// Requests that a route has refused reach a service, which may belong to another stack.
     OpenPath { stack: String, service: String, host: String, path: String, lifted: Lifted },
+    /// A service gets requests without restrictions that no route has had.
+    NewRoute { service: String, host: String, path: String },
     /// A published port leads to what a route guards.
     UnguardedPort { service: String, port: OpenPort, route: String },
     /// A port of the file is not published, because all networks of its service are internal.
@@ -42,8 +52,8 @@ pub enum Consequence {
     WayOut { service: String, opening: Opening },
     /// A service joins a network that other stacks use.
     SharedNetwork { service: String, network: String },
-    /// A service gets a right on its host.
-    HostRight { service: String, right: String },
+    /// A service gets a right on its host. `is_new`: the stack has not had the service.
+    HostRight { service: String, right: String, is_new: bool },
     /// A service that has completed runs again. `is_tool`: not every `up` runs it.
     RunsAgain { service: String, is_tool: bool },
     /// A stopped service starts.
@@ -148,6 +158,10 @@ pub enum Protection {
     Verification {
         stack: String,
     },
+    /// The schedule has longer gaps.
+    Frequency {
+        stack: String,
+    },
     /// `keep` is smaller.
     Retention {
         stack: String,
@@ -163,7 +177,8 @@ impl Consequence {
     /// The name in JSON.
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::OtherData { .. } => "other-data",
+            Self::OtherData { .. } | Self::OtherNode { .. } | Self::GoneFolder { .. } => "other-data",
+            Self::OtherCheckout { .. } => "other-checkout",
             Self::LostMount { .. } => "lost-mount",
             Self::RemovedService { .. } => "removed-service",
             Self::SharedData { .. } | Self::SharedByReplicas { .. } => "shared-data",
@@ -171,12 +186,12 @@ impl Consequence {
             Self::LostWrites { .. } => "lost-writes",
             Self::FormerSecret { .. } => "former-secret",
             Self::WiderPort { .. } | Self::NewPort { .. } => "open-port",
-            Self::OpenPath { .. } => "open-path",
+            Self::OpenPath { .. } | Self::NewRoute { .. } => "open-path",
             Self::UnguardedPort { .. } => "unguarded-port",
             Self::UnpublishedPort { .. } => "unpublished-port",
             Self::WayOut { .. } => "way-out",
             Self::SharedNetwork { .. } => "shared-network",
-            Self::HostRight { .. } => "host-right",
+            Self::HostRight { .. } | Self::WritablePath { .. } => "host-right",
             Self::RunsAgain { .. } => "runs-again",
             Self::Starts { .. } => "starts",
             Self::Unattended { .. } => "unattended",
@@ -189,6 +204,11 @@ impl Consequence {
         match self {
             Self::OtherData { service, .. }
             | Self::LostMount { service, .. }
+            | Self::OtherCheckout { service, .. }
+            | Self::OtherNode { service, .. }
+            | Self::GoneFolder { service, .. }
+            | Self::WritablePath { service, .. }
+            | Self::NewRoute { service, .. }
             | Self::RemovedService { service, .. }
             | Self::SharedData { service, .. }
             | Self::SharedByReplicas { service, .. }

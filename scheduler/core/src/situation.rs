@@ -69,10 +69,14 @@ fn renamed<'a, 's>(new: &Member<'_>, leaving: &[&'a Member<'s>]) -> Option<&'a M
     let shares_volume = |old: &Revision| old.written_volumes().any(|it| new.written_volumes().any(|own| own == it));
     let shares_image = |old: &Revision| repository(&old.spec.image) == repository(&new.spec.image);
     let signs: [&dyn Fn(&Revision) -> bool; 3] = [&shares_route, &shares_volume, &shares_image];
-    // A service that is down has not left: an `up` of the others does not rename it.
+    // A service that is down may only be left out of this `up`, so it needs a stronger sign.
     let deployed = || leaving.iter().copied().filter(|it| it.presence == Presence::Deployed);
     let by_any_sign = signs.into_iter().find_map(|sign| deployed().find(|old| sign(old.revision)));
-    by_any_sign.or_else(|| leaving.iter().copied().find(|old| shares_route(old.revision)))
+    let shares_path = |old: &Revision| {
+        old.spec.volumes.iter().any(|it| !it.read_only && new.spec.volumes.iter().any(|own| own.target == it.target))
+    };
+    let is_certain = |old: &Revision| shares_route(old) || shares_image(old) && shares_path(old);
+    by_any_sign.or_else(|| leaving.iter().copied().find(|old| is_certain(old.revision)))
 }
 
 /// The name of an image without its tag and digest.
@@ -97,6 +101,10 @@ impl Situation<'_> {
         match consequence {
             C::OtherData { .. }
             | C::LostMount { .. }
+            | C::OtherCheckout { .. }
+            | C::OtherNode { .. }
+            | C::GoneFolder { .. }
+            | C::WritablePath { .. }
             | C::SharedData { .. }
             | C::SharedByReplicas { .. }
             | C::LeftVolume { .. }
@@ -109,6 +117,9 @@ impl Situation<'_> {
             | C::SharedNetwork { .. }
             | C::HostRight { .. } => access::still_has(self, member, consequence),
             C::OpenPath { host, path, lifted, .. } => paths::is_open(self, (host, path), *lifted),
+            C::NewRoute { host, path, .. } => {
+                member.revision.routes.iter().any(|it| it.place() == (host.as_str(), path.as_str()))
+            }
             C::Unattended { key, .. } => runs::unattended(member.revision).contains(&key.as_str()),
             // They have happened.
             C::RunsAgain { .. }

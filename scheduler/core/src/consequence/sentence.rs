@@ -7,8 +7,9 @@ use super::{Consequence, Lifted, OpenPort, Opening, Protection, Store};
 impl Display for Consequence {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OtherData { service, path, before, after } => {
-                write!(f, "service {service} gets {after} at {path}, and its data stays behind in {before}")
+            Self::OtherData { service, path, before, after }
+            | Self::OtherCheckout { service, path, before, after: Some(after) } => {
+                write!(f, "service {service} gets {after} at {path}, in place of its data in {before}")
             }
             Self::LostMount { service, path, store: Store::Anonymous, .. } => {
                 write!(
@@ -16,7 +17,19 @@ impl Display for Consequence {
                     "service {service} no longer has its anonymous volume at {path}, unless its image declares one"
                 )
             }
-            Self::LostMount { service, path, store, moved_to: None } => {
+            Self::OtherNode { service, folder, hostname, .. } => write!(
+                f,
+                "service {service} leaves {hostname}, and gets the files that another node has in {folder}; they may be older"
+            ),
+            Self::GoneFolder { service, folder } => {
+                write!(f, "service {service} has written to {folder}, which is gone; it starts on an empty one")
+            }
+            Self::WritablePath { service, folder } => write!(f, "service {service} can write to the host's {folder}"),
+            Self::NewRoute { service, host, path } => {
+                write!(f, "{host}{path} opens to all, and leads to service {service}")
+            }
+            Self::LostMount { service, path, store, moved_to: None }
+            | Self::OtherCheckout { service, path, before: store, after: None } => {
                 write!(f, "service {service} no longer has {store} at {path}")
             }
             Self::LostMount { service, path, store, moved_to: Some(new) } => {
@@ -25,7 +38,7 @@ impl Display for Consequence {
             Self::RemovedService { service, store } => {
                 write!(f, "service {service} is removed, and its data stays behind in {store}")
             }
-            Self::SharedData { service, store, other_stack } => {
+            Self::SharedData { service, store, other_stack, .. } => {
                 write!(f, "service {service} writes to {store}, which has data of stack {other_stack}")
             }
             Self::SharedByReplicas { service, volume } => write!(
@@ -62,7 +75,9 @@ impl Display for Consequence {
             Self::SharedNetwork { service, network } => {
                 write!(f, "service {service} joins network {network}, where other stacks can reach it")
             }
-            Self::HostRight { service, right } => write!(f, "service {service} gets a right on its host: `{right}`"),
+            Self::HostRight { service, right, .. } => {
+                write!(f, "service {service} gets a right on its host: `{right}`")
+            }
             Self::RunsAgain { service, .. } => write!(f, "service {service} has completed, and runs again"),
             Self::Starts { service } => write!(f, "service {service} was stopped, and starts"),
             Self::Unattended { service, key } => {
@@ -135,7 +150,7 @@ impl Display for Protection {
                 write!(f, "the backups of stack {stack} end: its file has no `x-snapshots.repo`")
             }
             Self::Repository { stack, is_moved: true } => {
-                write!(f, "the backups of stack {stack} go to another repository, which lacks the earlier ones")
+                write!(f, "the backups of stack {stack} go to another repository from now on")
             }
             Self::BeforeUp { stack } => {
                 write!(
@@ -145,6 +160,12 @@ impl Display for Protection {
             }
             Self::Verification { stack } => {
                 write!(f, "the backups of stack {stack} are no longer verified: its file has no `x-snapshots.verify`")
+            }
+            Self::Frequency { stack } => {
+                write!(
+                    f,
+                    "stack {stack} gets snapshots and backups less often: its `x-snapshots.schedule` has longer gaps"
+                )
             }
             Self::Retention { stack } => {
                 write!(f, "stack {stack} keeps fewer snapshots and backups: its `x-snapshots.keep` is smaller")

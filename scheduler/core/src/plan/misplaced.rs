@@ -3,8 +3,6 @@
 //! Nothing is planned here: [`relocate`](crate::settle::relocate) replaces such tasks, whether the file or the node has changed. But the plan must
 //! mention it.
 
-use std::collections::BTreeSet;
-
 use orch_spec::id::{NodeId, TaskId};
 
 use super::Verb;
@@ -19,7 +17,6 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
     }
     let mut moves = Vec::new();
     let mut stuck = None;
-    let mut left = BTreeSet::new();
     {
         let revision = draft.revision(desired.revision);
         let mut check: Option<NodeCheck<'_>> = None;
@@ -33,11 +30,6 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
             let fits =
                 draft.state.nodes.iter().any(|(id, node)| id != home && check.obstacle(id, node, None).is_none());
             if fits {
-                if moves.is_empty() {
-                    let folders = draft.state.mounted_folders(&task.stack, &task.service, revision).into_iter();
-                    let is_left = |it: &MountedFolder<'_>| it.nodes.as_ref().is_some_and(|nodes| !nodes.contains(home));
-                    left.extend(folders.filter(|it| it.is_written && !it.is_included && is_left(it)).map(|it| it.path));
-                }
                 moves.push((task.id.clone(), format!("{} {}", name(node, home), missed.on_one())));
             } else {
                 stuck = Some((missed, home));
@@ -46,9 +38,6 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
     }
     for (task, cause) in moves {
         draft.task_operation(Verb::Recreate, &task, cause);
-    }
-    for path in left {
-        draft.warn(format!("service {} moves, and uses the files that its new node has in {path}", desired.service));
     }
     if let Some((missed, home)) = stuck {
         draft.warn(no_other_node(draft, desired, &missed, home));

@@ -108,17 +108,16 @@ pub(super) fn compare<'s>(
     let known = old.map(|old| before.misleading_ports(old)).unwrap_or_default();
     found.extend(after.misleading_ports(new).into_iter().filter(|it| !known.contains(it)));
 
-    // What a new service may do stands in its file.
+    let had = old.map(|old| host_rights::powers(&old.revision.spec)).unwrap_or_default();
+    for right in host_rights::powers(&new.revision.spec).into_iter().filter(|it| !had.contains(it)) {
+        found.push(Consequence::HostRight { service: service(), right, is_new: old.is_none() });
+    }
     let Some(old) = old else { return };
     if let Some(opening) = opening(&before.way_out(old), &after.way_out(new)) {
         found.push(Consequence::WayOut { service: service(), opening });
     }
     for network in after.shared_networks(new).difference(&before.shared_networks(old)) {
         found.push(Consequence::SharedNetwork { service: service(), network: (*network).to_owned() });
-    }
-    let had = host_rights::powers(&old.revision.spec);
-    for right in host_rights::powers(&new.revision.spec).into_iter().filter(|it| !had.contains(it)) {
-        found.push(Consequence::HostRight { service: service(), right });
     }
 }
 

@@ -8,7 +8,7 @@ use orch_spec::swarm;
 
 use super::view::{Member, Presence, Situation};
 use crate::consequence::{Consequence, Store};
-use crate::state::{Revision, Task, is_system_path, paths_overlap};
+use crate::state::{FolderWriter, Revision, Task, is_system_path, paths_overlap};
 
 #[derive(Clone)]
 struct Mount {
@@ -88,8 +88,39 @@ impl<'s> Situation<'s> {
         for path in declared {
             mounts.entry(path.trim_end_matches('/')).or_insert(Mount { store: Store::Anonymous, is_writable: true });
         }
-        mounts.retain(|_, mount| mount.is_writable);
+        mounts.retain(|_, mount| mount.is_writable || self.has_written_to(member, &mount.store));
         mounts
+    }
+
+    /// Whether a service has written to data that it only reads now, in a release that the stack still has.
+    fn has_written_to(&self, member: &Member<'s>, store: &Store) -> bool {
+        let releases = self.state.releases.get(self.stack).into_iter().flat_map(|it| &it.kept);
+        let versions = releases.filter(|it| it.is_ready()).filter_map(|it| it.services.get(member.name));
+        let mut revisions = versions.map(|version| self.state.revision(version.revision));
+        revisions.any(|revision| {
+            let mut written = revision.spec.volumes.iter().filter(|mount| !mount.read_only);
+            written.any(|mount| self.store_of(revision, &mount.source).as_ref() == Some(store))
+        })
+    }
+
+    /// Whether a folder had files before a stack first wrote to it, as one with source code has, and no snapshot includes it.
+    fn had_files(&self, stack: &str, store: &Store) -> bool {
+        let Store::Path(path) = store else { return false };
+        let policy = self.state.settings_of(stack).and_then(|it| it.policy);
+        let is_included = policy.is_some_and(|it| it.include.values().any(|folder| paths_overlap(folder, path)));
+        !is_included && self.state.folder(stack, path).is_some_and(|folder| folder.had_files == Some(true))
+    }
+
+    /// Whether a folder with such files gives way to the like folder of another checkout, which a stack file there or a rollback mounts.
+    fn is_other_checkout(&self, before: &Store, after: &Store) -> bool {
+        let (Store::Path(old), Store::Path(new)) = (before, after) else { return false };
+        let file = self.plan.and_then(|plan| plan.stack.as_ref()?.files.first());
+        let is_elsewhere =
+            |writer: &FolderWriter| file.is_some_and(|it| Path::new(it).parent() != Some(Path::new(&writer.project)));
+        let is_new = self.state.folder(self.stack, new).is_none_or(|folder| folder.writers.is_empty());
+        let has_moved =
+            self.state.folder(self.stack, old).is_some_and(|folder| folder.writers.values().any(is_elsewhere));
+        self.had_files(self.stack, before) && (self.had_files(self.stack, after) || is_new && has_moved)
     }
 
     /// The mounts that a service had in the last ready release.
@@ -172,9 +203,21 @@ pub(super) fn compare<'s>(
     (after, new): (&Situation<'s>, &Member<'s>),
     found: &mut Vec<Consequence>,
 ) {
+    let mounts = after.mounts(new);
+    let former = old.map(|old| before.mounts(old)).unwrap_or_default();
     if let Some(old) = old {
-        compare_mounts(&before.written_mounts(old), &before.mounts(old), &after.mounts(new), new.name, found);
+        let written = before.written_mounts(old);
+        compare_mounts(after, (&written, &former), (&mounts, new.name), found);
+        find_covered(after, (&written, &former), (&mounts, new.name), found);
+        compare_nodes(after, new, found);
         compare_secrets(after, old, new, found);
+    }
+    for (path, mount) in mounts.iter().filter(|(_, mount)| mount.is_writable) {
+        if let Store::Path(folder) = &mount.store
+            && !former.get(path).is_some_and(|it| it.is_writable)
+        {
+            found.push(Consequence::WritablePath { service: new.name.to_owned(), folder: folder.clone() });
+        }
     }
     let known = old.map(|old| before.shared_by_replicas(old)).unwrap_or_default();
     found.extend(after.shared_by_replicas(new).into_iter().filter(|it| !known.contains(it)));
@@ -182,10 +225,9 @@ pub(super) fn compare<'s>(
 
 /// `of_file`: the former mounts without the anonymous volumes that only the image declares.
 fn compare_mounts(
-    written: &Mounts<'_>,
-    of_file: &Mounts<'_>,
-    mounts: &Mounts<'_>,
-    service: &str,
+    situation: &Situation<'_>,
+    (written, of_file): (&Mounts<'_>, &Mounts<'_>),
+    (mounts, service): (&Mounts<'_>, &str),
     found: &mut Vec<Consequence>,
 ) {
     for (path, Mount { store, .. }) in written {
@@ -193,27 +235,75 @@ fn compare_mounts(
             continue;
         }
         let service = service.to_owned();
-        let own = mounts.get(path);
+        let before = store.clone();
+        let after = mounts.get(path).map(|mount| mount.store.clone());
+        let moved_to = mounts.iter().find(|(_, it)| it.store == *store).map(|(path, _)| (*path).to_owned());
+        let is_of_file = of_file.contains_key(path);
         let path = (*path).to_owned();
-        if let Some(Mount { store: after, .. }) = own {
-            found.push(Consequence::OtherData { service, path, before: store.clone(), after: after.clone() });
-        } else if *store != Store::Anonymous {
-            let moved_to = mounts.iter().find(|(_, it)| it.store == *store).map(|(path, _)| (*path).to_owned());
-            found.push(Consequence::LostMount { service, path, store: store.clone(), moved_to });
-        } else if of_file.contains_key(path.as_str()) {
-            found.push(Consequence::LostMount { service, path, store: Store::Anonymous, moved_to: None });
+        found.push(match after {
+            Some(after) if situation.is_other_checkout(store, &after) => {
+                Consequence::OtherCheckout { service, path, before, after: Some(after) }
+            }
+            Some(after) => Consequence::OtherData { service, path, before, after },
+            None if *store == Store::Anonymous && !is_of_file => continue,
+            None if *store == Store::Anonymous => {
+                Consequence::LostMount { service, path, store: before, moved_to: None }
+            }
+            None if moved_to.is_none() && situation.had_files(situation.stack, store) => {
+                Consequence::OtherCheckout { service, path, before, after: None }
+            }
+            None => Consequence::LostMount { service, path, store: before, moved_to },
+        });
+    }
+}
+
+/// Finds the new writable mounts that hide a part of the data which is mounted above them.
+fn find_covered(
+    situation: &Situation<'_>,
+    (written, of_file): (&Mounts<'_>, &Mounts<'_>),
+    (mounts, service): (&Mounts<'_>, &str),
+    found: &mut Vec<Consequence>,
+) {
+    let is_new = |path: &&str| !of_file.contains_key(path) && !written.contains_key(path);
+    for (path, mount) in mounts.iter().filter(|(path, mount)| mount.is_writable && is_new(path)) {
+        let Some((top, above)) = written.iter().rfind(|(top, _)| Path::new(path).starts_with(top)) else { continue };
+        // The change of the mount above says all.
+        let stays = above.store == Store::Anonymous || shows(mounts, top, &above.store);
+        if stays && !shows(written, path, &mount.store) && !situation.had_files(situation.stack, &above.store) {
+            found.push(Consequence::OtherData {
+                service: service.to_owned(),
+                path: (*path).to_owned(),
+                before: above.store.clone(),
+                after: mount.store.clone(),
+            });
         }
     }
 }
 
+/// Finds the folders whose nodes the new placement of a service excludes, while another node has files at their paths.
+fn compare_nodes(after: &Situation<'_>, new: &Member<'_>, found: &mut Vec<Consequence>) {
+    let state = after.state;
+    for mounted in state.mounted_folders(after.stack, new.name, new.revision) {
+        if let Some(nodes) = &mounted.nodes
+            && mounted.is_written
+            && !mounted.is_included
+        {
+            found.extend(state.change_of_node((after.stack, new.name), &mounted.path, nodes));
+        }
+    }
+}
+
+/// A secret is the same one by its name, or by its path in the container: users of Swarm give each content a name of its own.
 fn compare_secrets(after: &Situation<'_>, old: &Member<'_>, new: &Member<'_>, found: &mut Vec<Consequence>) {
     for file in new.revision.all_files().filter(|file| file.secret) {
-        let had_other =
-            old.revision.all_files().any(|it| it.secret && it.name == file.name && it.digest != file.digest);
+        let others = || old.revision.all_files().filter(|it| it.secret && it.digest != file.digest);
         let is_newest = file.external && after.state.secrets.get(&file.name).is_some_and(|it| it.digest == file.digest);
+        let had_other_content = !is_newest && others().any(|it| it.name == file.name);
+        let had_other_secret =
+            others().any(|it| it.name != file.name && !it.target.is_empty() && it.target == file.target);
         let service = new.name.to_owned();
         let former = Consequence::FormerSecret { service, secret: file.name.clone(), digest: file.digest.clone() };
-        if had_other && !is_newest && !found.contains(&former) {
+        if (had_other_content || had_other_secret) && !found.contains(&former) {
             found.push(former);
         }
     }
@@ -243,11 +333,15 @@ pub(super) fn find_shared<'s>(
     }
     let others = after.stores_of_others();
     for (store, service) in new_stores {
-        if let Some((_, stack)) = others.iter().find(|(other, _)| overlap(&store, other)) {
+        if let Some((other, stack)) = others.iter().find(|(other, _)| overlap(&store, other)) {
+            let is_running = after.state.stacks.contains_key(*stack);
+            let is_its_own =
+                is_running && matches!(store, Store::Path(_)) && *other == store && !after.had_files(stack, other);
             found.push(Consequence::SharedData {
                 service: service.to_owned(),
                 store,
                 other_stack: (*stack).to_owned(),
+                is_its_own,
             });
         }
     }
@@ -272,6 +366,14 @@ pub(super) fn still_has<'s>(situation: &Situation<'s>, member: &Member<'s>, cons
     match consequence {
         Consequence::OtherData { path, after, .. } => shows(&situation.mounts(member), path, after),
         Consequence::LostMount { path, store, .. } => !shows(&situation.mounts(member), path, store),
+        Consequence::OtherCheckout { path, before, .. } => !shows(&situation.mounts(member), path, before),
+        Consequence::GoneFolder { folder, .. } | Consequence::WritablePath { folder, .. } => {
+            situation.written_stores(member).any(|store| store == Store::Path(folder.clone()))
+        }
+        Consequence::OtherNode { folder, node, .. } => {
+            let record = situation.state.folder(situation.stack, folder).and_then(|it| it.writers.get(member.name));
+            record.is_some_and(|writer| writer.target.is_some() && !writer.nodes.contains(node))
+        }
         Consequence::SharedData { store, .. } => {
             situation.written_stores(member).any(|own| own == *store)
                 && situation.stores_of_others().iter().any(|(other, _)| overlap(store, other))

@@ -73,7 +73,14 @@ pub(super) fn compare(before: &Situation<'_>, after: &Situation<'_>, found: &mut
     let present = present_routes(before);
     let planned = after.served_routes();
     for place in places {
-        let (Some(guard), Some(next)) = (present(place), planned.serving(place)) else { continue };
+        let Some(next) = planned.serving(place) else { continue };
+        let Some(guard) = present(place) else {
+            if !next.route.is_restricted() && next.route.redirect.is_none() {
+                let service = next.service.to_owned();
+                found.push(Consequence::NewRoute { service, host: place.0.to_owned(), path: place.1.to_owned() });
+            }
+            continue;
+        };
         for lifted in lifted(guard.route, next.route) {
             found.push(Consequence::OpenPath {
                 stack: next.stack.to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use orch_spec::snapshot::Policy;
+use orch_spec::snapshot::{Policy, When};
 
 use super::view::Situation;
 use crate::consequence::{Consequence, Protection, Store};
@@ -55,6 +55,9 @@ fn compare_policies(after: &Situation<'_>, old: &StackData, new: &StackData, end
     if had.verify.is_some() && verify.is_none() && repo.is_some() {
         ended.push(Protection::Verification { stack: stack() });
     }
+    if had.schedule.as_ref().zip(schedule.as_ref()).is_some_and(|(old, new)| longest_gap(new) > longest_gap(old)) {
+        ended.push(Protection::Frequency { stack: stack() });
+    }
     if had.schedule.is_some() && keep.is_less_than(&had.keep) {
         ended.push(Protection::Retention { stack: stack() });
     }
@@ -74,4 +77,15 @@ fn compare_policies(after: &Situation<'_>, old: &StackData, new: &StackData, end
             ended.push(Protection::Snapshots(store));
         }
     }
+}
+
+/// The longest time between two runs of a schedule, in milliseconds. A fixed span keeps the result the same at any time.
+fn longest_gap(schedule: &When) -> u64 {
+    /// 2024-01-08, a week without a change of daylight saving time.
+    const START_MS: u64 = 1_704_672_000_000;
+    /// More than a week of daily runs.
+    const RUNS: usize = 9;
+    let runs = std::iter::successors(schedule.after(START_MS), |time| schedule.after(*time));
+    let times = Vec::from_iter(runs.take(RUNS));
+    times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(u64::MAX)
 }

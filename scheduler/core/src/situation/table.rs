@@ -41,9 +41,11 @@ fn for_person(consequence: &Consequence, asked: Asked) -> Verdict {
     use Verdict::{Announce, Confirm, Expected, Keep, Refuse};
     let [stated, implied, unasked] = match consequence {
         // Other or empty data in place of present data is never a mere warning.
-        C::OtherData { .. } => [Confirm, Announce, Refuse],
-        // Most folders that a file no longer mounts have source code or logs.
-        C::LostMount { store: Store::Path(_), moved_to: None, .. } => [Announce, Announce, Confirm],
+        C::OtherData { .. } | C::OtherNode { .. } => [Confirm, Announce, Refuse],
+        C::GoneFolder { .. } | C::SharedData { is_its_own: true, .. } => [Confirm, Confirm, Confirm],
+        C::OtherCheckout { .. } => [Announce, Announce, Announce],
+        C::NewRoute { .. } | C::WritablePath { .. } => [Expected, Expected, Announce],
+        C::HostRight { is_new: true, .. } => [Expected, Announce, Confirm],
         // The image may still declare that volume.
         C::LostMount { store: Store::Anonymous, .. } => [Announce, Announce, Confirm],
         C::LostMount { .. } => [Confirm, Announce, Confirm],

@@ -68,12 +68,15 @@ impl State {
         let Some(record) = stack.services.get(service) else { return };
         let spec = &self.revision(record.revision).spec;
         let mut pinned = Vec::new();
+        let mut moves = Vec::new();
         for (path, mount) in data_binds(spec).filter(|(_, mount)| !mount.read_only) {
             let known = self.folder(name, path).and_then(|it| it.writers.get(service));
             // A single host may have got another ID by a restore of its state.
             let holds = |node: &&NodeId| self.is_cluster() || self.nodes.contains_key(*node);
             let homes = BTreeSet::from_iter(known.into_iter().flat_map(|it| &it.nodes).filter(holds));
-            if !is_placed && !homes.is_empty() {
+            // A single replica has the files of its own node, whatever further ones have left elsewhere.
+            let has_surplus = record.replicas == 1 && homes.len() > 1;
+            if !is_placed && !homes.is_empty() && !has_surplus {
                 continue;
             }
             let mut nodes = self.writing_nodes(name, service, (path, mount), homes.is_empty());
@@ -88,9 +91,14 @@ impl State {
                     nodes.retain(is_allowed);
                 }
             }
+            moves.extend(self.change_of_node((name, service), path, &nodes));
             let project = known.map_or(project_of(&stack.files), |it| &it.project).to_owned();
             let nodes = nodes.into_iter().cloned().collect();
             pinned.push((path.clone(), FolderWriter { nodes, target: Some(mount.target.clone()), project }));
+        }
+        let now = self.changed_at();
+        for consequence in moves {
+            self.await_confirmation(name, consequence, now);
         }
         for (path, writer) in pinned {
             let folder = self.folders.entry(name.to_owned()).or_default().entry(path).or_default();

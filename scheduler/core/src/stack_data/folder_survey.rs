@@ -7,10 +7,11 @@ use orch_spec::id::NodeId;
 use orch_spec::model::{ServiceSpec, StackSpec};
 
 use super::former;
+use crate::consequence::Consequence;
 use crate::log::command::{ApplyStack, FolderSurvey};
 use crate::operation::{Changes, Moment};
 use crate::settle::Settling;
-use crate::state::{Finding, Folder, NodeState, State, Task, data_binds};
+use crate::state::{Finding, Folder, NodeState, Release, State, Task, data_binds};
 use crate::task::place::meets;
 
 /// A folder with a stack's data, and the path that a stack file mounts in its place.
@@ -118,7 +119,36 @@ impl State {
     pub fn is_news(&self, survey: &FolderSurvey) -> bool {
         let (folders, _) = self.surveyed_folders(survey);
         let has_changed = self.folders.get(&survey.stack).map_or(!folders.is_empty(), |present| *present != folders);
-        has_changed || !self.recovered_included_folders(survey).is_empty()
+        has_changed
+            || !self.recovered_included_folders(survey).is_empty()
+            || !self.lost_homes(survey, &folders).is_empty()
+    }
+
+    /// What a request finds of the services that do not run, and whose homes no longer have their folders. `surveyed`: the new records.
+    fn lost_homes(&self, survey: &FolderSurvey, surveyed: &BTreeMap<String, Folder>) -> Vec<Consequence> {
+        let stack = &survey.stack;
+        let mut found = Vec::new();
+        let has_been_ready =
+            self.releases.get(stack).is_some_and(|it| !it.is_reset && it.kept.iter().any(Release::is_ready));
+        if !survey.is_requested || !has_been_ready {
+            return found;
+        }
+        for (path, answers) in &survey.found {
+            let Some(folder) = surveyed.get(path) else { continue };
+            for (service, writer) in folder.writers.iter().filter(|(_, it)| it.target.is_some() && !it.nodes.is_empty())
+            {
+                let mut tasks = self.service_tasks(stack, service).peekable();
+                let has_rested = tasks.peek().is_none() || tasks.all(|it| it.was_started() && !it.has_process());
+                if !has_rested {
+                    continue;
+                }
+                if writer.nodes.iter().all(|node| answers.get(node).is_some_and(|it| !it.exists())) {
+                    found.push(Consequence::GoneFolder { service: service.clone(), folder: path.clone() });
+                }
+                found.extend(self.change_of_node((stack, service), path, &writer.nodes.iter().collect()));
+            }
+        }
+        found
     }
 
     /// Records a survey, and places the tasks that have waited for it. Returns warnings.
@@ -134,6 +164,16 @@ impl State {
         let stack = &survey.stack;
         let (folders, mut warnings) = self.surveyed_folders(survey);
         let before = folders.clone();
+        for consequence in self.lost_homes(survey, &folders) {
+            let is_gone = matches!(consequence, Consequence::GoneFolder { .. });
+            if is_gone {
+                warnings.push(consequence.to_string());
+            }
+            // People remove a folder after `down` to start empty, and so does each job of CI.
+            if !is_gone || self.stacks.contains_key(stack) {
+                self.await_confirmation(stack, consequence, moment.now_ms);
+            }
+        }
         if folders.is_empty() {
             self.folders.remove(stack);
         } else {

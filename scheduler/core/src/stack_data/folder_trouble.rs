@@ -81,7 +81,7 @@ impl State {
         way
     }
 
-    /// Refuses to let a node go that has the only copy of a folder which is in use.
+    /// Refuses to let a node go that has the only copy of a folder which a stack uses, or has used until its `down`.
     ///
     /// # Errors
     /// When it has one.
@@ -91,6 +91,13 @@ impl State {
             for (name, service) in &stack.services {
                 let mounted = self.mounted_folders(&stack.name, name, self.revision(service.revision));
                 folders.extend(mounted.into_iter().filter(|it| self.is_only_on(it, node)).map(|it| it.path));
+            }
+        }
+        let down = self.folders.iter().filter(|(stack, _)| !self.stacks.contains_key(*stack));
+        for (path, folder) in down.flat_map(|(_, folders)| folders) {
+            let is_home = folder.writers.values().any(|it| it.target.is_some() && it.nodes.iter().eq([node]));
+            if is_home && folder.with_sharers([node].into()).len() == 1 {
+                folders.insert(path.clone());
             }
         }
         if folders.is_empty() {

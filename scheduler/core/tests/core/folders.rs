@@ -254,3 +254,42 @@ fn only_a_second_checkout_changes_a_folder_unasked() {
         assert_eq!(fleet.state.left_folders(&file(&database(""))).len(), usize::from(is_down));
     }
 }
+
+fn consequences(fleet: &Fleet) -> Vec<String> {
+    let problems = fleet.state.problems(orch_core::Now { log: fleet.clock, wall: fleet.clock }).into_iter();
+    problems.filter(|it| it.kind == orch_core::ProblemKind::Consequence).map(|it| it.message).collect()
+}
+
+#[test]
+fn move_to_the_files_of_another_node_is_a_consequence_that_no_rollback_repeats() {
+    let mut fleet = Fleet::new(3);
+    up(&mut fleet, &database(&on("n2")));
+    find_files(&mut fleet, "/pg", &["n2", "n3"]);
+    let sentence = "service db leaves host-n2, and gets the files that another node has in /pg; they may be older";
+    assert_eq!(fleet.up(&file(&database(&on("n3")))).expect("it is valid").warnings, [sentence]);
+    fleet.settle();
+    fleet.pass(30_000);
+    assert_eq!(nodes_of(&fleet, "db"), ["n3"]);
+    assert_eq!(consequences(&fleet), [format!("stack web: {sentence}")]);
+    let refusal = fleet.apply(Command::RollbackStack { stack: "web".to_owned(), release: None }).result;
+    assert!(refusal.expect_err("the files of n2 are older").to_string().contains("leaves host-n3"));
+}
+
+#[test]
+fn folder_that_is_gone_from_a_stopped_service_is_a_problem() {
+    let mut fleet = database_on_n2(NEWEST);
+    fleet.pass(30_000);
+    fleet.act(Action::Stop, &["db"]).result.expect("it runs");
+    fleet.settle();
+    let sentence = "service db has written to /pg, which is gone; it starts on an empty one";
+    assert_eq!(find_files(&mut fleet, "/pg", &[]), [sentence]);
+    assert_eq!(consequences(&fleet), [format!("stack web: {sentence}")]);
+}
+
+#[test]
+fn node_with_the_folder_of_a_stack_that_is_down_cannot_just_leave() {
+    let mut fleet = database_on_n2(NEWEST);
+    down(&mut fleet);
+    assert!(fleet.state.check_has_no_folders(&"n2".into()).is_err());
+    assert!(fleet.state.check_has_no_folders(&"n1".into()).is_ok());
+}

@@ -74,11 +74,16 @@ fn changed_file_announces_what_gets_worse_once_and_also_after_down() {
             "networks: [inner], ports: ['81:80']",
             "port 81 of service app is not published: all networks of the service are `internal`",
         ),
+        (
+            "volumes: ['data:/d']",
+            "volumes: ['data:/d', 'other:/d/pg']",
+            "service app gets volume web_other at /d/pg, in place of its data in volume web_data",
+        ),
         ("", "cap_add: [SYS_ADMIN]", "service app gets a right on its host: `cap_add: SYS_ADMIN`"),
         (
             "volumes: ['data:/d']",
             "volumes: ['other:/d']",
-            "service app gets volume web_other at /d, and its data stays behind in volume web_data",
+            "service app gets volume web_other at /d, in place of its data in volume web_data",
         ),
         (
             "volumes: ['data:/d']",
@@ -132,6 +137,10 @@ fn end_of_each_protection_is_announced() {
             "the scheduled snapshots of stack web end: its file has no `x-snapshots.schedule`",
         ),
         (
+            text("schedule: '@daily', keep: 9", "x-replicate: 1m"),
+            "stack web gets snapshots and backups less often: its `x-snapshots.schedule` has longer gaps",
+        ),
+        (
             text("schedule: 1h, keep: 2", "x-replicate: 1m"),
             "stack web keeps fewer snapshots and backups: its `x-snapshots.keep` is smaller",
         ),
@@ -153,7 +162,7 @@ fn other_data_is_a_problem_until_it_is_confirmed_and_no_rollback_returns_to_the_
     let mut fleet = fleet();
     up(&mut fleet, &file("volumes: ['data:/d']"));
     up(&mut fleet, &file("volumes: ['other:/d']"));
-    let problem = "stack web: service app gets volume web_other at /d, and its data stays behind in volume web_data";
+    let problem = "stack web: service app gets volume web_other at /d, in place of its data in volume web_data";
     assert_eq!(unconfirmed(&fleet), [problem]);
     up(&mut fleet, &file("volumes: ['other:/d'], user: ann"));
     assert_eq!(unconfirmed(&fleet), [problem], "a pipeline's next `up` confirms nothing");
@@ -294,4 +303,59 @@ fn anonymous_volume_that_a_drain_leaves_behind_is_a_problem() {
         unconfirmed(&fleet),
         [format!("stack web: service app has left {host}, which has its anonymous volume at /data")]
     );
+}
+
+#[test]
+fn corrected_mistake_ends_its_problem_and_leaves_no_other() {
+    for mistake in ["volumes: ['other:/d']", "volumes: ['data:/e']"] {
+        let mut fleet = Fleet::single_host();
+        up(&mut fleet, &file("volumes: ['data:/d']"));
+        up(&mut fleet, &file(mistake));
+        assert_eq!(unconfirmed(&fleet).len(), 1, "{mistake}");
+        up(&mut fleet, &file("volumes: ['data:/d']"));
+        assert_eq!(unconfirmed(&fleet), [""; 0], "{mistake}");
+    }
+}
+
+#[test]
+fn data_that_a_release_only_reads_is_still_data() {
+    let mut fleet = Fleet::single_host();
+    up(&mut fleet, &file("volumes: ['data:/d']"));
+    up(&mut fleet, &file("volumes: ['data:/d:ro']"));
+    let sentence = "service app gets volume web_other at /d, in place of its data in volume web_data";
+    assert_eq!(said(&up(&mut fleet, &file("volumes: ['other:/d']"))), [sentence]);
+}
+
+#[test]
+fn rollback_announces_what_a_returning_service_may_do() {
+    let mut fleet = able_fleet();
+    let tool = format!("tool: {{image: tool, cap_add: [SYS_ADMIN], volumes: ['/srv/a:/a'], {ROUTE}}}");
+    up(&mut fleet, &format!("services: {{app: {{image: app}}, {tool}}}"));
+    let options = UpOptions { remove_orphans: true, ..UpOptions::default() };
+    let request = command(&fleet, "services: {app: {image: app}}", options);
+    send(&mut fleet, request).expect("it is accepted");
+    let sentences = [
+        "service tool can write to the host's /srv/a",
+        "a.test/ opens to all, and leads to service tool",
+        "service tool gets a right on its host: `cap_add: SYS_ADMIN`",
+    ];
+    assert_eq!(said(&roll_back(&mut fleet, None).expect("release 1 was ready")), sentences);
+}
+
+#[test]
+fn rollback_announces_a_former_secret_that_had_another_name() {
+    let text = |name: &str| {
+        format!(
+            "services: {{app: {{image: 'app:{name}', secrets: [{{source: {name}, target: key}}]}}}}\nsecrets: {{{name}: {{external: true}}}}"
+        )
+    };
+    let mut fleet = Fleet::single_host();
+    for name in ["one", "two"] {
+        let content = Arc::new(ContentBytes(name.into()));
+        let secret = NewObject { kind: ObjectKind::Secret, name: name.to_owned(), content, labels: BTreeMap::new() };
+        send(&mut fleet, Command::CreateObject(secret)).expect("it is new");
+        assert_eq!(said(&up(&mut fleet, &text(name))), [""; 0]);
+    }
+    let answer = roll_back(&mut fleet, None).expect("release 1 was ready");
+    assert_eq!(said(&answer), ["service app gets a former content of secret one"]);
 }

@@ -77,7 +77,9 @@ fn weigh(state: &State, origin: Origin, records: &Records) -> Vec<(Consequence, 
     let failure = if is_stated { None } else { Situation::before_failure(state, &stack.name) };
     let since_ready = failure.map(|ready| if ready.is_empty() { Vec::new() } else { consequences(&ready, &after) });
     let weighed = found.into_iter().map(|consequence| {
-        let asked = if is_stated {
+        let asked = if is_stated && corrects_mistake(state, &stack.name, &consequence) {
+            Asked::Implied
+        } else if is_stated {
             Asked::Stated
         } else if matches!(origin, Origin::NewContent | Origin::Unattended) {
             asked_beside_request(state, (origin, &stack.name), &consequence)
@@ -88,6 +90,22 @@ fn weigh(state: &State, origin: Origin, records: &Records) -> Vec<(Consequence, 
         (consequence, verdict)
     });
     weighed.collect()
+}
+
+/// Whether a service returns to the data that an unconfirmed change has taken from it. That ends the problem, and is no new one.
+fn corrects_mistake(state: &State, stack: &str, consequence: &Consequence) -> bool {
+    let (service, path, store) = match consequence {
+        Consequence::OtherData { service, path, after, .. } => (service, path, after),
+        Consequence::LostMount { service, store, moved_to: Some(path), .. } => (service, path, store),
+        _ => return false,
+    };
+    state.unconfirmed.get(stack).into_iter().flatten().any(|known| match &known.consequence {
+        Consequence::OtherData { service: its, path: at, before: lost, .. }
+        | Consequence::LostMount { service: its, path: at, store: lost, .. } => {
+            (its, at, lost) == (service, path, store)
+        }
+        _ => false,
+    })
 }
 
 /// For a new secret and for unattended work: they are meant to change what they change, and to start nothing.
@@ -107,7 +125,11 @@ fn asked_by_way_back(origin: Origin, consequence: &Consequence, since_ready: Opt
     match consequence {
         // A way back is a request to run that version.
         Consequence::RunsAgain { .. } | Consequence::Starts { .. } => Asked::Stated,
-        Consequence::OtherData { .. } | Consequence::LostMount { .. } if origin == Origin::Restore => Asked::Implied,
+        Consequence::OtherData { .. } | Consequence::OtherNode { .. } | Consequence::LostMount { .. }
+            if origin == Origin::Restore =>
+        {
+            Asked::Implied
+        }
         // What only a failed release has closed or moved was never meant to stay so.
         _ if since_ready.is_some_and(|all| !all.iter().any(is_same)) => Asked::Implied,
         _ => Asked::No,

@@ -17,6 +17,7 @@ use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, MountSpec, PublishMode, ServiceSpec};
 
 use super::{former, local_volumes, meets};
+use crate::consequence::Consequence;
 use crate::state::{Finding, Folder, PathContent, Revision, State, Task, data_binds, paths_overlap, writing_mount};
 
 /// A folder that a service mounts.
@@ -125,7 +126,9 @@ impl<'s> User<'s, '_> {
             homes.extend(folder.nodes_where(Finding::has_files));
             return if folder.had_files == Some(true) { Some(homes) } else { None };
         }
-        let is_empty = homes.iter().all(|node| folder.found.get(*node).is_some_and(|it| !it.has_files()));
+        // The answer of a home may be older than the first write.
+        let has_run = self.state.service_tasks(self.stack, self.service).any(Task::was_started);
+        let is_empty = !has_run && homes.iter().all(|node| folder.found.get(*node).is_some_and(|it| !it.has_files()));
         let homes = folder.with_sharers(homes);
         if homes.iter().any(|node| self.accepts(node)) {
             return Some(homes);
@@ -148,7 +151,7 @@ impl<'s> User<'s, '_> {
                 let record = state.stacks.get(self.stack).and_then(|it| it.services.get(service));
                 if record.is_some_and(|it| writing_mount(&state.revision(it.revision).spec, other).is_some()) {
                     present.extend(&writer.nodes);
-                } else if is_written && other == path {
+                } else if is_written {
                     past.extend(&writer.nodes);
                 }
             }
@@ -197,6 +200,33 @@ impl State {
             }
         }
         folders
+    }
+
+    /// The consequence if a service that has written to a folder on one node runs on one of `nodes`, which have other files there.
+    pub(crate) fn change_of_node(
+        &self,
+        (stack, service): (&str, &str),
+        path: &str,
+        nodes: &BTreeSet<&NodeId>,
+    ) -> Option<Consequence> {
+        let folder = self.folder(stack, path)?;
+        let writer = folder.writers.get(service).filter(|it| it.nodes.len() == 1 && it.target.is_some())?;
+        let home = writer.nodes.first()?;
+        let has_other_files = |node: &&NodeId| {
+            *node != home
+                && !folder.is_shared_by([home, *node].into_iter())
+                && folder.found.get(*node).is_some_and(Finding::has_files)
+        };
+        if nodes.is_empty() || !nodes.iter().all(has_other_files) || !self.places_tasks() {
+            return None;
+        }
+        let hostname = self.nodes.get(home).map_or("a removed node", |node| &node.facts.hostname).to_owned();
+        Some(Consequence::OtherNode {
+            service: service.to_owned(),
+            folder: path.to_owned(),
+            hostname,
+            node: home.clone(),
+        })
     }
 
     /// The folders that decide where a task runs.
