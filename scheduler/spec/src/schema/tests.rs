@@ -1,4 +1,4 @@
-//! Each key of the tables takes part in the random tests, or has a reason why it does not.
+//! Each key of the tables is in the random tests, or has a reason why it does not.
 
 #[path = "../../../core/tests/core/key_samples.rs"]
 mod key_samples;
