@@ -7,6 +7,7 @@
 
 mod former;
 pub(crate) mod job_run;
+mod left_volumes;
 mod objects;
 mod pre_update;
 mod relocate;

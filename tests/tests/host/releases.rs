@@ -185,7 +185,7 @@ fn rollback_after_a_move_of_the_project_mounts_no_empty_folder() {
     let host = Host::with_busybox();
     let file = SHOP
         .replace("before_up: true", "include: [./photos]")
-        .replace("'data:/data'", "'./photos:/data', './logs:/logs'");
+        .replace("'data:/data'", "'./photos:/data', './logs:/logs:ro'");
     host.bash("mkdir -p a/photos a/logs; echo cat >a/photos/f").run().ok();
     host.write("a/stack.yaml", &file);
     host.orch(&["-f", "a/stack.yaml", "up", "--wait"]).ok();

@@ -350,14 +350,16 @@ fn snapshot_has_the_volumes_of_run_and_outlasts_retries_of_an_upgrade() {
 }
 
 #[test]
-fn run_takes_the_snapshot_of_before_up_and_undo_repeats_no_finished_tool() {
+fn run_keeps_the_version_of_a_database_and_undo_repeats_no_finished_tool() {
     let host = Host::with_busybox();
     let tool = "\n  reset: {image: busybox, profiles: [tools], depends_on: [db], volumes: ['data:/data'], command: [rm, -f, /data/f]}\nvolumes:";
     host.stack(&format!("x-snapshots: {{before_up: true}}{}", SHOP.replace("\nvolumes:", tool)));
     host.orch(&["up", "-d", "reset"]).ok();
     host.orch(&["wait", "reset"]).ok();
     host.exec("db", "echo kept >/data/f");
-    host.invoke(&["run", "--rm", "reset"]).env("MODE", "two").run().ok().says(&["orch undo"]);
+    host.invoke(&["run", "--rm", "reset", "true"]).env("MODE", "two").run().ok().says(&["db keeps its version"]);
+    host.invoke(&["up", "-d"]).env("MODE", "two").run().ok().says(&["orch undo"]);
+    host.exec("db", "rm /data/f");
     assert_eq!(names(&host).split(' ').count(), 1, "the leader takes no second snapshot");
     host.orch(&["undo"]).ok();
     assert_eq!(host.exec("db", "echo $MODE $(cat /data/f)"), "one kept");

@@ -18,7 +18,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
             let is_removal = matches!(one.consequence, Consequence::RemovedService { .. });
             let is_deployed =
                 one.consequence.service().is_none_or(|name| record.services.contains_key(name) != is_removal);
-            if is_deployed {
+            if is_deployed && !awaits_node(state, stack, &one.consequence) {
                 by_object.entry(one.consequence.object(stack)).or_default().push(one);
             }
         }
@@ -37,4 +37,10 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// Whether the replica that is to leave its anonymous volumes has no node yet. It may still return to them.
+fn awaits_node(state: &State, stack: &str, consequence: &Consequence) -> bool {
+    let Consequence::LeftVolume { service, slot, .. } = consequence else { return false };
+    state.slot_tasks(stack, service, *slot).filter(|task| task.is_replica()).all(|task| task.node.is_none())
 }

@@ -124,3 +124,8 @@ pub(super) fn rollback_is_judged_by_command(state: &State) -> bool {
 pub(super) fn rollback_drops_warnings(state: &State) -> bool {
     !state.follows(rules::ADMISSION)
 }
+
+/// Before [`rules::CONSEQUENCES`], a replica that a drain or a lost node had taken from its anonymous volumes was no problem.
+pub(super) fn leaves_anonymous_volumes_silently(state: &State) -> bool {
+    !state.follows(rules::CONSEQUENCES)
+}

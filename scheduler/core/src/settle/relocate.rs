@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::task::{DesiredTask, TaskState};
 
-use super::former;
+use super::{former, left_volumes};
 use crate::guards::admit::admit_continuation;
 use crate::operation::{Changes, Moment};
 use crate::plan::{self, Planned, Relocation};
@@ -51,8 +51,12 @@ fn move_tasks(state: &mut State, moment: Moment, stack: &str, changes: &mut Chan
     }
     // A refusal changes nothing. Its cause, for example no free address, is checked again with the next change.
     let Ok(planned) = plan::plan_relocations(state, stack, &moves, &missing, &surplus, moment) else { return false };
+    let left = Vec::from_iter(moves.iter().filter_map(|one| left_volumes::of(state, one)));
     if !carry_out(state, moment, planned, changes) {
         return false;
+    }
+    for consequence in left {
+        state.await_confirmation(stack, consequence, moment.now_ms);
     }
     for one in &moves {
         if let Departure::Evicted { deadline } = one.departure {

@@ -66,11 +66,16 @@ pub(super) fn find_starts(after: &Situation<'_>, found: &mut Vec<Consequence>) {
     for name in started {
         let replicas = || state.service_tasks(after.stack, name).filter(|task| task.is_replica());
         let Some(member) = after.member(name) else { continue };
-        if were_stopped.contains(name) {
+        // A restore takes the tasks of a tool that has completed, and the releases remember it.
+        let mut releases = state.releases.get(after.stack).into_iter().flat_map(|it| &it.kept);
+        let is_tool = member.revision.has_profile() && !state.is_needed_by_others(after.stack, name);
+        let is_job = member.revision.spec.deploy.mode.is_job();
+        if is_tool && !is_job && replicas().next().is_none() && releases.any(|it| it.completed.contains(name)) {
+            found.push(Consequence::RunsAgain { service: name.clone(), is_tool });
+        } else if were_stopped.contains(name) {
             found.push(Consequence::Starts { service: name.clone() });
         } else if replicas().next().is_some() && replicas().all(|task| has_completed(state, task)) {
             // To run a job is what a request for it is for.
-            let is_job = member.revision.spec.deploy.mode.is_job();
             let is_tool = !is_job && replicas().all(|task| state.intent(task) == Intent::Completed);
             found.push(Consequence::RunsAgain { service: name.clone(), is_tool });
         }

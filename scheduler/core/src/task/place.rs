@@ -6,7 +6,6 @@
 
 mod folders;
 mod former;
-mod left_volumes;
 mod linked;
 mod obstacle;
 mod spread;
@@ -629,7 +628,6 @@ impl State {
         let own = demand(&record.spec);
         let pinned: Vec<String> = local_volumes(self, &record).cloned().collect();
         for (id, home) in chosen {
-            self.report_left_volumes(id, home);
             self.unplaced.remove(id);
             let Some(task) = self.tasks.get_mut(id) else { continue };
             task.place_on(home.clone());

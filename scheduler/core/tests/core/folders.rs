@@ -264,6 +264,7 @@ fn consequences(fleet: &Fleet) -> Vec<String> {
 fn move_to_the_files_of_another_node_is_a_consequence_that_no_rollback_repeats() {
     let mut fleet = Fleet::new(3);
     up(&mut fleet, &database(&on("n2")));
+    fleet.pass(30_000);
     find_files(&mut fleet, "/pg", &["n2", "n3"]);
     let sentence = "service db leaves host-n2, and gets the files that another node has in /pg; they may be older";
     assert_eq!(fleet.up(&file(&database(&on("n3")))).expect("it is valid").warnings, [sentence]);
@@ -272,7 +273,8 @@ fn move_to_the_files_of_another_node_is_a_consequence_that_no_rollback_repeats()
     assert_eq!(nodes_of(&fleet, "db"), ["n3"]);
     assert_eq!(consequences(&fleet), [format!("stack web: {sentence}")]);
     let refusal = fleet.apply(Command::RollbackStack { stack: "web".to_owned(), release: None }).result;
-    assert!(refusal.expect_err("the files of n2 are older").to_string().contains("leaves host-n3"));
+    let refusal = refusal.expect_err("the files of n2 are older").to_string();
+    assert!(refusal.contains("leaves host-n3"), "{refusal}");
 }
 
 #[test]

@@ -33,11 +33,6 @@ pub(super) fn keeps_tasks_on_unsuitable_nodes(state: &State) -> bool {
     !state.follows(rules::SWARM_WRITES)
 }
 
-/// Before [`rules::CONSEQUENCES`], a replica that a drain or a lost node had taken from its anonymous volumes was no problem.
-pub(super) fn leaves_anonymous_volumes_silently(state: &State) -> bool {
-    !state.follows(rules::CONSEQUENCES)
-}
-
 /// Before [`rules::FOLDERS`], only the folders of `x-snapshots.include` decided where a service runs.
 pub(super) fn knows_only_included_folders(state: &State) -> bool {
     !state.follows(rules::FOLDERS)
