@@ -170,6 +170,14 @@ impl Host {
         })
     }
 
+    /// As an agent does, a host waits for the containers whose mounts a task inherits.
+    fn has_sources(&self, task: &TaskAssignment) -> bool {
+        let staying =
+            self.assignment.tasks.iter().filter(|it| it.stack == task.stack && it.desired != DesiredTask::Removed);
+        let mut sources = staying.filter(|it| task.spec.volumes_from.iter().any(|from| from.source == it.service));
+        sources.all(|source| self.containers.contains_key(&source.id))
+    }
+
     fn mounts(&self, task: &TaskAssignment) -> BTreeMap<String, Mount> {
         let mut mounts = BTreeMap::new();
         for from in &task.spec.volumes_from {
@@ -241,8 +249,9 @@ impl Host {
             return Some(self.remove(task));
         }
         let has_volumes = self.has_volumes(task);
+        let has_sources = self.has_sources(task);
         let Some(container) = self.containers.get_mut(&task.id) else {
-            let may_create = has_volumes && task.desired != DesiredTask::Stopped;
+            let may_create = has_volumes && has_sources && task.desired != DesiredTask::Stopped;
             return if may_create { Some(self.create(task, now_ms)) } else { None };
         };
         container.task = Arc::clone(task);

@@ -292,7 +292,8 @@ impl Operator {
         for service in SERVERS.into_iter().filter(|it| !file.has_service(it)) {
             self.memory.forget_service(&(stack.to_owned(), service.to_owned()));
         }
-        self.allow_start(stack, up.only);
+        // `--rollback` returns the whole stack to its last ready release.
+        self.allow_start(stack, if up.rolls_back { None } else { up.only });
         self.files.insert(project(stack), file);
         Some(answer)
     }
