@@ -54,7 +54,9 @@ impl Kind {
     /// An announcement has one of these, so that a sentence on another matter of the same service does not count.
     fn topics(self) -> &'static [&'static str] {
         match self {
-            Self::OtherData => &["stays behind", "no longer has", "no longer finds", "has left", "empty"],
+            Self::OtherData => {
+                &["in place of its data", "stays behind", "no longer has", "no longer finds", "has left", "empty"]
+            }
             Self::LostWrites => &["has lost", "goes back"],
             Self::SecondWriter => &["writes to"],
             Self::FormerSecret => &["former content"],
