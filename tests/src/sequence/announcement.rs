@@ -187,6 +187,9 @@ impl Announcements {
     }
 }
 
+/// The sentences for other data at a path, on another node, in a folder that is gone, and in that of another stack.
+const DATA_PHRASES: [&str; 4] = [" at /", "another node has in", "which is gone", "which has data of stack"];
+
 /// `status` gets a consequence only if no person has seen its warning or asked for it, or if a service has left its data.
 fn has_cause(change: Change<'_>, sentence: &str) -> bool {
     let explains = |it: &Outcome| {
@@ -194,9 +197,8 @@ fn has_cause(change: Change<'_>, sentence: &str) -> bool {
         // A release that fails may go back by itself.
         let may_go_back = it.intent.has_feature("rolling") || it.intent.command.starts_with("service ");
         let has_warned = warnings(it).iter().any(|line| line.contains(sentence));
-        is_unseen
-            || may_go_back && it.end != End::Succeeded
-            || has_warned && (it.intent.is_way_back() || sentence.contains(" at /"))
+        let is_about_data = DATA_PHRASES.iter().any(|phrase| sentence.contains(phrase));
+        is_unseen || may_go_back && it.end != End::Succeeded || has_warned && (it.intent.is_way_back() || is_about_data)
     };
     let is_unattended = change.done.has_lost_host || change.before.is_updating();
     // A replica leaves its node when its replacement is ready, which may be steps after the drain.
