@@ -13,16 +13,35 @@ pub(crate) const LISTENING: u8 = 10;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `struct inet_diag_sockid`
 const SOCKET_ID_BYTES: usize = 48;
+/// Where `struct inet_diag_msg` has the inode of its socket.
+const INODE_BYTES: std::ops::Range<usize> = 68..72;
+
+/// A socket that listens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Listener {
+    /// Its address.
+    pub address: SocketAddr,
+    /// The number by which `/proc/PID/fd` names it.
+    pub inode: u64,
+}
 
 /// The addresses that listen.
 #[must_use]
 pub fn listeners() -> Vec<SocketAddr> {
-    let listed = || list_sockets(Protocol::Tcp).iter().filter(|it| it.state == LISTENING).map(|it| it.local).collect();
-    // The kernel may lack `tcp_diag`.
-    diagnose_listeners().unwrap_or_else(listed)
+    listening_sockets().into_iter().map(|it| it.address).collect()
 }
 
-fn diagnose_listeners() -> Option<Vec<SocketAddr>> {
+/// The sockets that listen.
+#[must_use]
+pub fn listening_sockets() -> Vec<Listener> {
+    // The kernel may lack `tcp_diag`.
+    diagnose_listeners().unwrap_or_else(|| {
+        let listed = list_sockets(Protocol::Tcp).into_iter().filter(|it| it.state == LISTENING);
+        listed.map(|it| Listener { address: it.local, inode: it.inode }).collect()
+    })
+}
+
+fn diagnose_listeners() -> Option<Vec<Listener>> {
     let (mut socket, mut found) = (NetlinkSocket::open(libc::NETLINK_SOCK_DIAG).ok()?, Vec::new());
     for (family, length) in [(libc::AF_INET, 4), (libc::AF_INET6, 16)] {
         let mut request = Batch::new();
@@ -32,10 +51,12 @@ fn diagnose_listeners() -> Option<Vec<SocketAddr>> {
             bytes.extend([0; SOCKET_ID_BYTES]);
         });
         // `struct inet_diag_msg` has the local port at byte 4, and the local address at byte 8.
-        let local = |body: &[u8]| {
-            Some(SocketAddr::new(address_in(body.get(8..8 + length)?)?, u16::from_be_bytes([body[4], body[5]])))
+        let listener = |body: &[u8]| {
+            let address = SocketAddr::new(address_in(body.get(8..8 + length)?)?, u16::from_be_bytes([body[4], body[5]]));
+            let inode = u32::from_ne_bytes(body.get(INODE_BYTES)?.try_into().ok()?);
+            Some(Listener { address, inode: inode.into() })
         };
-        socket.dump(request, |_, body| found.extend(local(body))).ok()?;
+        socket.dump(request, |_, body| found.extend(listener(body))).ok()?;
     }
     Some(found)
 }

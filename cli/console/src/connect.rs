@@ -28,7 +28,7 @@ const HANDOVER_TIME: Duration = Duration::from_millis(200);
 
 /// Variables that an auto-started agent inherits. All others belong to the user and may hold secrets of stack files, which anyone who can
 /// read the environment of the agent's process would see as long as it runs.
-const INHERITED_VARIABLES: [&str; 25] = [
+const INHERITED_VARIABLES: [&str; 26] = [
     "PATH",
     "LANG",
     "LC_ALL",
@@ -40,6 +40,7 @@ const INHERITED_VARIABLES: [&str; 25] = [
     "ORCH_CLOCK_OFFSET",
     "ORCH_SHORT_TIMERS",
     "ORCH_DEFAULT_PIDS_LIMIT",
+    "ORCH_EARLY_CHECKS",
     "ORCH_ADDRESS_POOLS",
     "ORCH_BUILD_CONTEXT_LIMIT",
     "ORCH_CDI_SPEC_DIRS",

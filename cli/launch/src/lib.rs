@@ -67,6 +67,10 @@ pub struct AgentOptions {
     /// Process limit of containers that set none; 0 = unlimited [default: an eighth of the host's limit]
     #[arg(long, value_name = "N", env = "ORCH_DEFAULT_PIDS_LIMIT", allow_negative_numbers = true)]
     pub default_pids_limit: Option<i64>,
+    /// Run the health check of a starting container as soon as it listens; with `false`, only by its interval, as Docker does
+    #[arg(long, value_name = "BOOL", env = "ORCH_EARLY_CHECKS", default_value = "true", action = clap::ArgAction::Set)]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub early_checks: bool,
     /// Ranges from which networks get their subnets, as BASE or BASE:SIZE [default: those of Docker's daemon.json, else orch's own]
     #[arg(long = "address-pool", value_name = "RANGE", env = "ORCH_ADDRESS_POOLS", value_delimiter = ',')]
     pub address_pools: Vec<String>,

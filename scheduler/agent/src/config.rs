@@ -41,6 +41,8 @@ pub struct AgentConfig {
     pub repository_command: Vec<OsString>,
     /// Default process limit of a container: 0 or less = no limit, `None` = a share of the host's limit.
     pub pids_limit: Option<i64>,
+    /// Whether starting containers get early health checks, and their temporary servers do not count.
+    pub checks_early: bool,
     /// The ranges from which new networks get their subnets; empty = the default ones.
     pub address_pools: Vec<orch_spec::address_pool::AddressPool>,
     /// The log settings of containers that name no driver.

@@ -2,7 +2,11 @@
 //!
 //! The rules are Docker's: a probe every `interval` (or `start_interval` within the start period), `timeout` for each, `retries` failures
 //! in a row make the container unhealthy, failures within the start period do not count, one success makes it healthy. A probe that exceeds
-//! its timeout is killed with all its children.
+//! its timeout is killed with all its children. Until the first success, [`startup`] adds to these rules.
+
+mod look;
+mod stage;
+mod startup;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +15,10 @@ use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::image::Healthcheck;
 use orch_spec::id::TaskId;
 use orch_spec::task::Health;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
+use self::startup::Startup;
 use crate::Shared;
 use crate::journal::now_ns;
 use crate::task::{KnownHealth, ProbeResult};
@@ -60,6 +65,12 @@ impl Probe {
             retries: if check.retries == 0 { DEFAULT_PROBE_RETRIES } else { check.retries },
         })
     }
+
+    /// The time until the next regular check of a container of this age.
+    fn pause(&self, course: Course, age: Duration) -> Duration {
+        let is_starting = course.health == Health::Starting && age < self.start_period;
+        if is_starting { self.start_interval.min(self.interval) } else { self.interval }
+    }
 }
 
 /// The health of a container so far.
@@ -105,40 +116,97 @@ pub struct Run {
     pub known: Health,
 }
 
+impl Run {
+    /// The container's first process; `None` once this run has ended.
+    pub(crate) fn first_process(&self, shared: &Shared) -> Option<i32> {
+        let state = shared.lock();
+        let container = state.observed.tasks.get(&self.task)?.container.as_ref()?;
+        if container.id == self.container && container.started_at == self.started_at { container.pid } else { None }
+    }
+
+    /// Puts into the task's status why it is not ready; empty = it is, or there is nothing to say.
+    pub(crate) fn explain(&self, shared: &Shared, text: String) {
+        let mut state = shared.lock();
+        let Some(seen) = state.observed.tasks.get_mut(&self.task).filter(|seen| seen.not_ready != text) else { return };
+        seen.not_ready = text;
+        drop(state);
+        shared.touch();
+    }
+}
+
 /// Probes a container until it exits or the task is aborted.
 pub async fn watch(shared: Arc<Shared>, probes: Arc<Semaphore>, run: Run, probe: Probe) {
-    let container = &run.container;
     let started = Instant::now().checked_sub(run.age).unwrap_or_else(Instant::now);
     let mut course = Course { health: run.known, failures: 0 };
-    // An adopted container is probed at once, since its known health is old.
-    let mut first = run.age > probe.interval || run.known != Health::Starting;
-    loop {
-        let starting = course.health == Health::Starting && started.elapsed() < probe.start_period;
-        if !first {
-            tokio::time::sleep(if starting { probe.start_interval.min(probe.interval) } else { probe.interval }).await;
-        }
-        first = false;
-        let Ok(_turn) = probes.acquire().await else { return };
-        if !shared.lock().runs(container) {
-            return;
-        }
-        let within = started.elapsed() < probe.start_period;
-        // A paused container cannot answer, and in a cluster it would be restarted for that.
-        let is_paused =
-            || shared.engine.inspect(container).is_ok_and(|it| it.state.phase == orch_engine::container::Phase::Paused);
-        if is_paused() {
-            continue;
-        }
-        let pauses = shared.engine.pauses(container);
-        let result = run_probe(&shared, container, &probe).await;
-        if !result.success() && (is_paused() || shared.engine.pauses(container) != pauses) {
-            continue;
-        }
-        course = course.step(result.success(), within, probe.retries);
-        if !report(&shared, &run, course, result).await {
-            return;
-        }
+    let mut startup = None;
+    if shared.config.checks_early && run.known == Health::Starting {
+        startup = Some(Startup::new(&shared, &run, started).await);
     }
+    // An adopted container is probed at once, since its known health is old.
+    let is_adopted = run.age > probe.interval || run.known != Health::Starting;
+    let mut due = Instant::now() + if is_adopted { Duration::ZERO } else { probe.pause(course, run.age) };
+    loop {
+        let early = match &mut startup {
+            Some(startup) if course.health == Health::Starting => startup.check_early(&probes, &probe, due).await,
+            _ => None,
+        };
+        let outcome = if let Some(result) = early {
+            Some((result, started.elapsed()))
+        } else {
+            tokio::time::sleep_until(due).await;
+            let Ok(turn) = probes.acquire().await else { return };
+            if !shared.lock().runs(&run.container) {
+                return;
+            }
+            let age = started.elapsed();
+            check(&shared, &run, &probe, startup.as_ref(), turn).await.map(|result| (result, age))
+        };
+        if let Some((result, age)) = outcome {
+            course = course.step(result.success(), age < probe.start_period, probe.retries);
+            if !report(&shared, &run, course, result).await {
+                return;
+            }
+        }
+        if course.health == Health::Healthy {
+            startup = None;
+        }
+        due = Instant::now() + probe.pause(course, started.elapsed());
+    }
+}
+
+/// Runs a regular check. `None`: its result says nothing about the container's health.
+async fn check(
+    shared: &Arc<Shared>,
+    run: &Run,
+    probe: &Probe,
+    startup: Option<&Startup>,
+    turn: SemaphorePermit<'_>,
+) -> Option<ProbeResult> {
+    let container = &run.container;
+    // A paused container cannot answer, and in a cluster it would be restarted for that.
+    let is_paused =
+        || shared.engine.inspect(container).is_ok_and(|it| it.state.phase == orch_engine::container::Phase::Paused);
+    if is_paused() {
+        return None;
+    }
+    let before = match startup {
+        Some(startup) => Some((startup, startup.stage().await)),
+        None => None,
+    };
+    let pauses = shared.engine.pauses(container);
+    let result = run_probe(shared, container, probe, probe.timeout).await;
+    drop(turn);
+    if !result.success() {
+        let was_paused = is_paused() || shared.engine.pauses(container) != pauses;
+        return if was_paused { None } else { Some(result) };
+    }
+    if let Some((startup, stage)) = before
+        && startup.has_met_temporary_server(stage).await
+    {
+        run.explain(shared, startup.explanation());
+        return None;
+    }
+    Some(result)
 }
 
 /// Stores the result of a probe and wakes the reconcile loop; `false` if the container is gone.
@@ -162,6 +230,7 @@ fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Opt
         return None;
     }
     seen.health = course.health;
+    seen.not_ready.clear();
     seen.health_failures = if result.success() { 0 } else { seen.health_failures + 1 };
     if seen.health_log.len() == MAX_LOGGED_PROBES {
         seen.health_log.pop_front();
@@ -176,10 +245,10 @@ fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Opt
 }
 
 /// Runs one probe.
-async fn run_probe(shared: &Arc<Shared>, container: &ContainerId, probe: &Probe) -> ProbeResult {
+async fn run_probe(shared: &Arc<Shared>, container: &ContainerId, probe: &Probe, timeout: Duration) -> ProbeResult {
     let start = now_ns();
     let process = ProcessConfig { args: probe.command.clone(), ..ProcessConfig::default() };
-    let (engine, container, timeout) = (shared.engine.clone(), container.clone(), probe.timeout);
+    let (engine, container) = (shared.engine.clone(), container.clone());
     let result = tokio::task::spawn_blocking(move || crate::probe::run(&engine, &container, process, timeout)).await;
     let (exit_code, output) = match result {
         Ok(Ok(outcome)) => outcome,

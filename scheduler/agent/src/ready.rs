@@ -86,34 +86,25 @@ fn route_ports(shared: &Shared, run: &Run) -> Option<Vec<u16>> {
 /// Waits until `is_ready` accepts the addresses on which the container listens for others. The thread stays in the container's network
 /// namespace.
 fn wait_for_servers(shared: &Shared, run: &Run, is_ready: impl Fn(&[SocketAddr]) -> bool) -> io::Result<bool> {
-    let Some(first) = process(shared, run) else { return Ok(false) };
+    let Some(first) = run.first_process(shared) else { return Ok(false) };
     match Namespace::open(Path::new(&format!("/proc/{first}/ns/net"))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         namespace => namespace?.enter()?,
     }
     let (mut explain_at, mut is_met) = (Instant::now() + EXPLAIN_INTERVAL, false);
-    while !is_met && process(shared, run).is_some() {
+    while !is_met && run.first_process(shared).is_some() {
         let listeners = tcp::listeners();
         is_met = is_ready(&reachable(listeners.clone()));
         if !is_met {
             if Instant::now() > explain_at {
                 explain_at += EXPLAIN_INTERVAL;
-                explain(shared, run, unmet(&listeners, &route_ports(shared, run).unwrap_or_default()));
+                run.explain(shared, unmet(&listeners, &route_ports(shared, run).unwrap_or_default()));
             }
             std::thread::sleep(PORT_POLL_INTERVAL);
         }
     }
-    explain(shared, run, String::new());
+    run.explain(shared, String::new());
     Ok(is_met)
-}
-
-/// Puts into the task's status why it is not ready.
-fn explain(shared: &Shared, run: &Run, text: String) {
-    let mut state = shared.lock();
-    let Some(seen) = state.observed.tasks.get_mut(&run.task).filter(|seen| seen.not_ready != text) else { return };
-    seen.not_ready = text;
-    drop(state);
-    shared.touch();
 }
 
 fn unmet(listeners: &[SocketAddr], route_ports: &[u16]) -> String {
@@ -128,20 +119,13 @@ fn unmet(listeners: &[SocketAddr], route_ports: &[u16]) -> String {
     format!("it listens on {found}, and {wanted}")
 }
 
-/// The container's init process; `None` once this run has ended.
-fn process(shared: &Shared, run: &Run) -> Option<i32> {
-    let state = shared.lock();
-    let container = state.observed.tasks.get(&run.task)?.container.as_ref()?;
-    (container.id == run.container && container.started_at == run.started_at).then_some(container.pid)?
-}
-
 fn wait_for_log_line(shared: &Arc<Shared>, run: &Run, text: &str) -> io::Result<bool> {
     let directory = shared.engine.log_directory(&run.container).map_err(io::Error::other)?;
     let since = run.started_at.and_then(|millis| i64::try_from(millis).ok()).map(|millis| millis * 1_000_000);
     let (of, this) = (shared.clone(), run.clone());
     let query = LogQuery { since, follow: true, ..LogQuery::default() };
     let mut log =
-        LogReader::open(&directory, query, move || process(&of, &this).is_none()).map_err(io::Error::other)?;
+        LogReader::open(&directory, query, move || this.first_process(&of).is_none()).map_err(io::Error::other)?;
     loop {
         match log.next_within(Duration::from_secs(1)).map_err(io::Error::other)? {
             Next::Line(line) if line.text.contains(text) => return Ok(true),

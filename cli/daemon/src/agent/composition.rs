@@ -261,6 +261,7 @@ async fn start_agent(
         shim_command: vec!["/proc/self/exe".into(), "shim".into()],
         repository_command: vec!["/proc/self/exe".into(), repository_process::COMMAND.into()],
         pids_limit: args.default_pids_limit,
+        checks_early: args.early_checks,
         address_pools: super::address_pools::read(&args.address_pools)?,
         logging: orch_logging::host_default(args.log_driver.as_deref(), args.log_options.as_deref())
             .context("read ORCH_LOG_DRIVER and ORCH_LOG_OPTIONS")?,
