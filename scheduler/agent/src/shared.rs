@@ -1,6 +1,7 @@
 //! The state and the services that all parts of the agent share. The modules that act on them are siblings of this one.
 
 mod builds;
+mod former_ports;
 mod images;
 mod layer_sizes;
 mod networking;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use orch_api::error::Reason;
 use orch_assignment::{EndpointAssignment, TaskAssignment};
-use orch_netd::config::{Destination, DnsRules, Hosts, OnBound};
+use orch_netd::config::{Destination, DnsRules, Hosts, OnBound, Sandbox};
 use orch_netd::port::{PortError, PortOwner};
 use orch_netd::{EndpointConfig, NetdError, NetworkId, PortRequest, Protocol, SandboxConfig, SandboxId};
 use orch_spec::egress;
@@ -66,20 +66,17 @@ pub(super) fn sandbox(
             return Err(message.into());
         }
         Some(sandbox) => (sandbox, DnsRules::Unknown),
-        None => shared
-            .netd
-            .create_sandbox_with(
-                &SandboxConfig {
-                    id: id.clone(),
-                    endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
-                    ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
-                    // The container sets them at each start.
-                    sysctls: Vec::new(),
-                    egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
-                },
-                bound,
-            )
-            .map_err(|error| name_port_owner(shared, error))?,
+        None => {
+            let config = SandboxConfig {
+                id: id.clone(),
+                endpoints: endpoints.iter().map(lower_endpoint).collect::<Result<_, _>>()?,
+                ports: ports.iter().map(|port| lower_port(port, default_address)).collect::<Result<_, _>>()?,
+                // The container sets them at each start.
+                sysctls: Vec::new(),
+                egress: egress.map(|list| list.into_iter().map(lower_destination).collect()),
+            };
+            create(shared, task, &config, bound).map_err(|error| name_port_owner(shared, error))?
+        }
     };
     shared.network.sandbox_created.notify_one();
     let published = sandbox
@@ -103,6 +100,34 @@ pub(super) fn sandbox(
     shared.dns.attach_guarded(id, &sandbox.netns, guard, dns_rules).map_err(|e| TaskFailure::new(&e))?;
     names::add_starting(shared, task);
     Ok(sandbox.netns)
+}
+
+/// Creates a sandbox with the ports that its replica had, or else with any that its file allows.
+fn create(
+    shared: &Shared,
+    task: &TaskAssignment,
+    config: &SandboxConfig,
+    bound: OnBound<'_>,
+) -> Result<(Sandbox, DnsRules), NetdError> {
+    let former = shared.network.former_ports.lock().narrow(&task.container_name, &config.ports);
+    if let Some(ports) = former {
+        match shared.netd.create_sandbox_with(&SandboxConfig { ports, ..config.clone() }, bound) {
+            Err(NetdError::Port(_)) => {}
+            created => return created,
+        }
+    }
+    shared.netd.create_sandbox_with(config, bound)
+}
+
+/// Notes the ports of a replica whose sandbox is about to go.
+fn remember_ports(shared: &Shared, id: &TaskId) {
+    let replica = shared.lock().task(id).filter(|it| !it.stack.is_empty() && !it.one_off).map(|it| it.container_name.clone());
+    if let Some(name) = replica
+        && let Some(sandbox) = shared.netd.sandbox(&SandboxId(id.to_string()))
+        && !sandbox.ports.is_empty()
+    {
+        shared.network.former_ports.lock().remember(name, sandbox.ports);
+    }
 }
 
 /// netd knows the owner of a port only by its sandbox.
@@ -183,6 +208,7 @@ pub(super) fn discard_sandbox(shared: &Arc<Shared>, id: &TaskId) -> bool {
 }
 
 pub(super) fn remove_sandbox(shared: &Arc<Shared>, id: &TaskId) -> bool {
+    remember_ports(shared, id);
     let sandbox = SandboxId(id.to_string());
     shared.dns.detach(&sandbox);
     shared.dns.remove_sandbox(&sandbox);

@@ -13,6 +13,7 @@ use orch_spec::id::{NetworkName, TaskId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::former_ports::FormerPorts;
 use super::removals::Removals;
 use super::served_network::ServedNetwork;
 use super::underlays::Underlays;
@@ -25,6 +26,7 @@ pub(crate) struct Networking {
     pub(crate) applying: Applying,
     pub(crate) underlays: Mutex<Underlays>,
     pub(crate) removals: Removals,
+    pub(crate) former_ports: Mutex<FormerPorts>,
     /// A sandbox may have taken a namespace that netd creates ahead.
     pub(crate) sandbox_created: tokio::sync::Notify,
     /// The encryption that netd has got.
