@@ -4,6 +4,7 @@
 //! complete and on disk. [`mirror`] copies files, the engine holds their writers, and [`delta`] carries changes to a volume replica.
 //!
 //! A restore fills the folder of a new snapshot and exchanges it with the volumes, so that folder ends with the data that was replaced.
+//! A [`reset`] rewrites the volumes in place.
 
 mod attributes;
 mod blocks;
@@ -12,6 +13,7 @@ pub mod folder;
 mod manifest;
 mod mirror;
 mod replica;
+mod reset;
 mod space;
 mod take;
 #[cfg(test)]

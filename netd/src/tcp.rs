@@ -52,7 +52,8 @@ fn diagnose_listeners() -> Option<Vec<Listener>> {
         });
         // `struct inet_diag_msg` has the local port at byte 4, and the local address at byte 8.
         let listener = |body: &[u8]| {
-            let address = SocketAddr::new(address_in(body.get(8..8 + length)?)?, u16::from_be_bytes([body[4], body[5]]));
+            let address =
+                SocketAddr::new(address_in(body.get(8..8 + length)?)?, u16::from_be_bytes([body[4], body[5]]));
             let inode = u32::from_ne_bytes(body.get(INODE_BYTES)?.try_into().ok()?);
             Some(Listener { address, inode: inode.into() })
         };

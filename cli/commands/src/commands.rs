@@ -268,6 +268,7 @@ fn changes_existing_stack(command: &Command) -> bool {
             | Cp(_)
             | Undo(_)
             | Command::Rollback(_)
+            | Command::Reset(_)
             | Snapshot { .. }
     )
 }
@@ -309,6 +310,7 @@ async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Resu
         Command::Release { command } => release::run(settings, command).await,
         Command::Rollback(args) => release::rollback(settings, args).await,
         Command::Undo(args) => snapshot::restore(settings, None, false, &args).await,
+        Command::Reset(args) => snapshot::reset::run(settings, args).await,
         Command::Ci(args) => ci::run(settings, args).await,
         Command::Env => environment::run(settings).await,
         Command::Report { dir } => report::run(settings, &dir).await,

@@ -52,7 +52,7 @@ pub use run::{ContainerRun, name_and_command};
 pub use servers::{ClusterUpgrade, NodeAdd, ReleaseSource, RoleArg};
 pub use service::{AvailabilityArg, NodeCommand, NodeUpdateArgs, ServiceCommand, ServiceUpdateArgs, TaskCommand};
 pub use session::{Attach, Exec, Run};
-pub use snapshot::{Ci, RepositoryOptions, SnapshotCommand, Undo, UpData, Verify};
+pub use snapshot::{Ci, RepositoryOptions, Reset, SnapshotCommand, Undo, UpData, Verify};
 pub use status::{NotifyAdd, NotifyCommand, PortForward, Why};
 pub use ui::Ui;
 
@@ -264,6 +264,8 @@ pub enum Command {
     Rollback(Rollback),
     /// Return to the last ready release with its data, or take back the last restore
     Undo(Undo),
+    /// Discard the present data for that of a snapshot, and wait until the stack is ready; code and settings stay
+    Reset(Reset),
     /// Build and start the stack, run a command on this machine, and remove the stack with its volumes
     Ci(Ci),
     /// Print the addresses and ports of the services as NAME=value lines

@@ -24,6 +24,7 @@ mod image_name;
 mod network;
 mod platform;
 mod refusal;
+mod reset;
 mod routes;
 mod server;
 mod stats;

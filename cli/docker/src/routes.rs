@@ -11,7 +11,7 @@ use orch_api::router::{get, post};
 use crate::container::{archive, changes, create, inspect, lifecycle, list, log, session, top};
 use crate::refusal::Refusal;
 use crate::swarm::{cluster, node, object, service, task};
-use crate::{Docker, build, buildkit, event, exec, image, network, stats, swarm, system, volume};
+use crate::{Docker, build, buildkit, event, exec, image, network, reset, stats, swarm, system, volume};
 
 /// The routes, without the version in the path.
 pub(crate) fn routes(docker: Arc<Docker>) -> Router {
@@ -24,6 +24,7 @@ pub(crate) fn routes(docker: Arc<Docker>) -> Router {
         .route("/auth", post(image::login))
         // Clients list plug-ins to offer their drivers.
         .route("/plugins", get(async || axum::Json::<[(); 0]>([])))
+        .route(orch_api::routes::RESET_STACK.rule.path, post(reset::reset))
         .merge(containers())
         .merge(images())
         .merge(networks_and_volumes())

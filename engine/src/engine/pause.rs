@@ -52,14 +52,14 @@ pub(crate) fn writes_to(config: &ContainerConfig, volume: &str) -> bool {
 /// See the module.
 pub(super) struct Pause<'p> {
     held: &'p HeldVolumes,
-    volumes: &'p [&'p str],
+    volumes: Vec<String>,
 }
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         let mut counts = self.held.counts.lock();
-        for volume in self.volumes {
-            counts.entry((*volume).to_owned()).and_modify(|count| *count -= 1);
+        for volume in &self.volumes {
+            counts.entry(volume.clone()).and_modify(|count| *count -= 1);
         }
         counts.retain(|_, count| *count > 0);
         self.held.released.notify_all();
@@ -104,7 +104,18 @@ fn acquire<G>(container: &Container, until: Instant, try_lock: impl Fn() -> Opti
     }
 }
 
-impl Pause<'_> {
+impl<'p> Pause<'p> {
+    /// Delays the starts of containers that write to the volumes, and `cp` and imports. It freezes nothing.
+    pub(super) fn hold(engine: &'p Engine, volumes: &[&str]) -> Self {
+        let held = &engine.inner.held_volumes;
+        let volumes = Vec::from_iter(volumes.iter().map(|volume| (*volume).to_owned()));
+        let mut counts = held.counts.lock();
+        for volume in &volumes {
+            *counts.entry(volume.clone()).or_default() += 1;
+        }
+        Self { held, volumes }
+    }
+
     /// Runs `work`, which gets the end of the pause, while nothing writes to the volumes. Returns how long containers were frozen.
     pub(super) fn run(
         engine: &Engine,
@@ -114,10 +125,7 @@ impl Pause<'_> {
     ) -> Result<Duration, SnapshotError> {
         let inner = &engine.inner;
         // First, so that a container that is created after the following list does not start.
-        let mut counts = inner.held_volumes.counts.lock();
-        volumes.iter().for_each(|volume| *counts.entry((*volume).to_owned()).or_default() += 1);
-        drop(counts);
-        let _held = Pause { held: &inner.held_volumes, volumes };
+        let _held = Pause::hold(engine, volumes);
         let mut writers = inner.all();
         writers.retain(|container| volumes.iter().any(|volume| writes_to(&container.config(), volume)));
         let (until, mut locks, mut groups) = (Instant::now() + BUSY_TIMEOUT, Vec::new(), Vec::new());

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use super::pause::{Pause, writes_to};
 use super::{Container, Engine, Inner};
 use crate::config::{ContainerId, MountKind};
-use crate::snapshot::{Size, SnapshotError, SnapshotStore, Take, folder};
+use crate::holds::Holder;
+use crate::snapshot::{Progress, Size, SnapshotError, SnapshotStore, Take, folder};
 use crate::volume::{Restore, VolumeError, VolumeInfo};
 
 impl Engine {
@@ -139,6 +140,43 @@ impl Engine {
     pub fn restore_volume(&self, id: &str, key: &str, restore: &Restore) -> Result<Option<Size>, SnapshotError> {
         let user = || self.inner.active_user(&restore.volume);
         self.snapshots().exchange(id, key, |place| self.inner.volumes.restore(id, place, restore, user))
+    }
+
+    /// Makes a volume equal to the folder `key` of the snapshot `from`, in place. `id` names the reset: a second call finishes the first.
+    ///
+    /// # Errors
+    /// `Missing`; a container runs with the volume; a full or failing disk.
+    pub fn reset_volume(
+        &self,
+        id: &str,
+        (from, key): (&str, &str),
+        restore: &Restore,
+        progress: &Progress,
+    ) -> Result<(), SnapshotError> {
+        // An attempt that the leader has given up may still run.
+        let _turn = self.snapshots().turn(id);
+        self.snapshots().data(from, key)?;
+        let _held = Pause::hold(self, &[&restore.volume]);
+        let _needed = self.volumes().hold([restore.volume.as_str()], Holder::Copying);
+        let user = || self.inner.active_user(&restore.volume);
+        self.inner.volumes.reset(id, restore, user, |data| self.snapshots().reset_volume(from, key, data, progress))
+    }
+
+    /// [`Self::reset_volume`] for a folder of the host.
+    ///
+    /// # Errors
+    /// `Missing`, `Folder`, a full or failing disk.
+    pub fn reset_folder(
+        &self,
+        id: &str,
+        (from, key): (&str, &str),
+        path: &str,
+        progress: &Progress,
+    ) -> Result<(), SnapshotError> {
+        let _turn = self.snapshots().turn(id);
+        let _held = Pause::hold(self, &[path]);
+        self.check_folder_is_idle(path, |_| false)?;
+        self.snapshots().reset_folder(from, key, path.as_ref(), progress)
     }
 
     /// Makes a volume the folder `key` of the snapshot `id`, if it has the data with this id. Returns the size of that folder.

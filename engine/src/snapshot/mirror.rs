@@ -3,6 +3,8 @@
 //! Containers may write to the source during a round, and swap any name for a link, so it is walked by descriptors. A file counts as
 //! unchanged only if inode, size and ctime are as noted, and its note is [settled](Entry::is_settled).
 
+mod reset;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
@@ -20,6 +22,7 @@ use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, fst
 use nix::unistd::{linkat, symlinkat};
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::reset::{Baseline, reset};
 use super::attributes::Attributes;
 use super::{Progress, Size, SnapshotError, blocks, open_folder, space};
 use crate::clock::now;
@@ -109,6 +112,8 @@ pub(super) enum Source {
     Paused(Instant),
     /// No process ever does.
     AtRest,
+    /// No process does, and the target is a volume whose containers wait for the round. It may use the disk's reserve.
+    Reset,
 }
 
 /// One folder and its copy.
@@ -128,6 +133,12 @@ pub(super) struct Mirror {
 
 fn is_directory(stat: &FileStat) -> bool {
     kind(stat) == SFlag::S_IFDIR
+}
+
+/// Whether a write to a clean page of a mapping changes the ctime on the file system of a folder.
+fn has_reliable_ctimes(folder: &OwnedFd) -> bool {
+    let known = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC];
+    fstatfs(folder).is_ok_and(|it| known.contains(&it.filesystem_type()))
 }
 
 /// `None` for a name that has vanished, or is something else by now: the next round sees that.
@@ -218,13 +229,10 @@ impl Mirror {
     pub(super) fn round(&mut self, source: Source, progress: &Progress) -> Result<Size, SnapshotError> {
         let (from, to) = (open_folder(&self.source)?, open_folder(&self.target)?);
         let top = fstat(&from).map_err(|errno| IoError::on("read", &self.source)(errno.into()))?;
-        // Only there a write to a clean page of a mapping changes the ctime.
-        let is_known = fstatfs(&from)
-            .is_ok_and(|it| [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC].contains(&it.filesystem_type()));
         let mut round = Round {
             source,
             progress,
-            device: is_known.then_some(top.st_dev),
+            device: has_reliable_ctimes(&from).then_some(top.st_dev),
             has_reflinks: self.has_reflinks,
             target: (&to, &self.target),
             former: self.former.as_ref().map(|(folder, _)| folder),
@@ -280,6 +288,7 @@ impl Round<'_> {
         self.unchecked_bytes += bytes;
         let checked = match self.source {
             Source::Paused(until) if Instant::now() > until => Err(SnapshotError::Overdue { changing: Vec::new() }),
+            Source::Reset => self.progress.check(),
             _ if self.unchecked_bytes > SPACE_CHECK_BYTES => {
                 space::check(self.target.1, std::mem::take(&mut self.unchecked_bytes))
             }

@@ -104,6 +104,56 @@ proptest! {
     }
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 60, rng_seed: proptest::test_runner::RngSeed::Fixed(81), ..ProptestConfig::default() })]
+
+    #[test]
+    fn reset_takes_back_any_changes(
+        rounds in prop::collection::vec(prop::collection::vec((0..12_u8, 0..NAMES.len(), 0..NAMES.len(), any::<u16>()), 0..25), 2..6),
+    ) {
+        let folder = tempfile::tempdir().unwrap();
+        let (volume, store) = (folder.path().join("data"), store(folder.path(), "snapshots"));
+        std::fs::create_dir(&volume).unwrap();
+        rounds[0].iter().for_each(|one| change(&volume, *one));
+        let seeded = describe(&volume);
+        let snapshot = store.turn("id").create_data("key").unwrap();
+        Mirror::new(&volume, &snapshot, Index::default(), None).unwrap().round(Source::Running, &Progress::default()).unwrap();
+        // No pause between the rounds: a change in the tick of a reset must show, too.
+        for changes in &rounds[1..] {
+            changes.iter().for_each(|one| change(&volume, *one));
+            store.reset_volume("id", "key", &volume, &Progress::default()).unwrap();
+            prop_assert_eq!(&describe(&volume), &seeded);
+        }
+        prop_assert_eq!(describe(&snapshot), seeded);
+    }
+}
+
+#[test]
+fn reset_reads_only_changed_files_and_finds_a_change_that_keeps_size_and_time() {
+    let folder = tempfile::tempdir().unwrap();
+    let (volume, store) = (folder.path().join("data"), store(folder.path(), "snapshots"));
+    std::fs::create_dir(&volume).unwrap();
+    let snapshot = store.turn("id").create_data("key").unwrap();
+    std::fs::write(snapshot.join("large"), vec![1; 1 << 20]).unwrap();
+    std::fs::write(snapshot.join("small"), "seeded").unwrap();
+    let read_bytes = || {
+        let progress = Progress::default();
+        store.reset_volume("id", "key", &volume, &progress).unwrap();
+        assert_eq!(describe(&volume), describe(&snapshot));
+        progress.done.into_inner()
+    };
+    assert_eq!(read_bytes(), (1 << 20) + 6);
+    // As a reset leaves it that ends a tick later.
+    std::thread::sleep(std::time::Duration::from_millis(20));
+    mirror::Baseline::write(&folder.path().join("baseline"), "id/key", &volume).unwrap();
+    let small = File::options().write(true).open(volume.join("small")).unwrap();
+    let modified = small.metadata().unwrap().modified().unwrap();
+    small.write_all_at(b"tested", 0).unwrap();
+    small.set_modified(modified).unwrap();
+    let has_baseline = folder.path().join("baseline").exists();
+    assert_eq!(read_bytes(), if has_baseline { 6 } else { (1 << 20) + 6 });
+}
+
 #[test]
 fn changes_of_another_node_cannot_lead_out_of_the_replica() {
     let folder = tempfile::tempdir().unwrap();

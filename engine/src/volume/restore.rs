@@ -1,4 +1,4 @@
-//! Exchanges the folder of a volume with one of a snapshot. No file is deleted: the snapshot keeps what the volume had.
+//! Gives a volume the data of a snapshot. A restore exchanges their folders, so the snapshot keeps what the volume had. A reset does not.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,6 +23,19 @@ pub struct Restore {
     pub keeps_files: bool,
 }
 
+impl Restore {
+    fn new_record(&self) -> Stored {
+        Stored { created: now(), anonymous: self.is_anonymous, labels: self.labels.clone(), ..Stored::default() }
+    }
+}
+
+impl Stored {
+    /// Other data needs another stamp, which the control plane gives it.
+    fn restored_by(self, id: &str) -> Self {
+        Self { restored: Some(id.to_owned()), stamp: None, copy_of: None, ..self }
+    }
+}
+
 impl VolumeStore {
     /// Makes `place` the folder of a volume, and the volume's former folder `place`. `id` names the restore: a second call changes nothing.
     pub(crate) fn restore(
@@ -43,14 +56,7 @@ impl VolumeStore {
             return Ok(());
         }
         present.iter().try_for_each(|volume| self.check_idle(volume, &user))?;
-        let new = || Stored {
-            created: now(),
-            anonymous: restore.is_anonymous,
-            labels: restore.labels.clone(),
-            ..Stored::default()
-        };
-        // Other data needs another stamp, which the control plane gives it.
-        let stored = Stored { restored: Some(id.to_owned()), stamp: None, copy_of: None, ..known.unwrap_or_else(new) };
+        let stored = known.unwrap_or_else(|| restore.new_record()).restored_by(id);
         let exchange = || -> io::Result<()> {
             let mut file = File::create(place.join(VOLUME_FILE))?;
             file.write_all(&serde_json::to_vec(&stored)?)?;
@@ -60,6 +66,31 @@ impl VolumeStore {
             File::open(&self.root)?.sync_all()
         };
         Ok(exchange().map_err(IoError::on("replace", &folder))?)
+    }
+
+    /// Lets `rewrite` give the `data` of a volume other files. `id` names the restore: once that has succeeded, a call changes nothing.
+    pub(crate) fn reset<E: From<VolumeError>>(
+        &self,
+        id: &str,
+        restore: &Restore,
+        user: impl Fn() -> Option<String>,
+        rewrite: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let name = &restore.volume;
+        let changing = self.changing.lock();
+        if self.find(name)?.is_none() {
+            self.make(name, restore.new_record())?;
+        }
+        if self.stored(name)?.restored.as_deref() == Some(id) {
+            return Ok(());
+        }
+        let volume = self.inspect(name)?;
+        self.check_idle(&volume, &user)?;
+        // That may take long, and other volumes need not wait.
+        drop(changing);
+        rewrite(&volume.data)?;
+        let _changing = self.changing.lock();
+        Ok(self.write_record(name, &self.stored(name)?.restored_by(id))?)
     }
 
     /// Moves the folder of a volume to `place`, if it is the data with the id `data`; any data, if that is `None`.

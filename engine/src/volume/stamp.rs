@@ -141,12 +141,16 @@ impl VolumeStore {
 
     fn write_stamp(&self, name: &str, stamp: Stamp) -> Result<(), VolumeError> {
         // With any new stamp it is no longer the untouched copy of a move.
-        let stored = Stored { stamp: Some(stamp), copy_of: None, ..self.stored(name)? };
+        self.write_record(name, &Stored { stamp: Some(stamp), copy_of: None, ..self.stored(name)? })
+    }
+
+    /// Replaces the record of a volume, durably.
+    pub(super) fn write_record(&self, name: &str, stored: &Stored) -> Result<(), VolumeError> {
         let directory = self.root.join(name);
         let write = || -> io::Result<()> {
             let new = directory.join(format!("{VOLUME_FILE}.new"));
             let mut file = File::create(&new)?;
-            file.write_all(&serde_json::to_vec(&stored)?)?;
+            file.write_all(&serde_json::to_vec(stored)?)?;
             file.sync_all()?;
             std::fs::rename(new, directory.join(VOLUME_FILE))?;
             File::open(&directory)?.sync_all()

@@ -103,6 +103,8 @@ pub enum SnapshotAction {
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         folders: BTreeMap<String, String>,
     },
+    /// Discard the present data for that of a snapshot. The stack keeps its settings and images.
+    Reset(ResetRequest),
     /// Apply a stack file, and fill the volumes that it creates; `now` = from the running original.
     Up { from: String, request: Box<ApplyRequest> },
     /// Send one to a repository.
@@ -132,6 +134,17 @@ pub enum SnapshotAction {
     EndVerify { copy: String, repo: String, name: String, passed: bool },
     /// List those of a stack in a repository; without a stack, all.
     List { stack: Option<String>, repository: RepositoryAccess },
+}
+
+/// Puts the data of a stack back to a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ResetRequest {
+    /// `NAME` or `STACK/NAME`.
+    pub snapshot: String,
+    /// The grace period of the containers that also write to data which stays, seconds. All others are killed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<i64>,
 }
 
 /// How far work is. A failure is the error of the request.

@@ -101,7 +101,7 @@ pub use log::command::FolderSurvey;
 pub use state::{Finding, Folder, FolderWriter, PathContent, data_binds, is_system_path};
 
 // Snapshots, backups and replicas of volumes.
-pub use log::command::{DataCommand, Naming, RestoreStack, RestoreTarget, Spared};
+pub use log::command::{DataCommand, Naming, Reset, RestoreStack, RestoreTarget, Spared};
 pub use state::{
     BackupRecord, Exchange, Failover, Hold, KnownBackup, KnownFolder, PausedSchedule, Replica, RestoreKind,
     RestoreSummary, Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData,

@@ -27,7 +27,7 @@ use crate::operation::{Answer, Changes, Moment, Targets};
 use crate::plan::{Difference, FormerSecrets};
 use crate::request::initiator::requester;
 use crate::rules;
-use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, Service, State, Task, Timer};
+use crate::state::{Former, Release, ReleaseOrigin, ReleaseResult, Releases, State, Task, Timer};
 
 /// Releases that a stack keeps, beside those that `rollback` and `undo` need.
 const KEPT_RELEASES: usize = 20;
@@ -440,12 +440,7 @@ impl State {
 
     /// Before a change of a stack: notes the one-shots of its present release that have completed.
     pub(crate) fn note_completed(&mut self, name: &str) {
-        let is_completed = |(service, record): &(&String, &Service)| {
-            let mut tasks = self.service_tasks(name, service).filter(|task| task.is_replica()).peekable();
-            tasks.peek().is_some() && tasks.all(|task| task.revision == record.revision && self.has_completed(task))
-        };
-        let services = self.stacks.get(name).into_iter().flat_map(|stack| &stack.services);
-        let completed = Vec::from_iter(services.filter(is_completed).map(|(service, _)| service.clone()));
+        let completed = self.completed_services(name);
         if let Some(present) = self.releases.get_mut(name).and_then(|it| it.kept.last_mut()) {
             present.completed.extend(completed.into_iter().filter(|service| present.services.contains_key(service)));
         }

@@ -235,6 +235,8 @@ pub(crate) const ORIGINALS: u32 = 28;
 /// A restore can spare volumes, and says what else goes back. The data that it replaces is listed although a node is down, and no release
 /// pushes that snapshot out. A snapshot records the services that it lacks.
 pub(crate) const PARTIAL_RESTORES: u32 = 28;
+/// A restore can discard the present data. A snapshot records the one-shot services that had completed.
+pub(crate) const RESETS: u32 = 28;
 /// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.
 pub(crate) const REPEATED_PLANS: u32 = 28;
 

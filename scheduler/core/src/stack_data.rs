@@ -154,6 +154,7 @@ impl State {
                     let missing = snapshot.uncollected().filter(|part| is_up(&part.node));
                     due.extend(missing.map(|part| Due::Collect { id: id.clone(), key: part.key.clone() }));
                 }
+                SnapshotPhase::Removing if self.restores.values().any(|it| it.reset_from.as_ref() == Some(id)) => {}
                 SnapshotPhase::Removing => {
                     let nodes = snapshot.nodes.iter().filter(|node| is_up(node));
                     due.extend(nodes.map(|node| Due::Remove { id: id.clone(), node: node.clone() }));
@@ -367,7 +368,7 @@ impl State {
             repository: record.and_then(|record| record.data.repository.clone()),
             has_bound_repo: record.is_some_and(|record| record.data.has_bound_repo),
             named: self.index,
-            content: Arc::new(record.map(|record| self.serving_content(record)).unwrap_or_default()),
+            content: Arc::new(record.map(|record| self.snapshot_content(record)).unwrap_or_default()),
             ..StackSnapshot::default()
         }
     }

@@ -120,6 +120,31 @@ async fn send_lines(server: &Server, stack: &str, id: u64, query: &ProgressQuery
     }
 }
 
+/// Waits for the result of a request.
+///
+/// # Errors
+/// Why it has not reached its goal.
+pub(super) async fn await_goal(server: &Server, stack: &str, id: u64) -> Result<(), ErrorDetail> {
+    let has_ended = |state: &State| find(state, stack, id).is_none_or(|it| it.result().is_some());
+    while !server.control.wait_until(ENTRY_TIMEOUT, has_ended).await {
+        if crate::request::is_abandoned() {
+            return Err(ErrorDetail::new(ErrorCode::Cancelled, "the client has disconnected"));
+        }
+    }
+    let ended = server
+        .control
+        .read(|state| find(state, stack, id).and_then(|it| Some((it.goal.clone(), it.result()?.clone()))));
+    let Some((goal, result)) = ended else {
+        return Err(ErrorDetail::new(ErrorCode::NotFound, format!("the result of request {id} is not known any more")));
+    };
+    let texts = match finish(server, stack, &goal, result).await.result {
+        RequestResult::Reached { .. } => return Ok(()),
+        RequestResult::Failed(faults) => Vec::from_iter(faults.into_iter().map(|fault| fault.text)),
+        RequestResult::Superseded { fault, .. } => vec![fault.text],
+    };
+    Err(ErrorDetail::new(ErrorCode::Failed, texts.join("; ")))
+}
+
 fn find<'s>(state: &'s State, stack: &str, id: u64) -> Option<&'s TrackedRequest> {
     state.tracked.get(&id).filter(|request| request.stack == stack)
 }

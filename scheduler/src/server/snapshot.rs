@@ -11,9 +11,10 @@ use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::snapshot::{
-    RenewRequest, RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotRequest, SnapshotView, WorkResult, WorkView,
+    RenewRequest, RepositoryAccess, ResetRequest, SnapshotAction, SnapshotQuery, SnapshotRequest, SnapshotView,
+    WorkResult, WorkView,
 };
-use orch_core::{DataCommand, Naming, RestoreTarget, State};
+use orch_core::{DataCommand, Naming, Reset, RestoreTarget, State};
 use orch_spec::snapshot::{Cause, MAX_PAUSE_MS, NOW, is_folder};
 
 use super::preflight::Plannable;
@@ -21,7 +22,7 @@ use super::up::Up;
 use super::{Asked, Body, Server, image, stack_data};
 use crate::peer::volumes::Nodes;
 use crate::refused::{MAX_JSON_BYTES, Reply};
-use crate::stack_snapshots::job::Job;
+use crate::stack_snapshots::job::{Job, interrupted};
 use crate::stack_snapshots::{Data, Manner, Repository, Source, Undone, Verification, refused};
 use crate::{request, snapshot_view};
 
@@ -41,6 +42,7 @@ pub fn routes(data: Data, nodes: Nodes, images: Arc<dyn ImageResolver>) -> Route
     Router::new()
         .serve(&routes::SNAPSHOTS, list)
         .serve(&routes::SNAPSHOT_WORK, begin)
+        .serve(&routes::RESET_STACK, reset)
         .serve(&routes::AWAIT_WORK, wait)
         .serve(&routes::SNAPSHOT_PROGRESS, progress)
         .serve(&routes::RENEW_STACK, renew)
@@ -67,17 +69,37 @@ async fn renew(Inject(own): Injected, Path(stack): Path<String>, body: Body<Rene
 
 async fn begin(Inject(own): Injected, Path(stack): Path<String>, body: Body<SnapshotRequest>) -> Reply<WorkView> {
     let Json(request) = body?;
+    Ok(Json(start(own, &stack, request).await?.view().await?))
+}
+
+/// A reset in one request, for a client that is no more than a test's fixture.
+async fn reset(Inject(own): Injected, Path(stack): Path<String>, body: Body<ResetRequest>) -> Reply<WorkResult> {
+    let Json(request) = body?;
+    let request = SnapshotRequest { action: SnapshotAction::Reset(request), dry_run: false };
+    let job = start(own.clone(), &stack, request).await?;
+    let result = loop {
+        if let Some(result) = job.view().await?.result {
+            break result;
+        }
+    };
+    // Another leader has committed it, and the work of this one knows no request.
+    let id = result.applied.as_ref().and_then(|applied| applied.request).ok_or_else(interrupted)?;
+    super::change::await_goal(&own.server, &stack, id).await?;
+    Ok(Json(result))
+}
+
+async fn start(own: Arc<Snapshots>, stack: &str, request: SnapshotRequest) -> Result<Arc<Job>, ErrorDetail> {
     // A repeated request has the same number, and so finds its job or what that has committed.
     let id = format!("{:016x}", request::number_job().unwrap_or_else(crate::random::random));
     stack_data::require_support(&own.server.control).await?;
-    let job = own.data.clone().spawn(id, &stack.clone(), |data, job| async move {
+    let name = stack.to_owned();
+    Ok(own.data.clone().spawn(id, stack, |data, job| async move {
         data.control().catch_up(CATCH_UP_TIMEOUT).await;
         if data.control().read(|state| state.snapshots.contains_key(&job.id)) {
             return data.resume(&job).await;
         }
-        own.run(&job, &stack, request).await
-    });
-    Ok(Json(job.view().await?))
+        own.run(&job, &name, request).await
+    }))
 }
 
 async fn wait(Inject(own): Injected, Path((stack, id)): Path<(String, String)>) -> Reply<WorkView> {
@@ -141,6 +163,28 @@ impl Snapshots {
         self.server.control.read(|state| state.snapshot_named(stack, name).cloned()).map_err(refused)
     }
 
+    async fn reset(
+        &self,
+        job: &Job,
+        stack: &str,
+        request: ResetRequest,
+        dry_run: bool,
+    ) -> Result<WorkResult, ErrorDetail> {
+        super::rules::require(&self.server.control, State::knows_resets, "no resets").await?;
+        let (original, name) = self.resolve(stack, &request.snapshot, None)?;
+        Plannable::wait(&self.server, stack).await;
+        self.server.images.resolve(&[]).await;
+        let target = RestoreTarget::Stack {
+            name: stack.to_owned(),
+            data_only: true,
+            equal_images: Default::default(),
+            folders: Default::default(),
+            spared: Default::default(),
+            reset: Some(Reset { timeout: request.timeout }),
+        };
+        self.data.restore(job, Source::Named(original, name), (target, Some(Goal::Ready)), Manner::plain(dry_run)).await
+    }
+
     async fn run(
         &self,
         job: &Job,
@@ -189,10 +233,12 @@ impl Snapshots {
                     equal_images: Default::default(),
                     folders,
                     spared: Default::default(),
+                    reset: None,
                 };
                 let how = Manner { rebuilt: &rebuilt, is_all: all, dry_run };
                 data.restore(job, source, (target, Some(Goal::Ready)), how).await
             }
+            SnapshotAction::Reset(request) => self.reset(job, stack, request, dry_run).await,
             SnapshotAction::Up { from, request } => {
                 let original = request.spec.copy.as_ref().map(|copy| copy.original.clone());
                 let source = match self.resolve(original.as_deref().unwrap_or(stack), &from, None)? {

@@ -163,12 +163,17 @@ impl Data {
     async fn exchange(&self, job: &Job, id: &str) -> Result<DataCommand, ErrorDetail> {
         let restoring = self.read(|state| state.restores.get(id).cloned());
         let keeps_files = restoring.as_ref().is_some_and(|it| it.kind == RestoreKind::Fill);
+        let reset_from = restoring.as_ref().and_then(|it| it.reset_from.clone());
         let (mut kept, mut folder_ids, mut is_incomplete) = (Sizes::new(), BTreeMap::new(), false);
         for exchange in restoring.into_iter().flat_map(|it| it.exchanges) {
             if !self.read(|state| state.nodes.contains_key(&exchange.node)) {
                 continue;
             }
-            match self.exchange_one(job, id, &exchange, keeps_files).await {
+            let done = match &reset_from {
+                Some(from) => self.reset_one(job, id, &exchange, from).await,
+                None => self.exchange_one(job, id, &exchange, keeps_files).await,
+            };
+            match done {
                 Ok(done) => {
                     kept.extend(done.kept.map(|former| (exchange.key.clone(), size(former))));
                     if let Some(why) = done.failure {
@@ -176,7 +181,7 @@ impl Data {
                             "the stack is not started; free space, then restore it again, or go back with `orch undo`";
                         self.note_unfilled(id, why, hint);
                         is_incomplete = true;
-                    } else if done.kept.is_some() {
+                    } else if done.kept.is_some() || reset_from.is_some() {
                         folder_ids.extend(done.data_id.map(|data| (exchange.key, data)));
                     }
                 }
@@ -217,6 +222,19 @@ impl Data {
         let (is_anonymous, is_held) = (exchange.is_anonymous(), self.read(State::tracks_requests));
         let step = Step::Exchange { id, key, volume, labels, is_anonymous, keeps_files, is_held };
         Ok(ExchangedFolder { kept: self.step(job, &node, &step).await?, ..ExchangedFolder::default() })
+    }
+
+    async fn reset_one(
+        &self,
+        job: &Job,
+        id: &str,
+        exchange: &Exchange,
+        from: &str,
+    ) -> Result<ExchangedFolder, ErrorDetail> {
+        let Exchange { key, volume, node, .. } = exchange.clone();
+        let labels = self.read(|state| state.volumes.get(&volume).map(|it| it.labels.clone())).unwrap_or_default();
+        let (id, from, is_anonymous) = (id.to_owned(), from.to_owned(), exchange.is_anonymous());
+        self.step(job, &node, &Step::Reset { id, from, key, volume, labels, is_anonymous }).await
     }
 
     async fn collect(&self, job: &Job, id: &str, key: &str) -> Result<Option<CopiedFiles>, ErrorDetail> {

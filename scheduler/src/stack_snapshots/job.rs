@@ -80,7 +80,7 @@ impl Drop for Filling {
 
 pub(crate) fn interrupted() -> ErrorDetail {
     ErrorDetail::new(ErrorCode::Failed, "the work was interrupted: the agent has restarted, or another manager leads")
-        .with_hint("no volume was changed; try again")
+        .with_hint("no volume is left half changed; try again")
 }
 
 impl Data {

@@ -88,7 +88,7 @@ impl Data {
         let bytes = to_bytes(response.into_body(), MAX_REFUSAL_BYTES).await.unwrap_or_default();
         let refusal = serde_json::from_slice(&bytes).map(|ErrorBody { error }| error).ok();
         let old =
-            || ErrorDetail::new(ErrorCode::Conflict, "its version of orch has no snapshots").with_hint("upgrade it");
+            || ErrorDetail::new(ErrorCode::Conflict, "its version of orch is too old for this").with_hint("upgrade it");
         Err(on(hostname.as_deref(), refusal.filter(|_| !matches!(status.as_u16(), 403 | 404)).unwrap_or_else(old)))
     }
 

@@ -1,4 +1,6 @@
 //! Restores a snapshot: copies its volumes beside the running stack, commits, and waits until they are exchanged.
+//!
+//! A reset copies nothing ahead: after its commit, the nodes rewrite the volumes from the snapshot itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +9,7 @@ use futures_util::future::try_join_all;
 use orch_api::clock::now_ms;
 use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::snapshot::step::Step;
+use orch_api::snapshot::step::{ResetVolume, Step};
 use orch_api::snapshot::{SnapshotView, WorkResult};
 use orch_core::{
     Command, DataCommand, Exchange, RestoreStack, RestoreSummary, RestoreTarget, SnapshotPhase, StackSnapshot, State,
@@ -118,8 +120,15 @@ fn restored_view(mut source: StackSnapshot, filled: Option<&BTreeMap<String, Str
     snapshot_view::snapshot(&source)
 }
 
+/// Leaves out of the view of a snapshot the mounts that have `x-snapshot: false`. A reset would name them after every test.
+fn forget_excluded(source: &mut StackSnapshot) {
+    let content = std::sync::Arc::make_mut(&mut source.content);
+    let paths = &content.spec.snapshot_policy().exclude;
+    content.skipped.retain(|name, why| *why != orch_core::SkipReason::Excluded && !paths.contains(name));
+}
+
 impl Data {
-    /// `snapshot restore`, `undo` and `up --from`.
+    /// `snapshot restore`, `undo`, `reset` and `up --from`.
     pub(crate) async fn restore(
         &self,
         job: &Job,
@@ -128,6 +137,7 @@ impl Data {
         Manner { rebuilt, is_all, dry_run }: Manner<'_>,
     ) -> Result<WorkResult, ErrorDetail> {
         let (stack, id) = (target.stack().to_owned(), job.id.clone());
+        let is_reset = target.reset().is_some();
         let _turn = self.turn(job, &stack).await;
         if matches!(&from, Source::Undo(undone) if self.read(|state| undone.is_repeated(state, &stack))) {
             let warnings = vec![format!("an earlier `undo` of stack {stack} goes on; this one only waits for it")];
@@ -136,7 +146,7 @@ impl Data {
         let (mut source, mut plan) = self.read(|state| {
             let source = from.find(state, &stack)?;
             if !is_all {
-                state.narrow_restore(&source, &mut target, matches!(from, Source::Named(..)));
+                state.narrow_restore(&source, &mut target, matches!(from, Source::Named(..)) && !is_reset);
             }
             let plan = state.plan_restore(request::initiator().as_ref(), &source, &target).map_err(refused)?;
             Ok::<_, ErrorDetail>((source, plan))
@@ -152,6 +162,9 @@ impl Data {
         }
         let replaced = matches!(target, RestoreTarget::Stack { .. }).then_some(&stack);
         self.check_volumes(job, None, replaced, &source, &mut plan.exchanges).await?;
+        if is_reset {
+            self.check_reset(job, &source, &plan.exchanges).await?;
+        }
         let filled: BTreeMap<_, _> = plan.exchanges.iter().map(|it| (it.key.clone(), it.volume.clone())).collect();
         let mut result = WorkResult { filled, ..WorkResult::default() };
         let (index, mut answer) = if dry_run {
@@ -167,16 +180,21 @@ impl Data {
                 source = taken;
                 source.parts.iter_mut().for_each(|part| part.size = sizes.get(&part.key).copied());
                 copied.retain(|key| sizes.contains_key(key));
-            } else {
+            } else if !is_reset {
                 self.copy(job, &source, &plan.exchanges).await?;
             }
-            self.check_volumes(job, Some(&id), replaced, &source, &mut plan.exchanges).await?;
+            if !is_reset {
+                self.check_volumes(job, Some(&id), replaced, &source, &mut plan.exchanges).await?;
+            }
             let source = if matches!(from, Source::Running(_)) { id.clone() } else { source.id.clone() };
             let command = DataCommand::Restore(Box::new(RestoreStack { source, id, copied, target }));
             self.control().propose_with(Command::Data(command), goal).await.map_err(refused)?
         };
         answer.warnings.extend(lost_folders);
         result.applied = Some(crate::plan_view::response(index, answer));
+        if is_reset {
+            forget_excluded(&mut source);
+        }
         result.snapshots = vec![restored_view(source, replaced.map(|_| &result.filled))];
         if dry_run {
             return Ok(result);
@@ -240,6 +258,21 @@ impl Data {
         Ok(())
     }
 
+    /// Asks the nodes whether they have the files of a snapshot, and room for them.
+    async fn check_reset(&self, job: &Job, source: &StackSnapshot, exchanges: &[Exchange]) -> Result<(), ErrorDetail> {
+        let volume = |exchange: &Exchange| {
+            let part = source.parts.iter().find(|part| part.key == exchange.key);
+            let size = part.and_then(|part| part.size).map_or((0, 0), |size| (size.files, size.bytes));
+            ResetVolume { key: exchange.key.clone(), volume: exchange.volume.clone(), size }
+        };
+        let checks = by_node(exchanges).into_iter().map(|(node, exchanges)| async move {
+            let check =
+                Step::CheckReset { from: source.id.clone(), volumes: exchanges.into_iter().map(volume).collect() };
+            self.step::<()>(job, node, &check).await
+        });
+        try_join_all(checks.collect::<Vec<_>>()).await.map(drop)
+    }
+
     async fn copy(&self, job: &Job, source: &StackSnapshot, exchanges: &[Exchange]) -> Result<(), ErrorDetail> {
         let nodes = exchanges.iter().map(|it| it.node.clone()).collect();
         self.propose(DataCommand::Reserve { id: job.id.clone(), stack: source.stack.clone(), nodes }).await?;
@@ -260,7 +293,12 @@ impl Data {
             self.read(|state| state.restores.get(&job.id).map(|it| it.exchanges.clone())).unwrap_or_default();
         let is_fill =
             self.read(|state| state.restores.get(&job.id).is_none_or(|it| it.kind == orch_core::RestoreKind::Fill));
-        job.begin(if is_fill { "filling volumes" } else { "stopping containers" });
+        let is_reset = self.read(|state| state.restores.get(&job.id).is_some_and(|it| it.reset_from.is_some()));
+        job.begin(match (is_fill, is_reset) {
+            (true, _) => "filling volumes",
+            (false, true) => "stopping containers and rewriting volumes",
+            (false, false) => "stopping containers",
+        });
         while !self.control().wait_until(OBSTACLE_INTERVAL, |state| !state.restores.contains_key(&job.id)).await {
             if let Some(why) = self.0.obstacles.lock().get(&job.id) {
                 job.begin(format!("waiting: {why}"));

@@ -103,7 +103,7 @@ impl Intent {
     }
 
     pub(super) fn is_restore(&self) -> bool {
-        matches!(self.command.as_str(), "undo" | "snapshot restore")
+        matches!(self.command.as_str(), "undo" | "snapshot restore" | "reset")
     }
 
     pub(super) fn is_way_back(&self) -> bool {
@@ -112,7 +112,7 @@ impl Intent {
 
     /// Whether it takes `--dry-run`, and may change a service.
     pub(super) fn has_dry_run(&self) -> bool {
-        let commands = "up, create, down, start, stop, restart, kill, pause, unpause, rm, rollback, undo, ci, snapshot restore, \
+        let commands = "up, create, down, start, stop, restart, kill, pause, unpause, rm, rollback, undo, reset, ci, snapshot restore, \
             node drain, cluster rebalance";
         commands.split(", ").any(|it| it == self.command) && !self.has("--dry-run")
     }

@@ -65,7 +65,7 @@ fn releases(intent: &Intent, store: &Store) -> bool {
         "down" | "rm" | "service rm" | "job rm" => is_of_stack(intent, store) || store.kind == Kind::Named,
         "scale" | "service scale" | "service update" => is_of_stack(intent, store) && store.service == "web",
         // These remove surplus replicas, orphans and the containers of `run`.
-        "up" | "create" | "rollback" | "undo" | "snapshot restore" => {
+        "up" | "create" | "rollback" | "undo" | "snapshot restore" | "reset" => {
             is_of_stack(intent, store) && store.kind != Kind::Layer && store.name != format!("{}-db-1", store.stack)
         }
         _ => false,
@@ -97,7 +97,9 @@ impl Case<'_> {
     fn layer(&self, intent: &Intent) -> bool {
         let store = self.store;
         match intent.command.as_str() {
-            "up" | "create" | "run" | "scale" | "down" | "undo" | "snapshot restore" => is_of_stack(intent, store),
+            "up" | "create" | "run" | "scale" | "down" | "undo" | "snapshot restore" | "reset" => {
+                is_of_stack(intent, store)
+            }
             "rollback" | "service update" | "service rollback" | "service scale" | "service rm" => {
                 is_of_stack(intent, store)
             }
@@ -117,6 +119,7 @@ impl Case<'_> {
         let is_own = is_of_stack(intent, store);
         let is_deleted = match intent.command.as_str() {
             "undo" | "snapshot restore" if is_own => return Fate::Replaced,
+            "reset" if is_own => true,
             _ if outcome.warns_of("anonymous") && outcome.end != End::Interrupted => return Fate::Abandoned,
             "up" | "create" if is_own && intent.has("-V") => return Fate::Abandoned,
             // The API has no place for the warnings of these.
@@ -154,6 +157,7 @@ impl Case<'_> {
         let is_deleted = match intent.command.as_str() {
             "volume pin" if !store.stack.is_empty() => return Fate::Abandoned,
             "undo" | "snapshot restore" if is_of_stack(intent, store) => return Fate::Replaced,
+            "reset" => is_of_stack(intent, store),
             "down" => is_of_stack(intent, store) && intent.has("-v") && intent.operands.is_empty() && is_in_file(),
             "volume rm" => intent.names(&store.name) && (!self.before.is_mounted(self.volume) || self.is_released()),
             "volume import" => intent.names(&store.name) && intent.has("-f"),
@@ -182,6 +186,7 @@ impl Case<'_> {
         }
         match self.store.kind {
             Kind::Layer if self.layer(intent) => Fate::Deleted,
+            Kind::Bind if intent.command == "reset" && is_of_stack(intent, self.store) => Fate::Deleted,
             Kind::Bind if intent.is_restore() && is_of_stack(intent, self.store) => Fate::Replaced,
             Kind::Layer | Kind::Bind => Fate::Stays,
             Kind::Anonymous => self.anonymous(outcome),
@@ -198,7 +203,7 @@ pub(super) fn may_run(intent: &Intent, stack: &str, service: &str) -> bool {
     match intent.command.as_str() {
         // Without its file, a command knows no profiles.
         "start" | "restart" => is_own && (is_named || service == "seed" || intent.file.is_none()),
-        "rollback" | "undo" | "snapshot restore" => is_own && service == "seed",
+        "rollback" | "undo" | "snapshot restore" | "reset" => is_own && service == "seed",
         _ => is_own && (is_named || intent.applies_file() && service == "seed"),
     }
 }

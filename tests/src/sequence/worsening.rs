@@ -186,7 +186,7 @@ fn covers(intent: &Intent, stack: &str, service: &str) -> bool {
     match intent.command.as_str() {
         "up" | "start" | "restart" | "ci" => is_own && (intent.operands.is_empty() || is_named || is_dependency),
         "run" => is_own && is_dependency,
-        "rollback" | "undo" | "snapshot restore" => is_own,
+        "rollback" | "undo" | "snapshot restore" | "reset" => is_own,
         "container start" | "container restart" => is_named,
         "job run" | "scale" | "service scale" | "service update" | "service rollback" => {
             let is_scaled =

@@ -10,6 +10,7 @@ mod histories;
 mod interrupted_snapshots;
 mod public;
 mod schedule;
+mod seeded_databases;
 mod sequences;
 mod upgrade;
 mod virtual_machines;

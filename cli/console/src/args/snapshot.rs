@@ -16,6 +16,9 @@ pub enum SnapshotCommand {
         /// Longest pause of the containers; default: `max_pause` of the stack file, else 10s
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
         max_pause: Option<u64>,
+        /// Stop the running services for it, and start them again; a database in the snapshot then needs no recovery
+        #[arg(long)]
+        stop: bool,
         /// Its name; default: manual-DATE-TIME
         #[arg(value_parser = new_name)]
         name: Option<String>,
@@ -114,6 +117,17 @@ pub struct Undo {
     /// Seconds to wait until all services are running and healthy (exit code 124)
     #[arg(long, value_name = "SECONDS")]
     pub wait_timeout: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub struct Reset {
+    /// Seconds until a container is killed that also writes to data outside the snapshot; all others are killed at once
+    #[arg(short = 't', long, value_name = "SECONDS", allow_negative_numbers = true)]
+    pub timeout: Option<i64>,
+    #[command(flatten)]
+    pub wait: Undo,
+    /// The snapshot: NAME or STACK/NAME
+    pub name: String,
 }
 
 // The options of `up` for the data of its stack.

@@ -5,7 +5,7 @@
 use crate::exit::Failure;
 
 /// Commands that show their changes instead of making them with `--dry-run`.
-const DRY_RUNS: &str = "up, create, down, start, stop, restart, kill, pause, unpause, rm, lock, rollback, undo, ci, snapshot create, \
+const DRY_RUNS: &str = "up, create, down, start, stop, restart, kill, pause, unpause, rm, lock, rollback, undo, reset, ci, snapshot create, \
     snapshot rm, snapshot restore, snapshot push, snapshot pull, snapshot verify, node add, node drain, cluster rebalance, \
     cluster restore, cluster upgrade";
 /// Commands that change nothing, and therefore accept `--dry-run`. So does each `ls`, `ps` and `inspect`.
@@ -18,7 +18,7 @@ const WITH_PROFILES: &str = "up, down, plan, config, ps, run, create, start, sto
     push, outdated, build, watch, ci";
 const WITH_LOCK_FILE: &str = "up, plan, config, run, create, scale, pull, build, watch, ci";
 const WITH_PROGRESS: &str = "up, down, run, create, start, stop, restart, kill, pause, unpause, rm, scale, build, watch, pull, push, ci, \
-    rollback, undo, snapshot restore, snapshot push, snapshot pull, snapshot verify, image build, image pull, image push, \
+    rollback, undo, reset, snapshot restore, snapshot push, snapshot pull, snapshot verify, image build, image pull, image push, \
     service update, service scale, service rollback";
 
 /// What help says about a global option.

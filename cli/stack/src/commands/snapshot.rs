@@ -1,6 +1,8 @@
-//! `snapshot` and `undo`.
+//! `snapshot`, `undo` and `reset`.
 
 mod repository;
+pub mod reset;
+mod stopped;
 mod verify;
 
 use std::collections::BTreeSet;
@@ -16,7 +18,7 @@ use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, Snapsh
 use orch_console::args::{Building, RepositoryOptions, SnapshotCommand, Undo};
 use orch_console::cells::ago;
 use orch_console::connect::connect;
-use orch_console::exit::Exit;
+use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 use orch_console::units::size;
@@ -65,6 +67,14 @@ impl<'s> Selected<'s> {
 
     async fn run(&self, action: SnapshotAction) -> Result<WorkResult, ClientError> {
         snapshot_work::run(self.settings, &self.client, &self.stack, action).await
+    }
+
+    async fn create(&self, action: SnapshotAction) -> Result<()> {
+        for snapshot in self.run(action).await?.snapshots {
+            snapshot_work::show_created(self.settings, &snapshot);
+            printer::line(&snapshot.name);
+        }
+        Ok(())
     }
 
     /// Runs an action in the repository of the options or of the stack file, else in that of the deployed stack. The outer error says why
@@ -211,11 +221,13 @@ async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotVie
 /// `snapshot`.
 pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> {
     match command {
-        SnapshotCommand::Create { force, max_pause, name } => {
+        SnapshotCommand::Create { force, max_pause, stop, name } => {
             let action = SnapshotAction::Create { name, force, max_pause_ms: max_pause, before_up: false };
-            for snapshot in Selected::new(settings, None)?.run(action).await?.snapshots {
-                snapshot_work::show_created(settings, &snapshot);
-                printer::line(&snapshot.name);
+            let selected = Selected::new(settings, None)?;
+            if stop && !settings.dry_run {
+                stopped::create(&selected, action).await?;
+            } else {
+                selected.create(action).await?;
             }
         }
         SnapshotCommand::Ls { all, repository, list } => ls(settings, &repository, &list.format, all).await?,
@@ -238,10 +250,7 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
             let began = tokio::time::Instant::now();
             let limit = wait.wait_timeout.map_or(Duration::MAX, Duration::from_secs);
             let fetched = tokio::time::timeout(limit, selected.fetch(name, &repository)).await.map_err(|_| {
-                orch_console::exit::Failure::new(
-                    Exit::Deadline,
-                    "--wait-timeout has passed; the pull goes on, and nothing is restored",
-                )
+                Failure::new(Exit::Deadline, "--wait-timeout has passed; the pull goes on, and nothing is restored")
             });
             let Some(name) = fetched?? else { return Ok(Exit::Done) };
             let wait_timeout = wait.wait_timeout.map(|seconds| seconds.saturating_sub(began.elapsed().as_secs()));
@@ -328,19 +337,56 @@ pub async fn restore(settings: &Settings, name: Option<Wanted>, data_only: bool,
             printer::message(line);
         }
     }
-    tokio::select! {
-        exit = restore_selected(&selected, name, data_only, wait) => exit,
-        Ok(()) = tokio::signal::ctrl_c() => {
-            let text = format!("interrupted; the restore of stack {} goes on", selected.stack);
-            Err(orch_console::exit::Failure::new(Exit::Code(130), text).hint("`orch ps -a` and `orch release ls` show how far it is").into())
+    selected.until_interrupted("restore", restore_selected(&selected, name, data_only, wait)).await
+}
+
+impl Selected<'_> {
+    /// Waits for a command whose work goes on after Ctrl-C. `work` names that.
+    async fn until_interrupted(&self, work: &str, command: impl Future<Output = Result<Exit>>) -> Result<Exit> {
+        tokio::select! {
+            exit = command => exit,
+            Ok(()) = tokio::signal::ctrl_c() => {
+                let text = format!("interrupted; the {work} of stack {} goes on", self.stack);
+                Err(Failure::new(Exit::Code(130), text).hint("`orch ps -a` and `orch release ls` show how far it is").into())
+            }
         }
+    }
+
+    /// Runs an action that goes on after the deadline. `work` names it.
+    async fn run_until(
+        &self,
+        deadline: Option<tokio::time::Instant>,
+        work: &str,
+        action: SnapshotAction,
+    ) -> Result<Result<WorkResult, ClientError>> {
+        let Some(deadline) = deadline else { return Ok(self.run(action).await) };
+        tokio::time::timeout_at(deadline, self.run(action)).await.map_err(|_| {
+            let text = format!("--wait-timeout has passed; the {work} of stack {} goes on", self.stack);
+            Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for").into()
+        })
+    }
+
+    /// Prints the plan of a dry run, or else waits until the stack is ready. `verb`: what happens to its volumes.
+    async fn follow_restore(&self, result: WorkResult, verb: &str, wait: &Undo) -> Result<Exit> {
+        let applied = result.applied.unwrap_or_default();
+        printer::warnings(&applied.warnings);
+        if self.settings.dry_run {
+            for volume in result.filled.values() {
+                printer::line(&format!("{verb} volume {volume}"));
+            }
+            for operation in &applied.plan.operations {
+                printer::line(&operation.to_string());
+            }
+            return Ok(Exit::Done);
+        }
+        let what = Follow::new(&self.stack, None, Goal::Ready, applied).within(wait.wait_timeout).showing_plan();
+        follow(&self.client, self.settings, &what).await.map(|_| Exit::Done)
     }
 }
 
 async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_only: bool, wait: &Undo) -> Result<Exit> {
     let settings = selected.settings;
     let deadline = wait.wait_timeout.map(|seconds| tokio::time::Instant::now() + Duration::from_secs(seconds));
-    let client = &selected.client;
     let stack = &selected.stack;
     // Otherwise the present sources may be the very version that the user wants to leave.
     let is_backup = name.as_ref().is_some_and(|name| name.is_backup);
@@ -349,14 +395,9 @@ async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_on
     let folders = stack_file::included_folders(settings, stack);
     let run = async |rebuilt| {
         let action = SnapshotAction::Restore { name: name.clone(), data_only, all, rebuilt, folders: folders.clone() };
-        let Some(deadline) = deadline else { return Ok(selected.run(action).await) };
-        tokio::time::timeout_at(deadline, selected.run(action)).await.map_err(|_| {
-            let text = format!("--wait-timeout has passed; the restore of stack {stack} goes on");
-            orch_console::exit::Failure::new(Exit::Deadline, text).hint("`orch ps -a` shows what it waits for").into()
-        })
+        selected.run_until(deadline, "restore", action).await
     };
     let result = selected.with_images(is_backup, run).await?;
-    let applied = result.applied.clone().unwrap_or_default();
     if let Some(replaced) = &result.replaced {
         show(settings, &format!("snapshot {}", replaced.name), "Created (the data that is replaced)");
     }
@@ -364,16 +405,5 @@ async fn restore_selected(selected: &Selected<'_>, name: Option<Wanted>, data_on
     for snapshot in &result.snapshots {
         snapshot_work::warn_of_skipped(snapshot);
     }
-    printer::warnings(&applied.warnings);
-    if settings.dry_run {
-        for volume in result.filled.values() {
-            printer::line(&format!("restore volume {volume}"));
-        }
-        for operation in &applied.plan.operations {
-            printer::line(&operation.to_string());
-        }
-        return Ok(Exit::Done);
-    }
-    let what = Follow::new(stack, None, Goal::Ready, applied).within(wait.wait_timeout).showing_plan();
-    follow(client, settings, &what).await.map(|_| Exit::Done)
+    selected.follow_restore(result, "restore", wait).await
 }

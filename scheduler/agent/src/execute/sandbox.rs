@@ -121,7 +121,8 @@ fn create(
 
 /// Notes the ports of a replica whose sandbox is about to go.
 fn remember_ports(shared: &Shared, id: &TaskId) {
-    let replica = shared.lock().task(id).filter(|it| !it.stack.is_empty() && !it.one_off).map(|it| it.container_name.clone());
+    let replica =
+        shared.lock().task(id).filter(|it| !it.stack.is_empty() && !it.one_off).map(|it| it.container_name.clone());
     if let Some(name) = replica
         && let Some(sandbox) = shared.netd.sandbox(&SandboxId(id.to_string()))
         && !sandbox.ports.is_empty()

@@ -77,7 +77,13 @@ pub(super) fn look(shared: &Shared, run: &Run, declared: &BTreeSet<u16>, questio
         let own = sockets_of(process.pid);
         let ports = open.iter().filter(|it| own.contains(&it.inode)).map(|it| it.address.port()).collect();
         let listens_locally = !own.is_disjoint(&local);
-        processes.push(Process { pid: process.pid, parent: process.parent, command: process.command, ports, listens_locally });
+        processes.push(Process {
+            pid: process.pid,
+            parent: process.parent,
+            command: process.command,
+            ports,
+            listens_locally,
+        });
     }
     let ports = processes.iter().flat_map(|it| it.ports.iter().copied()).collect();
     Look { stage: stage::judge(&processes, first, declared), ports, cpu_ms }

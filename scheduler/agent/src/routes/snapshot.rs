@@ -13,7 +13,9 @@ use axum::http::Response;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::router::Serve;
 use orch_api::routes;
-use orch_api::snapshot::step::{ChangesQuery, ExchangedFolder, Sizes, Step, StepReport, Taken, TakenVolume};
+use orch_api::snapshot::step::{
+    ChangesQuery, ExchangedFolder, ResetVolume, Sizes, Step, StepReport, Taken, TakenVolume,
+};
 use orch_engine::snapshot::{Part, Progress, Size, SnapshotError, folder};
 use orch_engine::volume::{Restore, VolumeError};
 use parking_lot::Mutex;
@@ -123,6 +125,20 @@ impl Steps {
                 let restore = Restore { volume, labels, is_anonymous, keeps_files };
                 engine.restore_volume(&id, &key, &restore).map(sized).inspect(|_| self.observe(&restore.volume))
             }
+            Step::CheckReset { from, volumes } => {
+                volumes.iter().try_for_each(|it| self.check_reset(&from, it)).map(|()| Value::Null)
+            }
+            Step::Reset { id, from, key, volume, .. } if folder::is_path(&volume) => {
+                let done = engine.reset_folder(&id, (&from, &key), &volume, progress);
+                done.map(|()| json!(exchanged_folder(&volume, folder::Exchanged::default())))
+            }
+            Step::Reset { id, from, key, volume, labels, is_anonymous } => {
+                tokio::runtime::Handle::current().block_on(volume_removal::wait_until_held(&self.shared, &volume))?;
+                let restore = Restore { volume, labels, is_anonymous, keeps_files: false };
+                let done = engine.reset_volume(&id, (&from, &key), &restore, progress);
+                self.observe(&restore.volume);
+                done.map(|()| json!(ExchangedFolder::default()))
+            }
             Step::Collect { id, key, volume, data } => {
                 engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))
             }
@@ -211,6 +227,16 @@ impl Steps {
             filled.extend((!volume.is_empty()).then_some(name));
         }
         id.map_or(Ok(()), |id| engine.snapshots().check_exchange(id)).map(|()| filled)
+    }
+
+    fn check_reset(&self, from: &str, ResetVolume { key, volume, size }: &ResetVolume) -> Result<(), SnapshotError> {
+        let engine = &self.shared.engine;
+        let target = if folder::is_path(volume) {
+            Some(volume.into())
+        } else {
+            engine.volumes().inspect(volume).ok().map(|it| it.data)
+        };
+        engine.snapshots().check_reset(from, key, Size { files: size.0, bytes: size.1 }, target.as_deref())
     }
 
     /// Reads a volume whose folder has come or gone.

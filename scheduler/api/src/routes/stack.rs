@@ -12,7 +12,7 @@ use crate::query::{ClusterEventQuery, ServiceQuery, TaskQuery};
 use crate::release::{ReleaseDetail, ReleaseList, RollbackRequest};
 use crate::route::{Json, Lines, Query};
 use crate::service::{ServiceDetail, ServicePut, ServiceUpdate, TaskExplanation};
-use crate::snapshot::{RenewRequest, SnapshotQuery, SnapshotRequest, SnapshotView, WorkView};
+use crate::snapshot::{RenewRequest, ResetRequest, SnapshotQuery, SnapshotRequest, SnapshotView, WorkResult, WorkView};
 
 routes! {
     /// Those of the client's bind mounts whose sources the nodes lack: the client must send their files.
@@ -64,6 +64,8 @@ routes! {
     SNAPSHOTS: GET "/v1/snapshots", Query<SnapshotQuery> => Vec<SnapshotView>, Read, Listed("/stack"), ControlPlane;
     /// Begins work on snapshots, and waits a moment for its end. It goes on without its client.
     SNAPSHOT_WORK: POST "/v1/stacks/{name}/snapshots", Json<SnapshotRequest> => WorkView, Deploy, Stack, ControlPlane;
+    /// Discards the data of a stack for that of a snapshot, and answers when the stack is ready again.
+    RESET_STACK: POST "/v1/stacks/{name}/reset", Json<ResetRequest> => WorkResult, Deploy, Stack, ControlPlane;
     /// Waits a moment for the end of work on snapshots.
     AWAIT_WORK: POST "/v1/stacks/{name}/work/{id}", () => WorkView, Deploy, Stack, ControlPlane;
     /// The progress of the snapshot that a change of the stack waits for; null if there is none.

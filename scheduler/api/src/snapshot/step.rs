@@ -47,6 +47,17 @@ pub enum Step {
     },
     /// The same for a folder of the host. The answer is an [`ExchangedFolder`].
     ExchangeFolder { id: String, key: String, path: String, keeps_files: bool },
+    /// Check that the snapshot `from` has these volumes, and that they fit in place of the present data.
+    CheckReset { from: String, volumes: Vec<ResetVolume> },
+    /// Make a volume equal to its folder in the snapshot `from`, in place. The answer is an [`ExchangedFolder`].
+    Reset {
+        id: String,
+        from: String,
+        key: String,
+        volume: String,
+        labels: BTreeMap<String, String>,
+        is_anonymous: bool,
+    },
     /// Move a volume into a snapshot, if it has the data with this id. The answer is its size, if any.
     Collect { id: String, key: String, volume: String, data: Option<String> },
     /// The answer has a [`HostPath`](orch_spec::copy::HostPath) for each of these paths.
@@ -79,6 +90,14 @@ pub struct TakenVolume {
     pub volume: String,
     /// If it does not exist, it is left out.
     pub is_optional: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ResetVolume {
+    pub key: String,
+    pub volume: String,
+    /// Its files and bytes in the snapshot.
+    pub size: (u64, u64),
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

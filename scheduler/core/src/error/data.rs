@@ -43,6 +43,12 @@ pub enum DataFault {
     Lineages { stack: String, newest: String },
     #[error("node {node} has the files of the snapshots {names}")]
     OnNode { node: String, names: String },
+    #[error("a reset would discard the data of stack {stack}, which `x-snapshots` protects")]
+    Protected { stack: String, name: String },
+    #[error("snapshot {name} has no data, so a reset would change none: it leaves out {skipped}")]
+    NothingToReset { name: String, skipped: String },
+    #[error("container {container} of `orch run` mounts {data}, which the reset would rewrite")]
+    RunHasData { container: String, data: String },
 }
 
 impl Hint for DataFault {
@@ -74,6 +80,15 @@ impl Hint for DataFault {
             }
             Self::OnNode { .. } => {
                 "`orch snapshot push` saves them, and `orch snapshot rm` or orch's --force gives them up".to_owned()
+            }
+            Self::Protected { name, .. } => format!(
+                "`orch snapshot restore --data-only {name}` does the same, and keeps the present data in a new snapshot; a copy of the stack (--copy) can be reset"
+            ),
+            Self::NothingToReset { .. } => {
+                "keep the data in a volume, or list its folder under `x-snapshots.include`; then take the snapshot again".to_owned()
+            }
+            Self::RunHasData { .. } => {
+                "stop that container; if the data may stay, give it `x-snapshot: false` and take the snapshot again".to_owned()
             }
             Self::Hidden { .. } => "remove the options to keep its data, or give the volume another `name`".to_owned(),
             Self::NoTarget { .. } => "give the volume its former key in the stack file".to_owned(),

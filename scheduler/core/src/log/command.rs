@@ -16,7 +16,7 @@ use orch_spec::task::{DesiredTask, TaskStatus};
 use orch_spec::trust::TrustRule;
 use serde::{Deserialize, Serialize};
 
-pub use self::data::{DataCommand, Naming, RestoreStack, RestoreTarget, Spared};
+pub use self::data::{DataCommand, Naming, Reset, RestoreStack, RestoreTarget, Spared};
 use crate::error::Refusal;
 use crate::operation::{Answer, Changes, Moment};
 use crate::state::{

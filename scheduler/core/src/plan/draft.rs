@@ -138,6 +138,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) restored_images: Option<BTreeMap<String, String>>,
     /// The plan is a restore, and so replaces all containers at once.
     pub(crate) replaces_data: bool,
+    /// For a reset: the services that may have asked for it, and so keep their containers.
+    pub(crate) callers: BTreeSet<String>,
     /// For a restore or a rollback: the secrets that go back.
     pub(crate) former_secrets: FormerSecrets,
     /// The services whose new tasks count as completed.
@@ -183,6 +185,7 @@ impl<'s> Draft<'s> {
             recreates: false,
             restored_images: None,
             replaces_data: false,
+            callers: BTreeSet::new(),
             former_secrets: FormerSecrets::Failed,
             completed: BTreeSet::new(),
             unstarted: BTreeSet::new(),

@@ -31,6 +31,8 @@ pub(crate) enum WayBack<'a> {
         data: Option<BTreeSet<&'a str>>,
         /// The secrets that go back.
         secrets: FormerSecrets,
+        /// For a reset: the services that keep their containers. Those of `run` stay, too.
+        callers: Option<BTreeSet<String>>,
     },
     /// One service, with its present number of replicas: `service rollback`.
     Service { stack: &'a str, name: &'a str, version: &'a Former },
@@ -40,10 +42,11 @@ pub(crate) enum WayBack<'a> {
 
 pub(crate) fn plan(state: &State, way_back: WayBack<'_>, moment: Moment) -> Result<Planned, Refusal> {
     let mut planned = match way_back {
-        WayBack::Stack { content, unstarted, completed, data, secrets } => {
+        WayBack::Stack { content, unstarted, completed, data, secrets, callers } => {
             let replaces_data = data.is_some();
             let keys = data.unwrap_or_default();
-            let restored = Restored { images: &content.images, unstarted, completed, keys, replaces_data, secrets };
+            let restored =
+                Restored { images: &content.images, unstarted, completed, keys, replaces_data, secrets, callers };
             up::plan_up_or_restore(state, &up_of(content, replaces_data), Some(&restored), moment)?
         }
         WayBack::Service { stack, name, version } => return Ok(plan_rollback(state, stack, name, version, moment)),

@@ -27,6 +27,8 @@ pub(crate) struct Restored<'r> {
     pub(crate) replaces_data: bool,
     /// The secrets that go back.
     pub(crate) secrets: FormerSecrets,
+    /// For a reset: the services that keep their containers. Those of `run` stay, too.
+    pub(crate) callers: Option<BTreeSet<String>>,
 }
 
 /// Refuses to take a copy for an original, or the reverse.
@@ -87,19 +89,21 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     let sources = BTreeSet::from_iter(spec.services.values().flat_map(|it| &it.volumes_from).map(|from| &from.source));
     draft.completed = restored.completed.iter().filter(|name| !sources.contains(name)).cloned().collect();
     draft.replaces_data = restored.replaces_data;
+    draft.callers = restored.callers.clone().unwrap_or_default();
     if restored.replaces_data {
-        remove_unrestored_tasks(draft, spec);
+        remove_unrestored_tasks(draft, spec, restored.callers.is_some());
         record_restored_volumes(draft, spec, restored);
     }
 }
 
 /// Removes one-offs, the runs of jobs and the services of inactive profiles, and ends all updates.
-fn remove_unrestored_tasks(draft: &mut Draft<'_>, spec: &StackSpec) {
+fn remove_unrestored_tasks(draft: &mut Draft<'_>, spec: &StackSpec, keeps_one_offs: bool) {
     let state = draft.state;
     let runs: Vec<String> =
         draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();
     for task in state.stack_tasks(&spec.name).filter(|task| {
         !task.is_retiring()
+            && !(task.one_off && keeps_one_offs)
             && (task.one_off || runs.contains(&task.service) || spec.inactive_services.contains(&task.service))
     }) {
         draft.retire(&task.id);

@@ -408,13 +408,14 @@ impl Up<'_> {
         let revision = enter(draft, name, revision, replicas, &image_id);
         let entered = draft.revision(revision).clone();
         publish::ensure(draft, name, &entered)?;
-        let is_chosen = self.selection.chosen.contains(name);
+        let is_forced =
+            if self.selection.chosen.contains(name) { options.force_recreate } else { options.always_recreate_deps };
         let desired = DesiredService {
             service: name,
             revision,
             image_id: &image_id,
             replicas,
-            force: if is_chosen { options.force_recreate } else { options.always_recreate_deps },
+            force: is_forced && !draft.callers.contains(name),
             keep: options.no_recreate,
             start: !options.no_start && !draft.unstarted.contains(name),
             ungated: self.skips_dependencies(draft.state, name),

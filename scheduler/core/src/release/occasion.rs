@@ -49,6 +49,8 @@ impl<'e> Occasion<'e> {
             Command::ApplyStack(request) => up(request),
             Command::Data(DataCommand::Restore(restore)) => match &restore.target {
                 RestoreTarget::Up(request) => up(request),
+                // A reset leaves no snapshot, so it is no step for `undo`.
+                RestoreTarget::Stack { reset: Some(_), .. } => Self { is_whole: true, ..by(ReleaseOrigin::Restore) },
                 RestoreTarget::Stack { .. } => {
                     Self { restore: Some(restore), is_whole: true, ..by(ReleaseOrigin::Restore) }
                 }

@@ -160,7 +160,7 @@ impl State {
         let secrets = self.secrets_of_rollback(name, release);
         plan::plan_way_back(
             self,
-            WayBack::Stack { content: &content, unstarted: &unstarted, completed, data: None, secrets },
+            WayBack::Stack { content: &content, unstarted: &unstarted, completed, data: None, secrets, callers: None },
             moment,
         )
     }

@@ -74,6 +74,11 @@ impl State {
         self.follows(rules::PARTIAL_RESTORES)
     }
 
+    /// Whether all managers know resets.
+    pub fn knows_resets(&self) -> bool {
+        self.follows(rules::RESETS)
+    }
+
     /// Whether all managers keep records of the sources of bind mounts.
     pub fn records_folders(&self) -> bool {
         self.follows(rules::FOLDERS)

@@ -182,6 +182,17 @@ impl State {
         self.content_in(stack, self.releases.get(&stack.name).and_then(Releases::present))
     }
 
+    /// What a snapshot records of a stack.
+    pub(super) fn snapshot_content(&self, stack: &Stack) -> SnapshotContent {
+        let mut content = self.serving_content(stack);
+        if !former::forgets_completed_services(self) {
+            let completed = self.completed_services(&stack.name);
+            content.completed_services =
+                completed.into_iter().filter(|it| content.spec.services.contains_key(it)).collect();
+        }
+        content
+    }
+
     /// The content of a stack with the services of a release. The tasks of other versions do not show which of them are tools.
     pub(crate) fn content_in(&self, stack: &Stack, release: Option<&Release>) -> SnapshotContent {
         let starts_again = |name: &str| self.starts_again(stack, name, release?);

@@ -416,8 +416,10 @@ impl State {
         let exchange =
             |name: &String| Exchange { key: name.clone(), volume: name.clone(), node: to.clone(), origin: None };
         let exchanges = names.iter().map(exchange).collect();
-        self.restores
-            .insert(replica.id.clone(), Restoring { stack: stack.clone(), kind: RestoreKind::Failover, exchanges });
+        self.restores.insert(
+            replica.id.clone(),
+            Restoring { stack: stack.clone(), kind: RestoreKind::Failover, exchanges, reset_from: None },
+        );
         if let Some(snapshot) = self.snapshots.get_mut(&replica.id) {
             snapshot.phase = SnapshotPhase::Exchanging;
         }

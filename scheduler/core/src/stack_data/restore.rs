@@ -1,6 +1,7 @@
-//! Gives a stack the data of a snapshot: `snapshot restore` and `up --from`.
+//! Gives a stack the data of a snapshot: `snapshot restore`, `reset` and `up --from`.
 
 mod former;
+mod reset;
 mod scope;
 mod volumes;
 mod warnings;
@@ -91,6 +92,13 @@ impl Volume {
     }
 }
 
+/// Whether a service is deployed as a snapshot has it.
+fn is_unchanged(source: &SnapshotContent, deployed: &SnapshotContent, name: &str) -> bool {
+    source.spec.services.get(name) == deployed.spec.services.get(name)
+        && source.replicas.get(name) == deployed.replicas.get(name)
+        && source.images.get(name) == deployed.images.get(name)
+}
+
 /// The jobs that do not run again, because the data of a snapshot has what they do. A stack that is down may have lost what its snapshot
 /// has skipped.
 fn completed_jobs(
@@ -99,12 +107,7 @@ fn completed_jobs(
     is_whole: bool,
     is_revived: bool,
 ) -> BTreeSet<String> {
-    let is_same = |name: &&String| {
-        is_whole
-            || source.spec.services.get(*name) == deployed.spec.services.get(*name)
-                && source.replicas.get(*name) == deployed.replicas.get(*name)
-                && source.images.get(*name) == deployed.images.get(*name)
-    };
+    let is_same = |name: &&String| is_whole || is_unchanged(source, deployed, name);
     if is_revived && !source.skipped.is_empty() {
         return BTreeSet::new();
     }
@@ -206,9 +209,15 @@ impl State {
         let is_fill = content.is_none();
         let spared = target.spared();
         let restore = Restore { source, request: &request, copied, spared, bound, is_whole, is_fill, moment };
+        if target.reset().is_some() {
+            self.check_reset(&restore)?;
+        }
         let Planned { mut answer, mut records } = self.plan_services(&restore, target, content.as_ref())?;
         let returns = if is_fill { Vec::new() } else { self.return_folders(source, &mut records, &mut answer)? };
         let (exchanges, former) = self.plan_exchanges(&restore, &mut records, &mut answer)?;
+        if let Some(reset) = target.reset() {
+            self.hasten_stops(&mut records, &exchanges, reset);
+        }
         self.check_together(&records)?;
         self.check_has_target(source, &request.spec, exchanges.is_empty() && !is_whole)?;
         if !is_fill {
@@ -256,9 +265,15 @@ impl State {
                 if target.is_after_loss() {
                     completed.extend(scope::jobs_of_spared_data(source, target.spared(), content));
                 }
+                let mut callers = None;
+                if target.reset().is_some() {
+                    completed.extend(reset::completed_services(source, content));
+                    callers = Some(self.callers(restore));
+                }
                 let data = Some(source.parts.iter().map(|part| part.key.as_str()).collect());
                 let secrets = plan::FormerSecrets::OfStackFile;
-                let way_back = WayBack::Stack { content, unstarted: &content.failed_tools, completed, data, secrets };
+                let unstarted = &content.failed_tools;
+                let way_back = WayBack::Stack { content, unstarted, completed, data, secrets, callers };
                 plan::plan_way_back(self, way_back, moment)?
             }
         };
@@ -490,15 +505,18 @@ impl State {
     ) -> Result<Answer, Refusal> {
         let id = &request.id;
         let stack = request.target.stack();
-        let nodes = self.filling(id)?.nodes.clone();
+        // A reset has copied nothing ahead.
+        let is_reset = request.target.reset().is_some();
+        let nodes = if is_reset { BTreeSet::new() } else { self.filling(id)?.nodes.clone() };
         let source = self.snapshots.get(&request.source).filter(|source| source.is_listed() || source.id == *id);
         let source = source.ok_or_else(|| DataFault::Changed { what: "the snapshot".to_owned() })?;
         let Prepared { mut plan, request: apply, admitted, former, returns } =
             self.prepare(source, &request.target, Some(&request.copied), bound, moment)?;
         let kind =
             if matches!(request.target, RestoreTarget::Up(_)) { RestoreKind::Fill } else { RestoreKind::Restore };
-        let mut kept =
-            self.new_snapshot(stack, (kind == RestoreKind::Restore).then_some(Cause::Restore), moment.now_ms);
+        // Without a cause it gets no name, and is removed once the restore is over.
+        let cause = if kind == RestoreKind::Restore && !is_reset { Some(Cause::Restore) } else { None };
+        let mut kept = self.new_snapshot(stack, cause, moment.now_ms);
         if !self.stacks.contains_key(stack) && self.released_stack(stack).is_none() {
             // Volumes have outlived their stack and its releases.
             kept = StackSnapshot {
@@ -527,9 +545,12 @@ impl State {
             });
         }
         self.snapshots.insert(id.clone(), kept);
-        self.restores.insert(id.clone(), Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges });
+        let reset_from = if is_reset { Some(source_id.clone()) } else { None };
+        let restoring = Restoring { stack: stack.to_owned(), kind, exchanges: plan.exchanges, reset_from };
+        self.restores.insert(id.clone(), restoring);
         if !source_name.is_empty() {
-            self.event(moment, "snapshot", "restore", &source_id, &source_name, stack, &[]);
+            let action = if is_reset { "reset" } else { "restore" };
+            self.event(moment, "snapshot", action, &source_id, &source_name, stack, &[]);
         }
         self.execute(moment, &Command::ApplyStack(apply), admitted, changes);
         Ok(plan.answer)

@@ -225,6 +225,9 @@ pub struct SnapshotContent {
     /// Jobs that had completed, so that its data has what they did.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completed_jobs: BTreeSet<String>,
+    /// All one-shot services that had completed, whatever they mount. A reset does not run them again.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub completed_services: BTreeSet<String>,
     /// Image ids, by service.
     pub images: BTreeMap<String, String>,
     /// References by which a registry has these images, by id. Only backups have them.
@@ -241,7 +244,12 @@ pub struct SnapshotContent {
 impl SnapshotContent {
     /// Whether both are of one version of a stack, whatever its jobs and tools have done since.
     pub(crate) fn is_same_version(&self, other: &Self) -> bool {
-        let version = |it: &Self| Self { failed_tools: BTreeSet::new(), completed_jobs: BTreeSet::new(), ..it.clone() };
+        let version = |it: &Self| Self {
+            failed_tools: BTreeSet::new(),
+            completed_jobs: BTreeSet::new(),
+            completed_services: BTreeSet::new(),
+            ..it.clone()
+        };
         version(self) == version(other)
     }
 }
@@ -289,13 +297,16 @@ pub struct Restoring {
     pub kind: RestoreKind,
     /// The volumes.
     pub exchanges: Vec<Exchange>,
+    /// For a reset: the ID of the snapshot from which the nodes rewrite the volumes. Its folders stay until that is over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reset_from: Option<String>,
 }
 
 /// The purpose of a [`Restoring`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreKind {
-    /// All containers are replaced, and the snapshot keeps the former data.
+    /// The containers are replaced. The snapshot keeps the former data, unless this is a reset.
     Restore,
     /// `up --from`: only new volumes get files.
     Fill,

@@ -88,6 +88,16 @@ impl State {
         }
     }
 
+    /// The services of a stack whose replicas have all completed in their present version.
+    pub(crate) fn completed_services(&self, stack: &str) -> Vec<String> {
+        let is_completed = |(service, record): &(&String, &Service)| {
+            let mut tasks = self.service_tasks(stack, service).filter(|task| task.is_replica()).peekable();
+            tasks.peek().is_some() && tasks.all(|task| task.revision == record.revision && self.has_completed(task))
+        };
+        let services = self.stacks.get(stack).into_iter().flat_map(|stack| &stack.services);
+        services.filter(is_completed).map(|(service, _)| service.clone()).collect()
+    }
+
     fn purpose(&self, task: &Task) -> Purpose {
         let revision = self.revision(task.revision);
         let always_restarts = revision.always_restarts() && !former::restart_policy_shows_no_server(self);

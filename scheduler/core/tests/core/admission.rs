@@ -79,6 +79,7 @@ impl Draw<'_> {
                     equal_images: BTreeMap::new(),
                     folders: BTreeMap::new(),
                     spared: BTreeMap::new(),
+                    reset: None,
                 };
                 DataCommand::Restore(Box::new(RestoreStack {
                     source,

@@ -119,6 +119,7 @@ fn restore(fleet: &mut Fleet, client: Option<&str>, source: &str) -> Result<Answ
         equal_images: BTreeMap::new(),
         folders: BTreeMap::new(),
         spared: BTreeMap::new(),
+        reset: None,
     };
     let restore = RestoreStack { source: source.to_owned(), id, copied: ["data".to_owned()].into(), target };
     send(fleet, client, Command::Data(DataCommand::Restore(Box::new(restore))))

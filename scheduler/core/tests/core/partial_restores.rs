@@ -36,6 +36,7 @@ fn target(fleet: &Fleet, source: &StackSnapshot, is_all: bool) -> RestoreTarget 
         equal_images: BTreeMap::new(),
         folders: BTreeMap::new(),
         spared: BTreeMap::new(),
+        reset: None,
     };
     if !is_all {
         fleet.state.narrow_restore(source, &mut target, true);

@@ -42,6 +42,7 @@ pub(crate) fn restore(fleet: &mut Fleet, source: &str) -> Answer {
         equal_images: BTreeMap::new(),
         folders: BTreeMap::new(),
         spared: BTreeMap::new(),
+        reset: None,
     };
     let restore = RestoreStack { source: source.to_owned(), id, copied: ["data".to_owned()].into(), target };
     fleet.apply(Command::Data(DataCommand::Restore(Box::new(restore)))).result.expect("it is admitted")

@@ -110,9 +110,19 @@ pub enum RestoreTarget {
         /// The parts of the snapshot that are not restored, by key.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         spared: BTreeMap<String, Spared>,
+        /// The present data is discarded.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reset: Option<Reset>,
     },
     /// The volumes that this `up` creates.
     Up(Box<ApplyStack>),
+}
+
+/// The options of a restore that rewrites the volumes in place, and keeps nothing of their present data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reset {
+    /// The grace period of the containers that also write to data which stays, seconds.
+    pub timeout: Option<i64>,
 }
 
 /// Why a restore leaves a volume its present data.
@@ -138,6 +148,14 @@ impl RestoreTarget {
         match self {
             Self::Stack { spared, .. } => spared,
             Self::Up(_) => &NONE,
+        }
+    }
+
+    /// The options of a reset; `None` for any other restore.
+    pub fn reset(&self) -> Option<Reset> {
+        match self {
+            Self::Stack { reset, .. } => *reset,
+            Self::Up(_) => None,
         }
     }
 

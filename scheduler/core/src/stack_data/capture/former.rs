@@ -17,3 +17,8 @@ pub(super) fn ignores_completed_jobs(state: &State) -> bool {
 pub(super) fn forgets_left_out_services(state: &State) -> bool {
     !state.follows(rules::PARTIAL_RESTORES)
 }
+
+/// A snapshot did not record the completed services that were no jobs.
+pub(super) fn forgets_completed_services(state: &State) -> bool {
+    !state.follows(rules::RESETS)
+}

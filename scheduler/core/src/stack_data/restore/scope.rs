@@ -21,7 +21,7 @@ enum Present {
 }
 
 /// The name of the volume that a specification has for a part.
-fn declared_name<'s>(spec: &'s StackSpec, part: &SnapshotPart) -> Option<&'s String> {
+pub(super) fn declared_name<'s>(spec: &'s StackSpec, part: &SnapshotPart) -> Option<&'s String> {
     let key = part.key.split('@').next().unwrap_or_default();
     let declared = spec.volumes.values().find(|it| it.name == part.name).or(spec.volumes.get(key))?;
     Some(&declared.name)
@@ -34,6 +34,12 @@ pub(super) fn jobs_of_spared_data(
     present: &SnapshotContent,
 ) -> BTreeSet<String> {
     let restored = Vec::from_iter(source.parts.iter().filter(|part| !spared.contains_key(&part.key)));
+    let touched = services_with(&restored, present);
+    present.completed_jobs.iter().filter(|job| !touched.contains(job)).cloned().collect()
+}
+
+/// The services that mount one of these parts, or depend on a service that does.
+pub(super) fn services_with<'c>(restored: &[&SnapshotPart], present: &'c SnapshotContent) -> BTreeSet<&'c String> {
     let mounts = |name: &str, service: &ServiceSpec, part: &SnapshotPart| {
         let is_part = |source: &MountSource| match source {
             MountSource::Bind { path, .. } => part.is_folder() && is_within(path, &part.name),
@@ -52,7 +58,7 @@ pub(super) fn jobs_of_spared_data(
         };
         let found = BTreeSet::from_iter(present.spec.services.iter().filter(is_touched).map(|(name, _)| name));
         if found == touched {
-            return present.completed_jobs.iter().filter(|job| !touched.contains(job)).cloned().collect();
+            return touched;
         }
         touched = found;
     }

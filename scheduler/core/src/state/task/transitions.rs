@@ -87,6 +87,11 @@ impl Task {
         self.desired = DesiredTask::Removed;
     }
 
+    /// Lets the stop of a retiring task wait neither for its dependents nor for load balancers.
+    pub(crate) fn skip_stop_order(&mut self) {
+        self.unordered = true;
+    }
+
     /// Seconds; negative = without a limit; `None` = the grace period of the file.
     pub(crate) fn set_stop_timeout(&mut self, timeout: Option<i64>) {
         self.stop_timeout = timeout;

@@ -379,7 +379,8 @@ impl Operator {
     fn restore(&mut self, stack: &'static str, name: &str, data_only: bool) {
         let Ok(source) = self.cluster.state.snapshot_named(project(stack), name).cloned() else { return };
         let (equal_images, folders, spared) = Default::default();
-        let mut target = RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images, folders, spared };
+        let mut target =
+            RestoreTarget::Stack { name: stack.to_owned(), data_only, equal_images, folders, spared, reset: None };
         self.cluster.state.narrow_restore(&source, &mut target, true);
         if target.takes_specification(&source) {
             self.cluster.survey_folders(stack, source.content.spec.services.values(), false);

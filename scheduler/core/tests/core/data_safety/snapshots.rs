@@ -375,5 +375,6 @@ fn target(data_only: bool) -> RestoreTarget {
         equal_images: BTreeMap::new(),
         folders: BTreeMap::new(),
         spared: BTreeMap::new(),
+        reset: None,
     }
 }

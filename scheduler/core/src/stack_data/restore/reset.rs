@@ -1,0 +1,132 @@
+//! What a reset adds to a restore of data alone. It discards the present data, so it is refused where that is protected, and containers
+//! need not stop in order. A test may ask for it from inside the stack, so the containers that can do so go on.
+
+use std::collections::BTreeSet;
+
+use orch_spec::model::{MountSource, ServiceSpec, VolumeSpec};
+
+use super::{Restore, is_unchanged, scope};
+use crate::error::DataFault;
+use crate::log::command::Reset;
+use crate::plan::Records;
+use crate::stack_data::folders::is_within;
+use crate::state::{Exchange, Revision, SnapshotContent, StackSnapshot, State, Task};
+
+/// The one-shot services whose results the snapshot has. One that has worked on a service without any data in the snapshot runs again,
+/// because that service starts empty.
+pub(super) fn completed_services(source: &StackSnapshot, present: &SnapshotContent) -> BTreeSet<String> {
+    let with_data = scope::services_with(&Vec::from_iter(&source.parts), present);
+    let is_kept = |name: &&String| {
+        let has_dependencies = present.spec.services.get(*name).is_some_and(|it| !it.depends_on.is_empty());
+        is_unchanged(&source.content, present, name) && (with_data.contains(name) || !has_dependencies)
+    };
+    source.content.completed_services.iter().filter(is_kept).cloned().collect()
+}
+
+/// Whether a volume, or a path of the host, is one of these or lies in one.
+fn is_among(data: &str, all: &BTreeSet<String>) -> bool {
+    all.iter().any(|other| data == other || other.starts_with('/') && is_within(data, other))
+}
+
+fn is_socket(path: &str) -> bool {
+    std::path::Path::new(path).extension().is_some_and(|it| it == "sock")
+}
+
+/// Whether a service can reach the API of orch or Docker.
+fn has_api(spec: &ServiceSpec) -> bool {
+    let is_api = |path: &str| path.ends_with("/docker.sock") || path.ends_with("/orch.sock");
+    spec.use_api_socket
+        || spec.volumes.iter().any(|it| matches!(&it.source, MountSource::Bind { path, .. } if is_api(path)))
+}
+
+impl State {
+    /// The name of a volume, or the folder of the host that it stands for.
+    fn place_of<'s>(&'s self, volume: &'s str) -> &'s str {
+        let folder = self.volumes.get(volume).and_then(|it| VolumeSpec::bound_folder(&it.driver_opts));
+        folder.map_or(volume, String::as_str)
+    }
+
+    /// The named volumes and the folders that a reset may rewrite. Its plan may leave some of them out.
+    fn rewritten(&self, Restore { source, request, spared, .. }: &Restore<'_>) -> BTreeSet<String> {
+        let folders = &request.spec.snapshot_policy().include;
+        let parts = source.parts.iter().filter(|part| !spared.contains_key(&part.key));
+        parts.filter_map(|part| folders.get(&part.key).or(scope::declared_name(&request.spec, part))).cloned().collect()
+    }
+
+    /// Something of `rewritten` that a container has in use.
+    fn used_data(&self, revision: &Revision, rewritten: &BTreeSet<String>) -> Option<String> {
+        if let Some(from) = revision.spec.volumes_from.first() {
+            return Some(format!("the volumes of {}", from.source));
+        }
+        let volumes = revision.volumes.values().map(|name| self.place_of(name));
+        let folders = crate::stack_data::writable_binds(&revision.spec).map(String::as_str);
+        volumes.chain(folders).find(|data| is_among(data, rewritten)).map(str::to_owned)
+    }
+
+    pub(super) fn check_reset(&self, restore: &Restore<'_>) -> Result<(), DataFault> {
+        let Restore { source, request, .. } = restore;
+        let stack = &request.spec.name;
+        let name = source.name.clone();
+        let policy = request.spec.snapshot_policy();
+        let is_protected = policy.before_up || policy.schedule.is_some() || policy.repo.is_some();
+        // A copy makes no backups, and exists to be thrown away.
+        if is_protected && request.spec.copy.is_none() {
+            return Err(DataFault::Protected { stack: stack.clone(), name });
+        }
+        if source.parts.is_empty() && !source.content.skipped.is_empty() {
+            let skipped = Vec::from_iter(source.content.skipped.keys().map(String::as_str)).join(", ");
+            return Err(DataFault::NothingToReset { name, skipped });
+        }
+        let rewritten = self.rewritten(restore);
+        for task in self.stack_tasks(stack).filter(|task| task.one_off && !task.is_retiring() && !task.has_exited()) {
+            if let Some(data) = self.used_data(self.revision(task.revision), &rewritten) {
+                return Err(DataFault::RunHasData { container: task.container_name.clone(), data });
+            }
+        }
+        Ok(())
+    }
+
+    /// The services that run, can reach the API, and have none of the data that a reset rewrites.
+    pub(super) fn callers(&self, restore: &Restore<'_>) -> BTreeSet<String> {
+        let stack = &restore.request.spec.name;
+        let rewritten = self.rewritten(restore);
+        let anonymous = BTreeSet::from_iter(restore.source.parts.iter().filter_map(|it| Some(it.anonymous()?.0)));
+        let may_call = |task: &Task| {
+            let revision = self.revision(task.revision);
+            task.has_process() && has_api(&revision.spec) && self.used_data(revision, &rewritten).is_none()
+        };
+        let is_caller = |name: &&String| {
+            let mut tasks = self.service_tasks(stack, name).filter(|task| task.is_replica()).peekable();
+            !anonymous.contains(name.as_str()) && tasks.peek().is_some() && tasks.all(may_call)
+        };
+        restore.request.spec.services.keys().filter(is_caller).cloned().collect()
+    }
+
+    /// Whether a reset discards all that a task writes to, so that a clean stop would be of no use.
+    fn loses_all_data(&self, task: &Task, exchanges: &[Exchange]) -> bool {
+        let revision = self.revision(task.revision);
+        let there = exchanges.iter().filter(|it| task.node.as_ref() == Some(&it.node));
+        let rewritten = BTreeSet::from_iter(there.map(|it| it.volume.clone()));
+        let named = revision.written_volumes().map(|name| self.place_of(name).to_owned());
+        let anonymous = task.status.anonymous_volumes.iter().map(|path| task.anonymous_volume(path));
+        let folders = crate::stack_data::writable_binds(&revision.spec).filter(|path| !is_socket(path)).cloned();
+        revision.spec.volumes_from.is_empty()
+            && named.chain(anonymous).chain(folders).all(|it| is_among(&it, &rewritten))
+    }
+
+    /// Kills the containers that a reset replaces, but for those with data that stays. If there are none of those, all go at once.
+    pub(super) fn hasten_stops(&self, records: &mut Records, exchanges: &[Exchange], reset: Reset) {
+        let mut leaving = Vec::from_iter(records.tasks.values_mut().filter(|task| task.is_retiring()));
+        let mut are_all_killed = true;
+        for task in &mut leaving {
+            let is_killed = !task.has_process() || self.loses_all_data(task, exchanges);
+            task.set_stop_timeout(if is_killed { Some(0) } else { reset.timeout });
+            are_all_killed &= is_killed || reset.timeout == Some(0);
+        }
+        if are_all_killed {
+            for task in leaving {
+                task.skip_stop_order();
+            }
+        }
+    }
+}
