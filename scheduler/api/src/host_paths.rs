@@ -72,6 +72,9 @@ pub struct PathView {
     pub is_network: bool,
     /// Equal for nodes that share a kernel and see the same folder.
     pub identity: Option<u64>,
+    /// Tells a local folder from a later one at its path. Links, renames and reboots do not change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder_id: Option<u64>,
 }
 
 /// Paths that no node has.

@@ -18,6 +18,10 @@ pub enum Consequence {
     LostMount { service: String, path: String, store: Store, moved_to: Option<String> },
     /// A folder that had files before the stack wrote to it, such as one with source code, gives way to that of another checkout, or to none.
     OtherCheckout { service: String, path: String, before: Store, after: Option<Store> },
+    /// A new tmpfs hides a part of the data that is mounted above it.
+    CoveredByMemory { service: String, path: String, store: Store },
+    /// A service takes the place of a `former` one, whose anonymous volumes belong to that name.
+    RenamedVolume { service: String, former: String, path: String },
     /// A service leaves the node of its folder for one that has other files at that path.
     OtherNode { service: String, folder: String, hostname: String, node: NodeId },
     /// A folder that a service has written to is gone from its node.
@@ -171,6 +175,9 @@ pub enum Protection {
     Replica {
         volume: String,
     },
+    ReplicaInterval {
+        volume: String,
+    },
 }
 
 impl Consequence {
@@ -179,7 +186,7 @@ impl Consequence {
         match self {
             Self::OtherData { .. } | Self::OtherNode { .. } | Self::GoneFolder { .. } => "other-data",
             Self::OtherCheckout { .. } => "other-checkout",
-            Self::LostMount { .. } => "lost-mount",
+            Self::LostMount { .. } | Self::RenamedVolume { .. } | Self::CoveredByMemory { .. } => "lost-mount",
             Self::RemovedService { .. } => "removed-service",
             Self::SharedData { .. } | Self::SharedByReplicas { .. } => "shared-data",
             Self::LeftVolume { .. } => "left-volume",
@@ -205,6 +212,8 @@ impl Consequence {
             Self::OtherData { service, .. }
             | Self::LostMount { service, .. }
             | Self::OtherCheckout { service, .. }
+            | Self::RenamedVolume { service, .. }
+            | Self::CoveredByMemory { service, .. }
             | Self::OtherNode { service, .. }
             | Self::GoneFolder { service, .. }
             | Self::WritablePath { service, .. }

@@ -101,6 +101,7 @@ impl Situation<'_> {
         match consequence {
             C::OtherData { .. }
             | C::LostMount { .. }
+            | C::CoveredByMemory { .. }
             | C::OtherCheckout { .. }
             | C::OtherNode { .. }
             | C::GoneFolder { .. }
@@ -123,6 +124,7 @@ impl Situation<'_> {
             C::Unattended { key, .. } => runs::unattended(member.revision).contains(&key.as_str()),
             // They have happened.
             C::RunsAgain { .. }
+            | C::RenamedVolume { .. }
             | C::Starts { .. }
             | C::LostWrites { .. }
             | C::LessProtection(_)

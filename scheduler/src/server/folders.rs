@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::plan::Verb;
 use orch_core::stack_data::FolderChange;
-use orch_core::{ApplyStack, Command, Finding, Initiator, PathContent, State, data_binds};
+use orch_core::{ApplyStack, Command, ConsequenceFault, Finding, Initiator, PathContent, Refusal, State, data_binds};
 use orch_spec::id::NodeId;
 use orch_spec::model::ServiceSpec;
+use orch_spec::request::{Action, Effect};
 
 use super::Server;
 use crate::node_name::hostname;
@@ -20,6 +21,13 @@ type Findings = BTreeMap<String, BTreeMap<NodeId, Finding>>;
 /// Refuses an `up` that would leave the files of a folder behind, or take them into a stack that expires.
 pub(super) async fn check(server: &Server, data: &Data, up: &ApplyStack) -> Result<(), ErrorDetail> {
     let stack = &up.spec.name;
+    if up.options.refuse_consequences {
+        let binds = up.spec.services.values().flat_map(data_binds);
+        let gone = data.gone_folders(stack, binds.map(|(path, _)| path.clone()).collect()).await;
+        if !gone.is_empty() {
+            return Err(crate::stack_snapshots::refused(Refusal::from(ConsequenceFault::Unwanted(gone))));
+        }
+    }
     let changes = server.control.read(|state| planned_changes(state, up));
     let left = match up.options.ttl_ms {
         Some(_) => server.control.read(|state| state.left_folders(&up.spec)),
@@ -81,7 +89,7 @@ fn check_change(state: &State, stack: &str, change: &FolderChange, found: &Findi
 }
 
 /// Records what the nodes have at the folders of a command, so that its tasks are placed by that. Returns warnings.
-/// An ordinary release keeps its nodes and folders, and asks no node.
+/// In a cluster, an ordinary release keeps its nodes and folders, and asks no node.
 pub(super) async fn survey(server: &Server, command: &Command) -> Vec<String> {
     let Some(data) = &server.data else { return Vec::new() };
     let mut included = BTreeMap::new();
@@ -98,7 +106,12 @@ pub(super) async fn survey(server: &Server, command: &Command) -> Vec<String> {
         }
         Command::UpdateService(update) => (&update.stack, vec![(&update.service, &*update.spec)]),
         Command::PutService(put) => (&put.stack, vec![(&put.service, &*put.spec)]),
-        _ => return Vec::new(),
+        _ => {
+            let Some(stack) = started_stack(command).filter(|_| !is_forbidden(server, command)) else {
+                return Vec::new();
+            };
+            return data.survey_folders(stack, BTreeSet::new(), true).await;
+        }
     };
     let binds = services.iter().flat_map(|(_, spec)| data_binds(spec));
     let mut paths = BTreeSet::from_iter(binds.map(|(path, _)| path.clone()));
@@ -107,12 +120,24 @@ pub(super) async fn survey(server: &Server, command: &Command) -> Vec<String> {
     }
     paths.extend(included.into_values());
     let is_ordinary = server.control.read(|state| {
-        services.iter().all(|(name, spec)| state.keeps_folders(stack, name, spec)) && !state.lacks_findings(stack)
+        state.has_several_nodes()
+            && services.iter().all(|(name, spec)| state.keeps_folders(stack, name, spec))
+            && !state.lacks_findings(stack)
     });
     if is_ordinary && !is_scaled || is_forbidden(server, command) {
         return Vec::new();
     }
     data.survey_folders(stack, paths, !matches!(command, Command::RunOneOff(_))).await
+}
+
+/// The stack whose containers a `start` or `restart` acts on.
+fn started_stack(command: &Command) -> Option<&str> {
+    let (stack, action) = match command {
+        Command::Act(act) => (&act.stack, act.action),
+        Command::Change { stack, change } if let Effect::Act(action, _) = &change.effect => (stack, *action),
+        _ => return None,
+    };
+    if matches!(action, Action::Start | Action::Restart) { Some(stack) } else { None }
 }
 
 /// Whether the state machine will refuse the command of a bound client. Such a request must change no record.

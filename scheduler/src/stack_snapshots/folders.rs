@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::Data;
 use super::host_paths::{MAX_ANSWER_BYTES, NODE_TIMEOUT};
 
-/// How old the findings may be at a failover. Requests and drains ask again by themselves.
+/// How old the findings may be at a failover, and how late a lost folder is noticed. Requests and drains ask again by themselves.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
 /// A node that has just joined may not accept requests yet. The delay doubles, up to the interval.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ fn finding(view: &PathView) -> Finding {
         PathKind::Data => PathContent::Data,
         PathKind::Special => PathContent::Special,
     };
-    Finding { content, is_network: view.is_network, identity: view.identity }
+    Finding { content, is_network: view.is_network, identity: view.identity, folder_id: view.folder_id }
 }
 
 impl Data {
@@ -75,6 +75,14 @@ impl Data {
         serde_json::from_slice(&to_bytes(body, MAX_ANSWER_BYTES).await.ok()?).ok()
     }
 
+    /// The folders of a stack that are gone. `paths`: those of a request. It records nothing.
+    pub(crate) async fn gone_folders(&self, stack: &str, mut paths: BTreeSet<String>) -> Vec<String> {
+        paths.extend(self.read(|state| state.folder_paths(stack)));
+        let survey =
+            FolderSurvey { stack: stack.to_owned(), found: self.inspect_paths(paths).await, is_requested: true };
+        self.read(|state| state.lost_folders(&survey)).iter().map(ToString::to_string).collect()
+    }
+
     /// Records what the nodes have at the paths of a stack, and at further `paths`. Returns warnings. After a failure the former findings
     /// stay. For `is_requested`, see [`FolderSurvey`].
     pub(crate) async fn survey_folders(
@@ -115,10 +123,10 @@ fn progress(state: &State) -> (bool, usize, usize, u64) {
     (state.records_folders(), state.nodes.len(), ready, state.revision_sequence)
 }
 
-/// Asks new nodes at once, and all nodes from time to time.
+/// Asks about new nodes and folders at once, and about all from time to time. The first round finds a disk that a reboot has not mounted.
 async fn lead(data: &Data) {
-    let has_choice = |state: &State| state.records_folders() && state.has_several_nodes();
-    let mut next_round = Instant::now() + SURVEY_INTERVAL;
+    let is_unknown = |state: &State, stack: &str| state.lacks_findings(stack) || state.lacks_new_folders(stack);
+    let mut next_round = Instant::now();
     let mut retry_delay = FIRST_RETRY_DELAY;
     loop {
         let seen = data.read(progress);
@@ -127,18 +135,18 @@ async fn lead(data: &Data) {
             next_round = Instant::now() + SURVEY_INTERVAL;
         }
         let stacks = data.read(|state| {
-            let is_due = |stack: &&String| has_choice(state) && (is_round || state.lacks_findings(stack));
+            let is_due = |stack: &&String| state.records_folders() && (is_round || is_unknown(state, stack));
             Vec::from_iter(state.stacks.keys().filter(is_due).cloned())
         });
         for stack in &stacks {
             data.survey_folders(stack, BTreeSet::new(), false).await;
         }
         let mut delay = next_round.saturating_duration_since(Instant::now());
-        if data.read(|state| stacks.iter().any(|stack| state.lacks_findings(stack))) {
+        if data.read(|state| stacks.iter().any(|stack| is_unknown(state, stack))) {
             delay = delay.min(retry_delay);
             retry_delay = SURVEY_INTERVAL.min(retry_delay * 2);
         }
-        if data.control().wait_until(delay, |state| has_choice(state) && progress(state) != seen).await {
+        if data.control().wait_until(delay, |state| progress(state) != seen).await {
             retry_delay = FIRST_RETRY_DELAY;
         }
         // `wait_until` returns at once after the control plane has stopped.

@@ -40,6 +40,7 @@ mod large;
 mod lifecycle;
 mod log_drivers;
 mod logs;
+mod lost_folders;
 mod names;
 mod objects;
 mod ready;

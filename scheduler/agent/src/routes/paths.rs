@@ -49,11 +49,17 @@ pub(super) async fn inspect(Json(paths): Json<Vec<String>>) -> Answer<Vec<PathVi
 
 /// `boot`: the ID of the running kernel.
 fn view(path: &Path, boot: Option<&str>) -> PathView {
-    let mut view = PathView { kind: kind(path), is_network: false, identity: None };
+    let mut view = PathView { kind: kind(path), is_network: false, identity: None, folder_id: None };
     // A missing folder will be created in the nearest one that exists.
     let Some((above, metadata)) = path.ancestors().find_map(|it| Some((it, it.metadata().ok()?))) else { return view };
     if let Ok(found) = nix::sys::statfs::statfs(above) {
         view.is_network = NETWORK_FILE_SYSTEMS.contains(&(i128::from(found.filesystem_type().0) & 0xffff_ffff));
+    }
+    if above == path && metadata.is_dir() && !view.is_network {
+        let birth = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        // Folders of the same tick differ in their inodes, and a reused inode in its time.
+        view.folder_id =
+            birth.and_then(|it| u64::try_from(it.as_nanos()).ok()).map(|ns| ns ^ metadata.ino().rotate_left(32));
     }
     if let Some(boot) = boot {
         let mut hasher = DefaultHasher::new();

@@ -11,6 +11,12 @@ impl Display for Consequence {
             | Self::OtherCheckout { service, path, before, after: Some(after) } => {
                 write!(f, "service {service} gets {after} at {path}, in place of its data in {before}")
             }
+            Self::CoveredByMemory { service, path, store } => {
+                write!(f, "service {service} gets a tmpfs at {path}, which hides its data in {store}")
+            }
+            Self::RenamedVolume { service, former, path } => {
+                write!(f, "service {service} does not get the anonymous volume that service {former} has at {path}")
+            }
             Self::LostMount { service, path, store: Store::Anonymous, .. } => {
                 write!(
                     f,
@@ -171,6 +177,9 @@ impl Display for Protection {
                 write!(f, "stack {stack} keeps fewer snapshots and backups: its `x-snapshots.keep` is smaller")
             }
             Self::Snapshots(store) => write!(f, "snapshots and backups no longer have {store}"),
+            Self::ReplicaInterval { volume } => {
+                write!(f, "volume {volume} is replicated less often, so a failover loses more")
+            }
             Self::Replica { volume } => write!(f, "volume {volume} loses its replica: its file has no `x-replicate`"),
         }
     }

@@ -120,7 +120,42 @@ impl<'s> Situation<'s> {
         let is_new = self.state.folder(self.stack, new).is_none_or(|folder| folder.writers.is_empty());
         let has_moved =
             self.state.folder(self.stack, old).is_some_and(|folder| folder.writers.values().any(is_elsewhere));
-        self.had_files(self.stack, before) && (self.had_files(self.stack, after) || is_new && has_moved)
+        let projects = |path: &str| {
+            let writers = self.state.folder(self.stack, path).into_iter().flat_map(|it| it.writers.values());
+            BTreeSet::from_iter(writers.map(|writer| &writer.project))
+        };
+        // `./pg15` and `./pg16` of one project are two databases.
+        let is_alike = has_moved
+            || Path::new(old).file_name() == Path::new(new).file_name()
+            || !is_new && projects(old) != projects(new);
+        self.had_files(self.stack, before) && (self.had_files(self.stack, after) && is_alike || is_new && has_moved)
+    }
+
+    /// Whether a store of this stack is a folder that `stack` has under another path.
+    fn is_same_folder(&self, own: &Store, (stack, other): (&str, &Store)) -> bool {
+        let (Store::Path(own), Store::Path(other)) = (own, other) else { return false };
+        let folders = self.state.folder(self.stack, own).zip(self.state.folder(stack, other));
+        folders.is_some_and(|(own, other)| own.is_same_as(other))
+    }
+
+    /// Whether a write to a store of this stack can change one of another stack.
+    fn is_shared(&self, own: &Store, (other, stack): &(Store, &str)) -> bool {
+        overlap(own, other) || self.is_same_folder(own, (stack, other))
+    }
+
+    /// Another stack that writes to a volume or into a folder, or whose snapshots include a part of it. That stack may be down.
+    /// A stack that only mounts a folder above it, as a file manager does, does not count.
+    pub(crate) fn other_writer(&self, own: &Store) -> Option<&'s str> {
+        let is_within = |(other, stack): &(Store, &str)| match (own, other) {
+            (Store::Path(folder), Store::Path(path)) => {
+                let included = self.state.settings_of(stack).and_then(|it| it.policy);
+                Path::new(path).starts_with(folder)
+                    || self.is_same_folder(own, (stack, other))
+                    || included.is_some_and(|it| it.include.values().any(|its| paths_overlap(its, folder)))
+            }
+            _ => overlap(own, other),
+        };
+        self.stores_of(|name| name != self.stack).into_iter().find(is_within).map(|(_, stack)| stack)
     }
 
     /// The mounts that a service had in the last ready release.
@@ -142,12 +177,14 @@ impl<'s> Situation<'s> {
         let state = self.state;
         let copy = self.settings.and_then(|it| it.copy.as_ref());
         let original = copy.map_or(self.stack, |copy| &copy.original);
+        self.stores_of(|name| name != self.stack && state.original_of(name) != original)
+    }
+
+    fn stores_of(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<(Store, &'s str)> {
+        let state = self.state;
         let down = state.releases.iter().filter(|(name, it)| !it.is_reset && !state.stacks.contains_key(*name));
         let mut stores = Vec::new();
-        for name in state.stacks.keys().chain(down.map(|(name, _)| name)) {
-            if name == self.stack || state.original_of(name) == original {
-                continue;
-            }
+        for name in state.stacks.keys().chain(down.map(|(name, _)| name)).filter(|name| is_wanted(name)) {
             let other = Situation::present(state, name);
             for member in other.members() {
                 stores.extend(other.written_stores(member).map(|store| (store, name.as_str())));
@@ -209,6 +246,13 @@ pub(super) fn compare<'s>(
         let written = before.written_mounts(old);
         compare_mounts(after, (&written, &former), (&mounts, new.name), found);
         find_covered(after, (&written, &former), (&mounts, new.name), found);
+        find_covered_by_memory(after, (&written, old), new, found);
+        if old.name != new.name {
+            for (path, _) in written.iter().filter(|(_, mount)| mount.store == Store::Anonymous) {
+                let (service, former) = (new.name.to_owned(), old.name.to_owned());
+                found.push(Consequence::RenamedVolume { service, former, path: (*path).to_owned() });
+            }
+        }
         compare_nodes(after, new, found);
         compare_secrets(after, old, new, found);
     }
@@ -241,6 +285,7 @@ fn compare_mounts(
         let is_of_file = of_file.contains_key(path);
         let path = (*path).to_owned();
         found.push(match after {
+            Some(after) if situation.is_same_folder(store, (situation.stack, &after)) => continue,
             Some(after) if situation.is_other_checkout(store, &after) => {
                 Consequence::OtherCheckout { service, path, before, after: Some(after) }
             }
@@ -276,6 +321,32 @@ fn find_covered(
                 before: above.store.clone(),
                 after: mount.store.clone(),
             });
+        }
+    }
+}
+
+/// The paths at which a service mounts a tmpfs.
+fn memory_paths<'s>(member: &Member<'s>) -> impl Iterator<Item = &'s str> {
+    let spec = &member.revision.spec;
+    let mounts = spec.volumes.iter().filter(|it| matches!(it.source, MountSource::Tmpfs { .. })).map(|it| &it.target);
+    mounts.chain(spec.tmpfs.iter().map(|it| &it.target)).map(|path| path.trim_end_matches('/'))
+}
+
+/// The same for a new tmpfs.
+fn find_covered_by_memory(
+    situation: &Situation<'_>,
+    (written, old): (&Mounts<'_>, &Member<'_>),
+    new: &Member<'_>,
+    found: &mut Vec<Consequence>,
+) {
+    for path in
+        memory_paths(new).filter(|path| !written.contains_key(path) && memory_paths(old).all(|had| had != *path))
+    {
+        if let Some((_, above)) = written.iter().rfind(|(top, _)| Path::new(path).starts_with(top))
+            && !situation.had_files(situation.stack, &above.store)
+        {
+            let (service, path) = (new.name.to_owned(), path.to_owned());
+            found.push(Consequence::CoveredByMemory { service, path, store: above.store.clone() });
         }
     }
 }
@@ -333,10 +404,11 @@ pub(super) fn find_shared<'s>(
     }
     let others = after.stores_of_others();
     for (store, service) in new_stores {
-        if let Some((other, stack)) = others.iter().find(|(other, _)| overlap(&store, other)) {
+        if let Some((other, stack)) = others.iter().find(|other| after.is_shared(&store, other)) {
             let is_running = after.state.stacks.contains_key(*stack);
-            let is_its_own =
-                is_running && matches!(store, Store::Path(_)) && *other == store && !after.had_files(stack, other);
+            let is_same =
+                matches!(store, Store::Path(_)) && *other == store || after.is_same_folder(&store, (stack, other));
+            let is_its_own = is_running && is_same && !after.had_files(stack, other);
             found.push(Consequence::SharedData {
                 service: service.to_owned(),
                 store,
@@ -366,6 +438,7 @@ pub(super) fn still_has<'s>(situation: &Situation<'s>, member: &Member<'s>, cons
     match consequence {
         Consequence::OtherData { path, after, .. } => shows(&situation.mounts(member), path, after),
         Consequence::LostMount { path, store, .. } => !shows(&situation.mounts(member), path, store),
+        Consequence::CoveredByMemory { path, .. } => memory_paths(member).any(|it| it == path),
         Consequence::OtherCheckout { path, before, .. } => !shows(&situation.mounts(member), path, before),
         Consequence::GoneFolder { folder, .. } | Consequence::WritablePath { folder, .. } => {
             situation.written_stores(member).any(|store| store == Store::Path(folder.clone()))
@@ -376,7 +449,7 @@ pub(super) fn still_has<'s>(situation: &Situation<'s>, member: &Member<'s>, cons
         }
         Consequence::SharedData { store, .. } => {
             situation.written_stores(member).any(|own| own == *store)
-                && situation.stores_of_others().iter().any(|(other, _)| overlap(store, other))
+                && situation.stores_of_others().iter().any(|other| situation.is_shared(store, other))
         }
         Consequence::LeftVolume { slot, node, .. } => {
             let mut tasks = situation.state.slot_tasks(situation.stack, member.name, *slot);

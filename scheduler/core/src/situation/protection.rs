@@ -16,9 +16,12 @@ pub(super) fn compare(before: &Situation<'_>, after: &Situation<'_>, found: &mut
         compare_policies(after, old, new, &mut ended);
     }
     for planned in after.plan.iter().flat_map(|plan| plan.volumes.values()) {
-        let had_replica = before.volume(&planned.name).is_some_and(|it| it.replication.is_some());
-        if had_replica && planned.replication.is_none() {
-            ended.push(Protection::Replica { volume: planned.name.clone() });
+        let Some(had) = before.volume(&planned.name).and_then(|it| it.replication) else { continue };
+        let volume = planned.name.clone();
+        match planned.replication {
+            None => ended.push(Protection::Replica { volume }),
+            Some(has) if has.every_ms > had.every_ms => ended.push(Protection::ReplicaInterval { volume }),
+            Some(_) => {}
         }
     }
     found.extend(ended.into_iter().map(Consequence::LessProtection));
@@ -55,7 +58,8 @@ fn compare_policies(after: &Situation<'_>, old: &StackData, new: &StackData, end
     if had.verify.is_some() && verify.is_none() && repo.is_some() {
         ended.push(Protection::Verification { stack: stack() });
     }
-    if had.schedule.as_ref().zip(schedule.as_ref()).is_some_and(|(old, new)| longest_gap(new) > longest_gap(old)) {
+    let schedules = had.schedule.as_ref().zip(schedule.as_ref());
+    if schedules.is_some_and(|(old, new)| old != new && longest_gap(new) > longest_gap(old)) {
         ended.push(Protection::Frequency { stack: stack() });
     }
     if had.schedule.is_some() && keep.is_less_than(&had.keep) {
@@ -83,9 +87,14 @@ fn compare_policies(after: &Situation<'_>, old: &StackData, new: &StackData, end
 fn longest_gap(schedule: &When) -> u64 {
     /// 2024-01-08, a week without a change of daylight saving time.
     const START_MS: u64 = 1_704_672_000_000;
-    /// More than a week of daily runs.
-    const RUNS: usize = 9;
+    /// The runs cover a weekend, and there are at least so many.
+    const SPAN_MS: u64 = 8 * 24 * 3_600_000;
+    const MIN_RUNS: usize = 9;
+    if let When::Every(interval) = schedule {
+        return *interval;
+    }
     let runs = std::iter::successors(schedule.after(START_MS), |time| schedule.after(*time));
-    let times = Vec::from_iter(runs.take(RUNS));
+    let runs = runs.enumerate().take_while(|(number, time)| *number < MIN_RUNS || *time < START_MS + SPAN_MS);
+    let times = Vec::from_iter(runs.map(|(_, time)| time));
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(u64::MAX)
 }

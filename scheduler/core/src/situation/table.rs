@@ -41,14 +41,14 @@ fn for_person(consequence: &Consequence, asked: Asked) -> Verdict {
     use Verdict::{Announce, Confirm, Expected, Keep, Refuse};
     let [stated, implied, unasked] = match consequence {
         // Other or empty data in place of present data is never a mere warning.
-        C::OtherData { .. } | C::OtherNode { .. } => [Confirm, Announce, Refuse],
+        C::OtherData { .. } | C::OtherNode { .. } | C::RenamedVolume { .. } => [Confirm, Announce, Refuse],
         C::GoneFolder { .. } | C::SharedData { is_its_own: true, .. } => [Confirm, Confirm, Confirm],
         C::OtherCheckout { .. } => [Announce, Announce, Announce],
         C::NewRoute { .. } | C::WritablePath { .. } => [Expected, Expected, Announce],
         C::HostRight { is_new: true, .. } => [Expected, Announce, Confirm],
         // The image may still declare that volume.
         C::LostMount { store: Store::Anonymous, .. } => [Announce, Announce, Confirm],
-        C::LostMount { .. } => [Confirm, Announce, Confirm],
+        C::LostMount { .. } | C::CoveredByMemory { .. } => [Confirm, Announce, Confirm],
         C::LeftVolume { .. } | C::LostWrites { .. } => [Confirm, Confirm, Confirm],
         C::RemovedService { .. } | C::FormerSecret { .. } => [Expected, Announce, Announce],
         C::OpenPath { .. } => [Announce, Announce, Keep],
@@ -63,7 +63,7 @@ fn for_person(consequence: &Consequence, asked: Asked) -> Verdict {
         C::NewPort { .. } | C::SharedNetwork { .. } | C::Unattended { .. } => [Expected, Announce, Confirm],
         C::RunsAgain { is_tool: true, .. } => [Announce, Announce, Keep],
         C::RunsAgain { is_tool: false, .. } => [Expected, Announce, Keep],
-        C::Starts { .. } => [Expected, Expected, Keep],
+        C::Starts { .. } => [Expected, Announce, Keep],
     };
     match asked {
         Asked::Stated => stated,

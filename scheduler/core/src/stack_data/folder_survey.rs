@@ -30,6 +30,14 @@ pub(super) fn project_of(files: &[String]) -> &str {
     files.first().and_then(|file| Path::new(file).parent()?.to_str()).unwrap_or_default()
 }
 
+impl FolderSurvey {
+    /// Whether a node has the folder with this ID at one of the surveyed paths.
+    fn has_moved(&self, node: &NodeId, folder_id: Option<u64>) -> bool {
+        folder_id.is_some()
+            && self.found.values().any(|answers| answers.get(node).is_some_and(|it| it.folder_id == folder_id))
+    }
+}
+
 impl State {
     /// The paths that decide where the services of a stack run.
     pub fn folder_paths(&self, stack: &str) -> BTreeSet<String> {
@@ -124,13 +132,25 @@ impl State {
             || !self.lost_homes(survey, &folders).is_empty()
     }
 
-    /// What a request finds of the services that do not run, and whose homes no longer have their folders. `surveyed`: the new records.
+    /// Whether a home has not been asked since a container has created its folder.
+    pub fn lacks_new_folders(&self, stack: &str) -> bool {
+        let is_missing = |folder: &Folder| {
+            let mut homes = folder.writers.values().filter(|it| it.target.is_some()).flat_map(|it| &it.nodes);
+            homes.any(|node| folder.found.get(node).is_some_and(|it| !it.exists() && it.folder_id.is_none()))
+        };
+        self.folders.get(stack).is_some_and(|folders| folders.values().any(is_missing))
+    }
+
+    /// The folders that a survey finds gone, or with other files, although services have written to them.
+    pub fn lost_folders(&self, survey: &FolderSurvey) -> Vec<Consequence> {
+        self.lost_homes(survey, &self.surveyed_folders(survey).0)
+    }
+
+    /// What a survey finds of the services whose homes no longer have their folders. `surveyed`: the new records.
     fn lost_homes(&self, survey: &FolderSurvey, surveyed: &BTreeMap<String, Folder>) -> Vec<Consequence> {
         let stack = &survey.stack;
         let mut found = Vec::new();
-        let has_been_ready =
-            self.releases.get(stack).is_some_and(|it| !it.is_reset && it.kept.iter().any(Release::is_ready));
-        if !survey.is_requested || !has_been_ready {
+        if !self.releases.get(stack).is_some_and(|it| !it.is_reset && it.kept.iter().any(Release::is_ready)) {
             return found;
         }
         for (path, answers) in &survey.found {
@@ -139,13 +159,22 @@ impl State {
             {
                 let mut tasks = self.service_tasks(stack, service).peekable();
                 let has_rested = tasks.peek().is_none() || tasks.all(|it| it.was_started() && !it.has_process());
-                if !has_rested {
-                    continue;
-                }
-                if writer.nodes.iter().all(|node| answers.get(node).is_some_and(|it| !it.exists())) {
+                let is_asked = survey.is_requested && has_rested;
+                let is_gone = |node: &NodeId| {
+                    let Some(answer) = answers.get(node) else { return false };
+                    let known = self.folder(stack, path).and_then(|it| it.found.get(node)?.folder_id);
+                    let is_other = known.is_some() && answer.folder_id != known;
+                    // Only a person fills the folder of a service that rests. A checkout replaces folders of source code.
+                    let is_filled = answer.has_files() && (has_rested || folder.had_files == Some(true));
+                    let is_lost = is_other && !is_filled || is_asked && !answer.exists();
+                    is_lost && !survey.has_moved(node, known)
+                };
+                if writer.nodes.iter().all(is_gone) {
                     found.push(Consequence::GoneFolder { service: service.clone(), folder: path.clone() });
                 }
-                found.extend(self.change_of_node((stack, service), path, &writer.nodes.iter().collect()));
+                if is_asked {
+                    found.extend(self.change_of_node((stack, service), path, &writer.nodes.iter().collect()));
+                }
             }
         }
         found
@@ -236,7 +265,7 @@ impl State {
         }
         for (path, answers) in &survey.found {
             let folder = folders.entry(path.clone()).or_default();
-            add_findings(folder, answers, survey.is_requested);
+            add_findings(folder, answers, survey);
             if survey.is_requested {
                 warnings.extend(self.follow_files(&survey.stack, path, folder, answers));
                 if answers.values().any(Finding::exists) {
@@ -287,7 +316,7 @@ impl State {
 }
 
 /// Takes the answers of the nodes into a record.
-fn add_findings(folder: &mut Folder, answers: &BTreeMap<NodeId, Finding>, is_requested: bool) {
+fn add_findings(folder: &mut Folder, answers: &BTreeMap<NodeId, Finding>, survey: &FolderSurvey) {
     // An identity changes when the folder is created. A silent node still shares the folder with the same others.
     let mut renamed = BTreeMap::new();
     for (node, answer) in answers {
@@ -304,9 +333,14 @@ fn add_findings(folder: &mut Folder, answers: &BTreeMap<NodeId, Finding>, is_req
         let mut finding = *answer;
         let is_home = folder.writers.values().any(|it| it.nodes.contains(node));
         // A user may still be copying the data to this node. The next request says that the copy is complete.
-        let may_be_partial = !is_requested && !is_home && folder.is_mounted_for_writing() && answer.has_files();
+        let may_be_partial = !survey.is_requested && !is_home && folder.is_mounted_for_writing() && answer.has_files();
         if may_be_partial && let Some(known) = folder.found.get(node) {
             finding.content = known.content;
+        }
+        // The plan that follows must see that its new path has this very folder.
+        let known = folder.found.get(node).and_then(|it| it.folder_id);
+        if !answer.exists() && survey.has_moved(node, known) {
+            finding.folder_id = known;
         }
         folder.found.insert(node.clone(), finding);
     }

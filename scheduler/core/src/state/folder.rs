@@ -62,6 +62,9 @@ pub struct Finding {
     /// Equal for nodes that share a kernel and see the same folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<u64>,
+    /// Tells a local folder from a later one at its path. Links, renames and reboots do not change it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub folder_id: Option<u64>,
 }
 
 impl Finding {
@@ -118,6 +121,12 @@ impl Folder {
             nodes.extend(self.nodes_where(|it| seen.iter().any(|other| it.sees(other))));
         }
         nodes
+    }
+
+    /// Whether this is the other folder under another path: a link leads there, or it was moved.
+    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
+        let has_id = |node, id| other.found.get(node).is_some_and(|it: &Finding| it.folder_id == Some(id));
+        self.found.iter().any(|(node, finding)| finding.folder_id.is_some_and(|id| has_id(node, id)))
     }
 
     /// Whether all of these nodes see the same files.

@@ -144,6 +144,14 @@ fn end_of_each_protection_is_announced() {
             text("schedule: 1h, keep: 2", "x-replicate: 1m"),
             "stack web keeps fewer snapshots and backups: its `x-snapshots.keep` is smaller",
         ),
+        (
+            text("schedule: '0 8-18 * * 1-5', keep: 9", "x-replicate: 1m"),
+            "stack web gets snapshots and backups less often: its `x-snapshots.schedule` has longer gaps",
+        ),
+        (
+            text("schedule: 1h, keep: 9", "x-replicate: 1h"),
+            "volume web_data is replicated less often, so a failover loses more",
+        ),
         (text("schedule: 1h, keep: 9", ""), "volume web_data loses its replica: its file has no `x-replicate`"),
         (
             text("schedule: 1h, keep: 9", "x-replicate: 1m, x-snapshot: false"),
@@ -307,7 +315,7 @@ fn anonymous_volume_that_a_drain_leaves_behind_is_a_problem() {
 
 #[test]
 fn corrected_mistake_ends_its_problem_and_leaves_no_other() {
-    for mistake in ["volumes: ['other:/d']", "volumes: ['data:/e']"] {
+    for mistake in ["volumes: ['other:/d']", "volumes: ['data:/e']", "volumes: ['data:/d'], tmpfs: /d/base"] {
         let mut fleet = Fleet::single_host();
         up(&mut fleet, &file("volumes: ['data:/d']"));
         up(&mut fleet, &file(mistake));
@@ -358,4 +366,30 @@ fn rollback_announces_a_former_secret_that_had_another_name() {
     }
     let answer = roll_back(&mut fleet, None).expect("release 1 was ready");
     assert_eq!(said(&answer), ["service app gets a former content of secret one"]);
+}
+
+#[test]
+fn renamed_service_does_not_leave_its_anonymous_volume_in_silence() {
+    let named = |name: &str| format!("services: {{{name}: {{image: app, volumes: [/d]}}}}");
+    let mut fleet = Fleet::single_host();
+    up(&mut fleet, &named("db"));
+    let options = UpOptions { remove_orphans: true, ..UpOptions::default() };
+    let request = command(&fleet, &named("postgres"), options);
+    let answer = send(&mut fleet, request).expect("it is accepted");
+    assert_eq!(said(&answer), ["service postgres does not get the anonymous volume that service db has at /d"]);
+    assert_eq!(unconfirmed(&fleet).len(), 1);
+}
+
+#[test]
+fn rollback_names_the_stopped_service_that_it_starts() {
+    let version = |number| format!("services: {{web: {{image: 'app:{number}'}}, mailer: {{image: 'app:{number}'}}}}");
+    let mut fleet = Fleet::single_host();
+    up(&mut fleet, &version(1));
+    up(&mut fleet, &version(2));
+    fleet.act(Action::Stop, &["mailer"]).result.expect("it runs");
+    fleet.settle();
+    assert_eq!(
+        said(&roll_back(&mut fleet, None).expect("release 1 was ready")),
+        ["service mailer was stopped, and starts"]
+    );
 }

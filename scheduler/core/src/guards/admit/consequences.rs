@@ -77,15 +77,18 @@ fn weigh(state: &State, origin: Origin, records: &Records) -> Vec<(Consequence, 
     let failure = if is_stated { None } else { Situation::before_failure(state, &stack.name) };
     let since_ready = failure.map(|ready| if ready.is_empty() { Vec::new() } else { consequences(&ready, &after) });
     let weighed = found.into_iter().map(|consequence| {
-        let asked = if is_stated && corrects_mistake(state, &stack.name, &consequence) {
+        let is_correction = (is_stated || since_ready.is_some()) && corrects_mistake(state, &stack.name, &consequence);
+        let asked = if is_correction {
             Asked::Implied
         } else if is_stated {
             Asked::Stated
         } else if matches!(origin, Origin::NewContent | Origin::Unattended) {
             asked_beside_request(state, (origin, &stack.name), &consequence)
         } else {
-            asked_by_way_back(origin, &consequence, since_ready.as_deref())
+            asked_by_way_back(state, (origin, &stack.name), &consequence, since_ready.as_deref())
         };
+        // No person needs to see that all is as it was.
+        let audience = if is_correction && audience == Audience::NoOne { Audience::Person } else { audience };
         let verdict = verdict(&consequence, asked, audience);
         (consequence, verdict)
     });
@@ -97,6 +100,11 @@ fn corrects_mistake(state: &State, stack: &str, consequence: &Consequence) -> bo
     let (service, path, store) = match consequence {
         Consequence::OtherData { service, path, after, .. } => (service, path, after),
         Consequence::LostMount { service, store, moved_to: Some(path), .. } => (service, path, store),
+        Consequence::RenamedVolume { service, former, path } => {
+            let reverse =
+                Consequence::RenamedVolume { service: former.clone(), former: service.clone(), path: path.clone() };
+            return state.unconfirmed.get(stack).into_iter().flatten().any(|known| known.consequence == reverse);
+        }
         _ => return false,
     };
     state.unconfirmed.get(stack).into_iter().flatten().any(|known| match &known.consequence {
@@ -120,12 +128,28 @@ fn asked_beside_request(state: &State, (origin, stack): (Origin, &str), conseque
 }
 
 /// `since_ready`: if the way back leaves a release that has never been ready, its consequences compared with the last ready one.
-fn asked_by_way_back(origin: Origin, consequence: &Consequence, since_ready: Option<&[Consequence]>) -> Asked {
+fn asked_by_way_back(
+    state: &State,
+    (origin, stack): (Origin, &str),
+    consequence: &Consequence,
+    since_ready: Option<&[Consequence]>,
+) -> Asked {
     let is_same = |other: &Consequence| other.kind() == consequence.kind() && other.service() == consequence.service();
     match consequence {
+        // A user has stopped this service, and not the stack.
+        Consequence::Starts { .. }
+            if state
+                .stack_tasks(stack)
+                .any(|task| task.is_replica() && !task.is_kept_stopped() && task.has_process()) =>
+        {
+            Asked::Implied
+        }
         // A way back is a request to run that version.
         Consequence::RunsAgain { .. } | Consequence::Starts { .. } => Asked::Stated,
-        Consequence::OtherData { .. } | Consequence::OtherNode { .. } | Consequence::LostMount { .. }
+        Consequence::OtherData { .. }
+        | Consequence::OtherNode { .. }
+        | Consequence::LostMount { .. }
+        | Consequence::RenamedVolume { .. }
             if origin == Origin::Restore =>
         {
             Asked::Implied

@@ -47,16 +47,22 @@ struct User<'s, 'a> {
 }
 
 impl<'s> User<'s, '_> {
-    /// Whether the service asks for replicas on several nodes. Swarm spreads them whatever they mount.
-    fn is_spread(&self) -> bool {
+    /// Whether the service asks for replicas on several nodes. Swarm spreads them whatever they mount, so orch does that, too, unless
+    /// the service has run with this folder on one node only.
+    fn is_spread(&self, folder: &Folder) -> bool {
         let spec = &self.revision.spec;
         let placement = &spec.deploy.placement;
         let has_host_port = spec.ports.iter().any(|port| port.mode == PublishMode::Host && port.published.is_some());
         let asks = (1..self.replicas).contains(&placement.max_replicas_per_node)
             || !placement.spread.is_empty()
             || has_host_port
-            || spec.labels.contains_key(orch_spec::swarm::LABEL);
+            || spec.labels.contains_key(orch_spec::swarm::LABEL) && !self.has_one_home(folder);
         self.replicas > 1 && asks
+    }
+
+    fn has_one_home(&self, folder: &Folder) -> bool {
+        folder.writers.get(self.service).is_some_and(|writer| writer.nodes.len() == 1)
+            && self.state.service_tasks(self.stack, self.service).any(Task::was_started)
     }
 
     /// Whether the constraints allow a node. A removed node may still have the files, so the service waits for them.
@@ -88,7 +94,7 @@ impl<'s> User<'s, '_> {
         let mut mounted =
             MountedFolder { path: path.to_owned(), is_written, is_included: false, nodes: None, is_new: false };
         let is_special = folder.found.values().any(|it| it.content == PathContent::Special);
-        if is_special || is_written && self.is_spread() {
+        if is_special || is_written && self.is_spread(folder) {
             return mounted;
         }
         if is_written && let Some(own) = folder.writers.get(self.service).filter(|it| !it.nodes.is_empty()) {
@@ -96,7 +102,7 @@ impl<'s> User<'s, '_> {
             return mounted;
         }
         let homes = folder.with_sharers(self.homes_of_others(path, is_written));
-        if !self.is_spread() && homes.iter().any(|node| self.can_use(node)) {
+        if !self.is_spread(folder) && homes.iter().any(|node| self.can_use(node)) {
             mounted.nodes = Some(homes);
             return mounted;
         }

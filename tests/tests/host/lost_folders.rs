@@ -1,0 +1,64 @@
+//! A folder that a service has written to vanishes, is replaced, or gets a second name.
+
+use orch_tests::host::Host;
+use orch_tests::machine::Place;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
+
+const SHOP: &str = "{name: shop, services: {db: {image: busybox, init: true, command: [sleep, infinity], \
+    environment: {V: '${V:-1}'}, volumes: ['${FOLDER:-./pg}:/data']}}}";
+
+/// A stack whose folder has data, and is recorded with that.
+fn shop() -> Host {
+    let host = Host::with_busybox();
+    host.stack(SHOP);
+    host.up();
+    host.exec("db", "echo orders >/data/rows");
+    host.up();
+    host
+}
+
+fn in_project(host: &Host, script: &str) {
+    host.sh(Place::Host, &format!("cd {} && {script}", host.folder().display()));
+}
+
+#[test]
+fn release_and_start_report_a_folder_that_is_gone() {
+    let host = shop();
+    in_project(&host, "mv pg away");
+    for options in [&["--dry-run"][..], &["-d"], &["-d"]] {
+        let up = [&["up", "--refuse-consequences"], options].concat();
+        host.invoke(&up).env("V", "2").run().code(1).says(&["pg, which is gone"]);
+    }
+    host.orch(&["stop"]).ok();
+    host.orch(&["start"]).ok().says(&["pg, which is gone"]);
+    host.orch(&["status"]).code(1).prints(&["pg, which is gone"]);
+    host.orch(&["status", "--confirm"]).ok();
+    host.up();
+    host.orch(&["status"]).ok();
+    host.down();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn new_agent_finds_that_a_folder_was_replaced() {
+    let host = shop();
+    host.kill_agent();
+    in_project(&host, "mv pg away && mkdir pg && echo new >pg/rows");
+    host.start_agent();
+    until(WAIT_TIMEOUT, "the folder is reported", || host.orch(&["status"]).transcript().contains("pg, which is gone"));
+    host.down();
+    host.leaves_no_trace();
+}
+
+#[test]
+fn link_leads_to_the_same_folder() {
+    let host = shop();
+    in_project(&host, "ln -s pg link");
+    let staging = ["-p", "staging", "up", "-d", "--refuse-consequences"];
+    host.invoke(&staging).env("FOLDER", "./link").run().code(1).says(&["stack shop"]);
+    host.invoke(&["up", "--wait", "--refuse-consequences"]).env("FOLDER", "./link").run().ok();
+    host.orch(&["rollback"]).ok();
+    host.orch(&["status"]).ok();
+    host.down();
+    host.leaves_no_trace();
+}
