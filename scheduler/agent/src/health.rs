@@ -151,21 +151,32 @@ pub async fn watch(shared: Arc<Shared>, probes: Arc<Semaphore>, run: Run, probe:
             _ => None,
         };
         let outcome = if let Some(result) = early {
-            Some((result, started.elapsed()))
+            Outcome::Counts { result, age: started.elapsed() }
         } else {
             tokio::time::sleep_until(due).await;
             let Ok(turn) = probes.acquire().await else { return };
             if !shared.lock().runs(&run.container) {
                 return;
             }
-            let age = started.elapsed();
-            check(&shared, &run, &probe, startup.as_ref(), turn).await.map(|result| (result, age))
+            check(&shared, &run, (&probe, started.elapsed()), startup.as_ref(), turn).await
         };
-        if let Some((result, age)) = outcome {
-            course = course.step(result.success(), age < probe.start_period, probe.retries);
-            if !report(&shared, &run, course, result).await {
-                return;
+        let result = match outcome {
+            Outcome::Counts { result, age } => {
+                course = course.step(result.success(), age < probe.start_period, probe.retries);
+                Some(result)
             }
+            Outcome::Temporary { result, why } => {
+                // Docker forgets the failures so far at this point, too.
+                course = Course::START;
+                run.explain(&shared, why);
+                Some(result)
+            }
+            Outcome::Void => None,
+        };
+        if let Some(result) = result
+            && !report(&shared, &run, course, result).await
+        {
+            return;
         }
         if course.health == Health::Healthy {
             startup = None;
@@ -174,20 +185,30 @@ pub async fn watch(shared: Arc<Shared>, probes: Arc<Semaphore>, run: Run, probe:
     }
 }
 
-/// Runs a regular check. `None`: its result says nothing about the container's health.
+/// What a check says about a container.
+enum Outcome {
+    /// `age`: that of the container when the check began.
+    Counts { result: ProbeResult, age: Duration },
+    /// A temporary server has answered.
+    Temporary { result: ProbeResult, why: String },
+    /// The container was paused.
+    Void,
+}
+
+/// Runs a regular check on a container of this age.
 async fn check(
     shared: &Arc<Shared>,
     run: &Run,
-    probe: &Probe,
+    (probe, age): (&Probe, Duration),
     startup: Option<&Startup>,
     turn: SemaphorePermit<'_>,
-) -> Option<ProbeResult> {
+) -> Outcome {
     let container = &run.container;
     // A paused container cannot answer, and in a cluster it would be restarted for that.
     let is_paused =
         || shared.engine.inspect(container).is_ok_and(|it| it.state.phase == orch_engine::container::Phase::Paused);
     if is_paused() {
-        return None;
+        return Outcome::Void;
     }
     let before = match startup {
         Some(startup) => Some((startup, startup.stage().await)),
@@ -198,15 +219,14 @@ async fn check(
     drop(turn);
     if !result.success() {
         let was_paused = is_paused() || shared.engine.pauses(container) != pauses;
-        return if was_paused { None } else { Some(result) };
+        return if was_paused { Outcome::Void } else { Outcome::Counts { result, age } };
     }
     if let Some((startup, stage)) = before
         && startup.has_met_temporary_server(stage).await
     {
-        run.explain(shared, startup.explanation());
-        return None;
+        return Outcome::Temporary { result, why: startup.explanation() };
     }
-    Some(result)
+    Outcome::Counts { result, age }
 }
 
 /// Stores the result of a probe and wakes the reconcile loop; `false` if the container is gone.
@@ -230,7 +250,9 @@ fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Opt
         return None;
     }
     seen.health = course.health;
-    seen.not_ready.clear();
+    if course.health != Health::Starting {
+        seen.not_ready.clear();
+    }
     seen.health_failures = if result.success() { 0 } else { seen.health_failures + 1 };
     if seen.health_log.len() == MAX_LOGGED_PROBES {
         seen.health_log.pop_front();

@@ -65,8 +65,9 @@ pub(super) fn look(shared: &Shared, run: &Run, declared: &BTreeSet<u16>, questio
     if question == Question::MayBeReady && open.is_empty() && !declared.is_empty() {
         return Look::NOTHING;
     }
-    let mut local = BTreeSet::from_iter(local.iter().map(|it| it.inode));
-    local.extend(unix_listeners(&std::fs::read_to_string(format!("/proc/{first}/net/unix")).unwrap_or_default()));
+    let mut stand_ins =
+        BTreeSet::from_iter(local.iter().filter(|it| declared.contains(&it.address.port())).map(|it| it.inode));
+    stand_ins.extend(unix_listeners(&std::fs::read_to_string(format!("/proc/{first}/net/unix")).unwrap_or_default()));
     let mut found = shared.engine.top(&run.container).unwrap_or_default();
     found.retain(|it| it.state != 'Z');
     found.sort_by_key(|it| (it.started_ms, it.pid));
@@ -76,13 +77,17 @@ pub(super) fn look(shared: &Shared, run: &Run, declared: &BTreeSet<u16>, questio
         // The network may be that of the host or of another container, and the name server listens in it, too.
         let own = sockets_of(process.pid);
         let ports = open.iter().filter(|it| own.contains(&it.inode)).map(|it| it.address.port()).collect();
-        let listens_locally = !own.is_disjoint(&local);
+        let stands_in = !own.is_disjoint(&stand_ins);
+        let listens_locally = stands_in || local.iter().any(|it| own.contains(&it.inode));
         processes.push(Process {
             pid: process.pid,
             parent: process.parent,
+            started_ms: process.started_ms,
+            is_active: matches!(process.state, 'R' | 'D'),
             command: process.command,
             ports,
             listens_locally,
+            stands_in,
         });
     }
     let ports = processes.iter().flat_map(|it| it.ports.iter().copied()).collect();

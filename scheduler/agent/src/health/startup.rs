@@ -34,7 +34,7 @@ const CHECK_COST_FACTOR: u32 = 20;
 /// A script that still only waits for its server after this long is a wrapper. `pg_ctl` asks its server ten times a second.
 const WRAPPER_TIME: Duration = Duration::from_millis(500);
 /// From this age on, every success counts: the container may never listen for others.
-const MAX_TEMPORARY_SERVER_TIME: Duration = Duration::from_secs(600);
+const MAX_TEMPORARY_SERVER_TIME: Duration = Duration::from_secs(300);
 
 /// When early checks run. Pure; all times count from the start of the container.
 #[derive(Debug, Default)]
@@ -147,8 +147,9 @@ impl Startup {
     /// Why a check that succeeds does not count.
     pub(super) fn explanation(&self) -> String {
         let port = self.declared.first().copied().unwrap_or_default();
+        let minutes = MAX_TEMPORARY_SERVER_TIME.as_secs() / 60;
         format!(
-            "its health check passes, but its entry point still runs, and nothing listens on port {port} for other containers"
+            "its health check passes, but nothing listens on port {port} for other containers yet; the check counts once that is so, the entry point has ended with `exec`, or {minutes} minutes have passed"
         )
     }
 }
