@@ -44,6 +44,9 @@ pub enum VolumeError {
     /// The volume of an existing container is gone.
     #[error("volume {name} is missing: bring its data back, or run `orch volume create {name}` for an empty one")]
     Lost { name: String },
+    /// A reset has failed in the middle of the volume.
+    #[error("volume {name} is half reset: run `orch reset` again, restore a snapshot, or remove the volume")]
+    HalfReset { name: String },
     /// The volume already exists.
     #[error("volume {name:?} exists already")]
     Exists { name: String },
@@ -110,6 +113,9 @@ struct Stored {
     /// The restore that has put this folder in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restored: Option<String>,
+    /// A reset has begun to rewrite its files, and has not ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_half_reset: bool,
 }
 
 /// A volume.

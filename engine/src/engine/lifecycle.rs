@@ -319,6 +319,7 @@ impl Inner {
     ) -> Result<ContainerState, EngineError> {
         let container = self.container(id)?;
         self.wait_for_snapshots(&container);
+        self.check_volumes_are_whole(&container)?;
         let _operation = container.operation.lock();
         let phase = container.state().phase;
         if !matches!(phase, Phase::Created | Phase::Exited) {

@@ -201,4 +201,14 @@ impl Inner {
         let config = container.config();
         self.held_volumes.wait_for(|volume| writes_to(&config, volume));
     }
+
+    /// Refuses a container with a volume that a reset has left half done.
+    pub(super) fn check_volumes_are_whole(&self, container: &Container) -> Result<(), VolumeError> {
+        for mount in &container.config().mounts {
+            if let MountKind::Volume { name, .. } = &mount.kind {
+                self.volumes.check_whole(name)?;
+            }
+        }
+        Ok(())
+    }
 }

@@ -61,6 +61,9 @@ impl SnapshotStore {
         turn.create()?;
         let (mut parts, mut mirrors) = (Vec::new(), Vec::new());
         for part in wanted {
+            if !folder::is_path(&part.volume) {
+                volumes.check_whole(&part.volume)?;
+            }
             let source = match volumes.inspect(&part.volume) {
                 _ if folder::is_path(&part.volume) => match self.resolve_folder(part.volume.as_ref())? {
                     Some(folder) => folder,

@@ -32,7 +32,7 @@ impl Restore {
 impl Stored {
     /// Other data needs another stamp, which the control plane gives it.
     fn restored_by(self, id: &str) -> Self {
-        Self { restored: Some(id.to_owned()), stamp: None, copy_of: None, ..self }
+        Self { restored: Some(id.to_owned()), stamp: None, copy_of: None, is_half_reset: false, ..self }
     }
 }
 
@@ -86,11 +86,20 @@ impl VolumeStore {
         }
         let volume = self.inspect(name)?;
         self.check_idle(&volume, &user)?;
+        self.write_record(name, &Stored { is_half_reset: true, ..self.stored(name)? })?;
         // That may take long, and other volumes need not wait.
         drop(changing);
         rewrite(&volume.data)?;
         let _changing = self.changing.lock();
         Ok(self.write_record(name, &self.stored(name)?.restored_by(id))?)
+    }
+
+    /// Refuses a volume whose files are partly those of a snapshot.
+    pub(crate) fn check_whole(&self, name: &str) -> Result<(), VolumeError> {
+        if self.stored(name).is_ok_and(|it| it.is_half_reset) {
+            return Err(VolumeError::HalfReset { name: name.to_owned() });
+        }
+        Ok(())
     }
 
     /// Moves the folder of a volume to `place`, if it is the data with the id `data`; any data, if that is `None`.

@@ -2,7 +2,7 @@
 
 pub mod step;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -180,6 +180,9 @@ pub struct WorkResult {
     pub filled: BTreeMap<String, String>,
     /// The changes of the stack.
     pub applied: Option<ApplyResponse>,
+    /// For the dry run of a new snapshot: the services that write to its data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writers: Option<BTreeSet<String>>,
     /// The stack copy that a verification has kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,

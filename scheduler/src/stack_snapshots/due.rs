@@ -177,8 +177,11 @@ impl Data {
                 Ok(done) => {
                     kept.extend(done.kept.map(|former| (exchange.key.clone(), size(former))));
                     if let Some(why) = done.failure {
-                        let hint =
-                            "the stack is not started; free space, then restore it again, or go back with `orch undo`";
+                        let hint = if reset_from.is_some() {
+                            "the stack is not started; correct that, then reset it again"
+                        } else {
+                            "the stack is not started; free space, then restore it again, or go back with `orch undo`"
+                        };
                         self.note_unfilled(id, why, hint);
                         is_incomplete = true;
                     } else if done.kept.is_some() || reset_from.is_some() {

@@ -47,7 +47,13 @@ impl Data {
             self.propose(DataCommand::Complete { id: job.id.clone(), paused_ms, sizes, folder_ids, force }).await?;
             self.record(&job.id)?
         };
-        Ok(WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], warnings, ..WorkResult::default() })
+        let writers = if dry_run { Some(snapshot.writers()) } else { None };
+        Ok(WorkResult {
+            snapshots: vec![snapshot_view::snapshot(&snapshot)],
+            warnings,
+            writers,
+            ..WorkResult::default()
+        })
     }
 
     pub(super) fn record(&self, id: &str) -> Result<StackSnapshot, ErrorDetail> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use orch_tests::host::{Host, RUN};
 use orch_tests::http::call_at_socket;
+use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 /// The database notes each clean stop. The application ignores SIGTERM, so a reset that waited for it would never end.
@@ -20,6 +21,7 @@ services:
   seed:
     image: busybox
     volumes: ['data:/data']
+    healthcheck: {disable: true}
     depends_on: {db: {condition: service_healthy}}
     command: [sh, -c, 'echo ${ROW:-seeded} >>/data/rows']
   app:
@@ -101,11 +103,13 @@ fn snapshot_of_stopped_servers_keeps_ports_and_runs_no_seed() {
     let host = Host::with_busybox();
     host.stack(SHOP);
     host.invoke(&["up", "-d", "--wait"]).env("GRACE", "0s").run().ok();
+    let application = host.running().remove("shop-app-1");
     let addresses = host.orch(&["env"]).ok().text().to_owned();
     assert_eq!(host.orch(&["snapshot", "create", "--stop", "clean"]).ok().text(), "clean");
     assert_eq!(Vec::from_iter(host.running().into_keys()), ["shop-app-1", "shop-db-1"]);
     assert_eq!((rows(&host).as_str(), host.orch(&["env"]).ok().text()), ("seeded", addresses.as_str()));
     let processes = host.running();
+    assert_eq!(processes.get("shop-app-1"), application.as_ref(), "it writes to no data");
     host.orch(&["snapshot", "create", "--stop", "clean"]).code(1).says(&["already"]);
     assert_eq!(host.running(), processes);
     host.orch(&["stop"]).ok();
@@ -211,5 +215,52 @@ fn killed_agent_leaves_the_former_or_the_reset_data() {
         let found = host.exec("db", "echo $(cat /data/f* /anonymous/f* | uniq -c)");
         assert!(found == "600 saved" || found == format!("600 {step}"), "step {step}: {found}");
     }
+    remove_all(host);
+}
+
+#[test]
+fn data_of_another_stack_is_not_discarded() {
+    let host = seeded("");
+    let other = "{name: other, services: {db: {image: busybox, command: ['true'], volumes: ['data:/data']}}, volumes: {data: {name: shop_data, external: true}}}";
+    host.write("other.yaml", other);
+    host.orch(&["-f", "other.yaml", "up"]).ok();
+    host.orch(&["-f", "other.yaml", "down"]).ok();
+    host.exec("db", "echo other >>/data/rows");
+    host.orch(&["reset", "seeded"]).code(1).says(&["stack other writes to it", "snapshot restore --data-only seeded"]);
+    assert_eq!(rows(&host), "seeded other");
+    host.orch(&["snapshot", "restore", "--dry-run", "--data-only", "seeded"])
+        .ok()
+        .says(&["stack other has data in volume shop_data"]);
+    remove_all(host);
+}
+
+#[test]
+fn reset_that_fails_half_way_starts_nothing_and_can_be_repeated() {
+    let host = seeded("");
+    host.exec("db", "echo tested >>/data/rows");
+    let chattr = |flag: &str| {
+        host.sh(Place::Host, &format!("chattr {flag} {}/engine/volumes/shop_data/data/rows", host.data().display()))
+    };
+    chattr("+a");
+    host.orch(&["reset", "seeded"]).code(1).says(&["has failed half way", "reset it again"]);
+    assert!(host.running().is_empty());
+    host.orch(&["start", "db"]).code(125).says(&["shop_data is half reset"]);
+    host.orch(&["snapshot", "create", "half"]).code(1).says(&["shop_data is half reset"]);
+    chattr("-a");
+    host.orch(&["reset", "seeded"]).ok();
+    assert_eq!(rows(&host), "seeded");
+    remove_all(host);
+}
+
+#[test]
+fn reset_starts_a_stack_that_is_down_and_leaves_a_stopped_service() {
+    let host = seeded("");
+    host.exec("db", "echo tested >>/data/rows");
+    host.orch(&["down", "-t", "0"]).ok();
+    host.orch(&["reset", "seeded"]).ok();
+    assert_eq!(rows(&host), "seeded");
+    host.orch(&["stop", "-t", "0", "app"]).ok();
+    host.orch(&["reset", "seeded"]).ok();
+    assert_eq!(Vec::from_iter(host.running().into_keys()), ["shop-db-1"]);
     remove_all(host);
 }

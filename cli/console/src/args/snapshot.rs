@@ -16,7 +16,7 @@ pub enum SnapshotCommand {
         /// Longest pause of the containers; default: `max_pause` of the stack file, else 10s
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
         max_pause: Option<u64>,
-        /// Stop the running services for it, and start them again; a database in the snapshot then needs no recovery
+        /// Stop the services that write to the data, and start them again afterwards; a database in the snapshot then needs no recovery
         #[arg(long)]
         stop: bool,
         /// Its name; default: manual-DATE-TIME

@@ -85,6 +85,19 @@ fn exchanged_folder(path: &str, folder::Exchanged { kept, is_given_up }: folder:
     ExchangedFolder { kept: kept.map(|size| (size.files, size.bytes)), data_id: folder::data_id(path), failure }
 }
 
+/// A failure of the disk ends a reset: its stack could not even be removed while the leader repeats the step.
+fn reset_answer(volume: &str, done: Result<(), SnapshotError>) -> Result<Value, SnapshotError> {
+    let failure = match done {
+        Ok(()) => None,
+        Err(error @ (SnapshotError::Io(_) | SnapshotError::Volume(VolumeError::Io(_)))) => {
+            Some(format!("the reset of {volume} has failed half way: {}", crate::chain(&error)))
+        }
+        Err(error) => return Err(error),
+    };
+    let data_id = if folder::is_path(volume) { folder::data_id(volume) } else { None };
+    Ok(json!(ExchangedFolder { kept: None, data_id, failure }))
+}
+
 impl Steps {
     fn run(&self, step: Step, progress: &Progress, reports: &Sender<StepReport>) -> Result<Value, ErrorDetail> {
         let (engine, store) = (&self.shared.engine, self.shared.engine.snapshots());
@@ -130,14 +143,14 @@ impl Steps {
             }
             Step::Reset { id, from, key, volume, .. } if folder::is_path(&volume) => {
                 let done = engine.reset_folder(&id, (&from, &key), &volume, progress);
-                done.map(|()| json!(exchanged_folder(&volume, folder::Exchanged::default())))
+                reset_answer(&volume, done)
             }
             Step::Reset { id, from, key, volume, labels, is_anonymous } => {
                 tokio::runtime::Handle::current().block_on(volume_removal::wait_until_held(&self.shared, &volume))?;
                 let restore = Restore { volume, labels, is_anonymous, keeps_files: false };
                 let done = engine.reset_volume(&id, (&from, &key), &restore, progress);
                 self.observe(&restore.volume);
-                done.map(|()| json!(ExchangedFolder::default()))
+                reset_answer(&restore.volume, done)
             }
             Step::Collect { id, key, volume, data } => {
                 engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))

@@ -47,7 +47,9 @@ pub enum DataFault {
     Protected { stack: String, name: String },
     #[error("snapshot {name} has no data, so a reset would change none: it leaves out {skipped}")]
     NothingToReset { name: String, skipped: String },
-    #[error("container {container} of `orch run` mounts {data}, which the reset would rewrite")]
+    #[error("a reset would discard the data in {data}, but {why}")]
+    NotOwnData { data: String, why: String, name: String },
+    #[error("container {container} of `orch run` uses {data}, which the reset would replace")]
     RunHasData { container: String, data: String },
 }
 
@@ -84,11 +86,14 @@ impl Hint for DataFault {
             Self::Protected { name, .. } => format!(
                 "`orch snapshot restore --data-only {name}` does the same, and keeps the present data in a new snapshot; a copy of the stack (--copy) can be reset"
             ),
+            Self::NotOwnData { name, .. } => {
+                format!("`orch snapshot restore --data-only {name}` keeps the present data in a new snapshot")
+            }
             Self::NothingToReset { .. } => {
                 "keep the data in a volume, or list its folder under `x-snapshots.include`; then take the snapshot again".to_owned()
             }
             Self::RunHasData { .. } => {
-                "stop that container; if the data may stay, give it `x-snapshot: false` and take the snapshot again".to_owned()
+                "stop that container; if it is data that may stay, give it `x-snapshot: false` and take the snapshot again".to_owned()
             }
             Self::Hidden { .. } => "remove the options to keep its data, or give the volume another `name`".to_owned(),
             Self::NoTarget { .. } => "give the volume its former key in the stack file".to_owned(),

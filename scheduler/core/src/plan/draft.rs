@@ -139,7 +139,7 @@ pub(crate) struct Draft<'s> {
     /// The plan is a restore, and so replaces all containers at once.
     pub(crate) replaces_data: bool,
     /// For a reset: the services that may have asked for it, and so keep their containers.
-    pub(crate) callers: BTreeSet<String>,
+    pub(crate) callers: Option<BTreeSet<String>>,
     /// For a restore or a rollback: the secrets that go back.
     pub(crate) former_secrets: FormerSecrets,
     /// The services whose new tasks count as completed.
@@ -185,7 +185,7 @@ impl<'s> Draft<'s> {
             recreates: false,
             restored_images: None,
             replaces_data: false,
-            callers: BTreeSet::new(),
+            callers: None,
             former_secrets: FormerSecrets::Failed,
             completed: BTreeSet::new(),
             unstarted: BTreeSet::new(),

@@ -89,16 +89,17 @@ pub(super) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, restored: &
     let sources = BTreeSet::from_iter(spec.services.values().flat_map(|it| &it.volumes_from).map(|from| &from.source));
     draft.completed = restored.completed.iter().filter(|name| !sources.contains(name)).cloned().collect();
     draft.replaces_data = restored.replaces_data;
-    draft.callers = restored.callers.clone().unwrap_or_default();
+    draft.callers.clone_from(&restored.callers);
     if restored.replaces_data {
-        remove_unrestored_tasks(draft, spec, restored.callers.is_some());
+        remove_unrestored_tasks(draft, spec);
         record_restored_volumes(draft, spec, restored);
     }
 }
 
 /// Removes one-offs, the runs of jobs and the services of inactive profiles, and ends all updates.
-fn remove_unrestored_tasks(draft: &mut Draft<'_>, spec: &StackSpec, keeps_one_offs: bool) {
+fn remove_unrestored_tasks(draft: &mut Draft<'_>, spec: &StackSpec) {
     let state = draft.state;
+    let keeps_one_offs = draft.callers.is_some();
     let runs: Vec<String> =
         draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();
     for task in state.stack_tasks(&spec.name).filter(|task| {

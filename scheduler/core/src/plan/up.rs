@@ -415,7 +415,7 @@ impl Up<'_> {
             revision,
             image_id: &image_id,
             replicas,
-            force: is_forced && !draft.callers.contains(name),
+            force: is_forced && !draft.callers.as_ref().is_some_and(|callers| callers.contains(name)),
             keep: options.no_recreate,
             start: !options.no_start && !draft.unstarted.contains(name),
             ungated: self.skips_dependencies(draft.state, name),
@@ -775,7 +775,7 @@ pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
             "orphaned containers, whose services are no longer in the file: {list}; --remove-orphans removes them"
         ));
     }
-    if !former::ignores_exited_one_offs(draft.state) {
+    if !former::ignores_exited_one_offs(draft.state) && draft.callers.is_none() {
         exited_one_offs(draft, remove);
     }
     for (name, service) in &mut draft.stack.services {

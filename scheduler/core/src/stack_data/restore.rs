@@ -172,7 +172,7 @@ impl State {
             content.failed_tools.extend(self.known_tools(name, source));
             content
         } else {
-            self.content_for_other_data(name, target.is_after_loss())?
+            self.content_for_other_data(name, target.is_after_loss() || target.reset().is_some())?
         };
         Arc::make_mut(&mut content.spec).move_included(&self.present_folders(name, folders));
         for id in content.images.values_mut() {
@@ -181,9 +181,9 @@ impl State {
         Ok((plan::up_of(&content, true), Some(content)))
     }
 
-    /// The present version of a stack, for a restore of data alone. After a loss, that may be the version before its `down`.
-    fn content_for_other_data(&self, name: &str, is_after_loss: bool) -> Result<SnapshotContent, DataFault> {
-        let released = if is_after_loss { self.released_stack(name) } else { None };
+    /// The present version of a stack, for a restore of data alone. With `may_be_down`, that may be the version before its `down`.
+    fn content_for_other_data(&self, name: &str, may_be_down: bool) -> Result<SnapshotContent, DataFault> {
+        let released = if may_be_down { self.released_stack(name) } else { None };
         let stack = self.stacks.get(name).or(released.as_ref());
         let stack = stack.ok_or_else(|| DataFault::NoSpecification { stack: name.to_owned() })?;
         let mut content = self.serving_content(stack);
@@ -216,6 +216,12 @@ impl State {
         let returns = if is_fill { Vec::new() } else { self.return_folders(source, &mut records, &mut answer)? };
         let (exchanges, former) = self.plan_exchanges(&restore, &mut records, &mut answer)?;
         if let Some(reset) = target.reset() {
+            self.check_discarded(&restore, &exchanges)?;
+            answer.warnings.extend(self.warning_of_other_copy(&restore));
+            if let Some(targets) = &mut answer.targets {
+                let waiting = reset::waiting_for(&request.spec, self.callers(&restore));
+                targets.services.retain(|name| !waiting.contains(name));
+            }
             self.hasten_stops(&mut records, &exchanges, reset);
         }
         self.check_together(&records)?;
@@ -231,6 +237,9 @@ impl State {
             && !former::names_only_data(self)
         {
             answer.warnings.extend(self.warnings_of_scope(&restore, content, &records));
+            for (data, other) in self.data_of_others(&request.spec.name, &exchanges) {
+                answer.warnings.push(format!("stack {other} has data in {data}, which goes back, too"));
+            }
         }
         let images = content.as_ref().map(used_images).unwrap_or_default();
         let (admitted, answer) = admit(self, Origin::Restore, bound, Planned { answer, records })?;
@@ -266,14 +275,15 @@ impl State {
                     completed.extend(scope::jobs_of_spared_data(source, target.spared(), content));
                 }
                 let mut callers = None;
+                let mut unstarted = content.failed_tools.clone();
                 if target.reset().is_some() {
                     completed.extend(reset::completed_services(source, content));
                     callers = Some(self.callers(restore));
+                    unstarted.extend(self.left_stopped(restore));
                 }
                 let data = Some(source.parts.iter().map(|part| part.key.as_str()).collect());
                 let secrets = plan::FormerSecrets::OfStackFile;
-                let unstarted = &content.failed_tools;
-                let way_back = WayBack::Stack { content, unstarted, completed, data, secrets, callers };
+                let way_back = WayBack::Stack { content, unstarted: &unstarted, completed, data, secrets, callers };
                 plan::plan_way_back(self, way_back, moment)?
             }
         };

@@ -144,3 +144,8 @@ pub(super) fn completed_task_wants_to_run(state: &State) -> bool {
 pub(super) fn joins_reason_without_colon(state: &State) -> bool {
     !state.follows(rules::LINKED_SERVICES)
 }
+
+/// A service with `healthcheck: {disable: true}` counted as a server.
+pub(crate) fn disabled_check_shows_server(state: &State) -> bool {
+    !state.follows(rules::RESETS)
+}

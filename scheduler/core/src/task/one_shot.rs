@@ -2,7 +2,7 @@
 //!
 //! A *tool* is a service that completes and has a profile. It may reset data, so only a user's request runs it.
 
-use orch_spec::model::{RestartCondition, ServiceSpec};
+use orch_spec::model::{HealthTest, RestartCondition, ServiceSpec};
 use orch_spec::task::{DesiredTask, TaskState};
 
 use crate::state::{Release, Revision, Service, Stack, StackSnapshot, State, Task};
@@ -36,7 +36,11 @@ pub(crate) enum Intent {
 impl Revision {
     /// Whether the service has what only a server has: ports, routes or a health check.
     fn takes_requests(&self) -> bool {
-        !self.spec.ports.is_empty() || !self.routes.is_empty() || self.spec.healthcheck.is_some()
+        self.is_reachable() || self.spec.healthcheck.is_some()
+    }
+
+    fn is_reachable(&self) -> bool {
+        !self.spec.ports.is_empty() || !self.routes.is_empty()
     }
 
     fn always_restarts(&self) -> bool {
@@ -101,9 +105,16 @@ impl State {
     fn purpose(&self, task: &Task) -> Purpose {
         let revision = self.revision(task.revision);
         let always_restarts = revision.always_restarts() && !former::restart_policy_shows_no_server(self);
+        // A migration that shares the image of its server turns off the image's check.
+        let has_no_check = revision.spec.healthcheck.as_ref().is_some_and(|check| check.test == HealthTest::Disabled);
+        let takes_requests = if has_no_check && !former::disabled_check_shows_server(self) {
+            revision.is_reachable()
+        } else {
+            revision.takes_requests()
+        };
         if revision.spec.deploy.mode.is_job() || self.is_awaited(task) {
             Purpose::Completes
-        } else if revision.takes_requests() || always_restarts {
+        } else if takes_requests || always_restarts {
             Purpose::Serves
         } else {
             Purpose::Unstated

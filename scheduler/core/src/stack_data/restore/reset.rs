@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::model::{MountSource, ServiceSpec, VolumeSpec};
+use orch_spec::model::{MountSource, ServiceSpec, StackSpec, VolumeSpec};
 
 use super::{Restore, is_unchanged, scope};
 use crate::error::DataFault;
@@ -21,6 +21,17 @@ pub(super) fn completed_services(source: &StackSnapshot, present: &SnapshotConte
         is_unchanged(&source.content, present, name) && (with_data.contains(name) || !has_dependencies)
     };
     source.content.completed_services.iter().filter(is_kept).cloned().collect()
+}
+
+/// These services, and all that depend on them. A reset does not wait for those: a caller waits for the reset.
+pub(super) fn waiting_for(spec: &StackSpec, mut services: BTreeSet<String>) -> BTreeSet<String> {
+    loop {
+        let waits = |(name, service): &(&String, &ServiceSpec)| {
+            !services.contains(*name) && service.depends_on.keys().any(|needed| services.contains(needed))
+        };
+        let Some((name, _)) = spec.services.iter().find(waits) else { return services };
+        services.insert(name.clone());
+    }
 }
 
 /// Whether a volume, or a path of the host, is one of these or lies in one.
@@ -79,11 +90,33 @@ impl State {
         }
         let rewritten = self.rewritten(restore);
         for task in self.stack_tasks(stack).filter(|task| task.one_off && !task.is_retiring() && !task.has_exited()) {
-            if let Some(data) = self.used_data(self.revision(task.revision), &rewritten) {
+            let joined = task.namespace_parents().filter_map(|id| self.tasks.get(id)).next();
+            let joined = joined.map(|parent| format!("a namespace of {}", parent.container_name));
+            if let Some(data) = joined.or_else(|| self.used_data(self.revision(task.revision), &rewritten)) {
                 return Err(DataFault::RunHasData { container: task.container_name.clone(), data });
             }
         }
         Ok(())
+    }
+
+    /// Refuses to discard what the user has not given up: the data of another stack, and data that snapshots are to leave alone.
+    pub(super) fn check_discarded(&self, restore: &Restore<'_>, exchanges: &[Exchange]) -> Result<(), DataFault> {
+        let spec = &restore.request.spec;
+        let name = restore.source.name.clone();
+        if let Some((data, other)) = self.data_of_others(&spec.name, exchanges).pop() {
+            return Err(DataFault::NotOwnData {
+                data: data.to_string(),
+                why: format!("stack {other} writes to it, too"),
+                name,
+            });
+        }
+        let rewritten = BTreeSet::from_iter(exchanges.iter().map(|it| it.volume.clone()));
+        let volumes = spec.volumes.values().filter(|it| it.is_excluded()).map(|it| self.place_of(&it.name).to_owned());
+        let mut excluded = volumes.chain(spec.snapshot_policy().exclude);
+        match excluded.find(|data| is_among(data, &rewritten)) {
+            Some(data) => Err(DataFault::NotOwnData { data, why: "it has `x-snapshot: false`".to_owned(), name }),
+            None => Ok(()),
+        }
     }
 
     /// The services that run, can reach the API, and have none of the data that a reset rewrites.
@@ -100,6 +133,36 @@ impl State {
             !anonymous.contains(name.as_str()) && tasks.peek().is_some() && tasks.all(may_call)
         };
         restore.request.spec.services.keys().filter(is_caller).cloned().collect()
+    }
+
+    /// The services that a user has stopped while the rest of the stack runs. One with data, or that others need, may have been
+    /// stopped for the snapshot.
+    pub(super) fn left_stopped(&self, restore: &Restore<'_>) -> BTreeSet<String> {
+        let stack = &restore.request.spec.name;
+        if !self.stack_tasks(stack).any(|task| task.is_replica() && !task.is_kept_stopped() && task.has_process()) {
+            return BTreeSet::new();
+        }
+        let writers = restore.source.writers();
+        let stays = |name: &&String| {
+            let mut tasks = self.service_tasks(stack, name).filter(|task| task.is_replica()).peekable();
+            tasks.peek().is_some()
+                && tasks.all(Task::is_kept_stopped)
+                && !writers.contains(*name)
+                && !self.is_needed_by_others(stack, name)
+        };
+        restore.request.spec.services.keys().filter(stays).cloned().collect()
+    }
+
+    /// Copies share the names of snapshots, so a job that runs at the same time may have replaced that of this one.
+    pub(super) fn warning_of_other_copy(&self, Restore { source, request, .. }: &Restore<'_>) -> Option<String> {
+        let taker = source.taker();
+        if source.copy.is_none() || taker == request.spec.name || !self.stacks.contains_key(&taker) {
+            return None;
+        }
+        Some(format!(
+            "snapshot {} has the data of stack {taker}; give the snapshot of each copy a name of its own",
+            source.name
+        ))
     }
 
     /// Whether a reset discards all that a task writes to, so that a clean stop would be of no use.

@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
+use orch_spec::model::{MountSource, ServiceSpec, StackSpec, VolumeSpec};
 
+use crate::consequence::Store;
 use crate::log::command::{RestoreTarget, Spared};
+use crate::situation::Situation;
 use crate::stack_data::folders::is_within;
-use crate::state::{NodeState, Revision, SnapshotContent, SnapshotPart, Stack, StackSnapshot, State, Volume};
+use crate::state::{Exchange, NodeState, Revision, SnapshotContent, SnapshotPart, Stack, StackSnapshot, State, Volume};
 
 /// What a stack has now in the place of a part.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,22 +40,43 @@ pub(super) fn jobs_of_spared_data(
     present.completed_jobs.iter().filter(|job| !touched.contains(job)).cloned().collect()
 }
 
+/// Whether a service of a stack mounts the data of a part.
+fn mounts(
+    stack: &StackSpec,
+    (name, service): (&str, &ServiceSpec),
+    part: &SnapshotPart,
+    only_for_writing: bool,
+) -> bool {
+    let is_part = |source: &MountSource| match source {
+        MountSource::Bind { path, .. } => part.is_folder() && is_within(path, &part.name),
+        MountSource::Volume { name: Some(key), .. } => stack.volumes.get(key).is_some_and(|volume| {
+            let folder = VolumeSpec::bound_folder(&volume.driver_opts).filter(|_| part.is_folder());
+            Some(&volume.name) == declared_name(stack, part) || folder.is_some_and(|path| is_within(path, &part.name))
+        }),
+        _ => false,
+    };
+    let mut wanted = service.volumes.iter().filter(|mount| !(only_for_writing && mount.read_only));
+    part.anonymous().is_some_and(|(of, ..)| of == name) || wanted.any(|mount| is_part(&mount.source))
+}
+
+impl StackSnapshot {
+    /// The services that may write to its data.
+    pub fn writers(&self) -> BTreeSet<String> {
+        let spec = &self.content.spec;
+        let writes = |(name, service): &(&String, &ServiceSpec)| {
+            service.volumes_from.iter().any(|from| !from.read_only)
+                || self.parts.iter().any(|part| mounts(spec, (name, service), part, true))
+        };
+        spec.services.iter().filter(writes).map(|(name, _)| name.clone()).collect()
+    }
+}
+
 /// The services that mount one of these parts, or depend on a service that does.
 pub(super) fn services_with<'c>(restored: &[&SnapshotPart], present: &'c SnapshotContent) -> BTreeSet<&'c String> {
-    let mounts = |name: &str, service: &ServiceSpec, part: &SnapshotPart| {
-        let is_part = |source: &MountSource| match source {
-            MountSource::Bind { path, .. } => part.is_folder() && is_within(path, &part.name),
-            MountSource::Volume { name: Some(key), .. } => {
-                present.spec.volumes.get(key).map(|it| &it.name) == declared_name(&present.spec, part)
-            }
-            _ => false,
-        };
-        part.anonymous().is_some_and(|(of, ..)| of == name) || service.volumes.iter().any(|it| is_part(&it.source))
-    };
     let mut touched: BTreeSet<&String> = BTreeSet::new();
     loop {
         let is_touched = |(name, service): &(&String, &ServiceSpec)| {
-            restored.iter().any(|part| mounts(name, service, part))
+            restored.iter().any(|part| mounts(&present.spec, (name, service), part, false))
                 || service.depends_on.keys().any(|needed| touched.contains(needed))
         };
         let found = BTreeSet::from_iter(present.spec.services.iter().filter(is_touched).map(|(name, _)| name));
@@ -100,6 +123,18 @@ impl State {
                 spared.extend(self.other_user(name, volume).map(|other| (part.key.clone(), Spared::OfStack(other))));
             }
         }
+    }
+
+    /// The volumes and folders that get other data although another stack writes to them, each with that stack.
+    pub(super) fn data_of_others(&self, own: &str, exchanges: &[Exchange]) -> Vec<(Store, String)> {
+        let situation = Situation::present(self, own);
+        let mut found = Vec::new();
+        for exchange in exchanges.iter().filter(|it| !it.is_anonymous()) {
+            let name = exchange.volume.clone();
+            let store = if exchange.is_folder() { Store::Path(name) } else { Store::Volume { name, subpath: None } };
+            found.extend(situation.other_writer(&store).map(|other| (store, other.to_owned())));
+        }
+        found
     }
 
     /// A stack beside `own` whose data a volume has: its owner if that mounts it, or else any that writes to it. It may be down.
