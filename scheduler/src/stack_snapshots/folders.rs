@@ -117,10 +117,11 @@ pub(super) async fn run(data: Data) {
     data.control().while_leading(|| lead(&data)).await;
 }
 
-/// Changes when a node or a path may have been added.
-fn progress(state: &State) -> (bool, usize, usize, u64) {
+/// Changes when a node, a path or a folder may have been added.
+fn progress(state: &State) -> (bool, [usize; 3], u64) {
+    let created = state.folders.keys().filter(|stack| state.lacks_new_folders(stack)).count();
     let ready = state.nodes.values().filter(|node| node.state == NodeState::Ready).count();
-    (state.records_folders(), state.nodes.len(), ready, state.revision_sequence)
+    (state.records_folders(), [state.nodes.len(), ready, created], state.revision_sequence)
 }
 
 /// Asks about new nodes and folders at once, and about all from time to time. The first round finds a disk that a reboot has not mounted.

@@ -7,7 +7,7 @@ use orch_tests::wait::{WAIT_TIMEOUT, until};
 const SHOP: &str = "{name: shop, services: {db: {image: busybox, init: true, command: [sleep, infinity], \
     environment: {V: '${V:-1}'}, volumes: ['${FOLDER:-./pg}:/data']}}}";
 
-/// A stack whose folder has data, and is recorded with that.
+/// A stack whose folder has data. The second `up` records it, if the leader has not yet.
 fn shop() -> Host {
     let host = Host::with_busybox();
     host.stack(SHOP);

@@ -135,8 +135,10 @@ impl State {
     /// Whether a home has not been asked since a container has created its folder.
     pub fn lacks_new_folders(&self, stack: &str) -> bool {
         let is_missing = |folder: &Folder| {
-            let mut homes = folder.writers.values().filter(|it| it.target.is_some()).flat_map(|it| &it.nodes);
-            homes.any(|node| folder.found.get(node).is_some_and(|it| !it.exists() && it.folder_id.is_none()))
+            let is_unseen = |node| folder.found.get(node).is_some_and(|it| !it.exists() && it.folder_id.is_none());
+            let mut writers =
+                folder.writers.iter().filter(|(_, it)| it.target.is_some() && it.nodes.iter().any(is_unseen));
+            writers.any(|(service, _)| self.service_tasks(stack, service).any(Task::has_process))
         };
         self.folders.get(stack).is_some_and(|folders| folders.values().any(is_missing))
     }
