@@ -16,7 +16,7 @@ use super::job::Job;
 use super::{Data, survey};
 use crate::peer::link::AbortOnDrop;
 
-/// Shortest time between two reads of what is due, however often the state changes.
+/// Shortest time between two reads of what is due, however often the state changes. A restore does not wait for it: its stack is down.
 const DUE_READ_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest sleep while something is due at a time: the clock may be set meanwhile.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,11 +74,12 @@ pub(super) async fn run(data: Data) {
         led_since = present
             .is_leader
             .then(|| led_since.filter(|(term, _)| *term == present.term).unwrap_or((present.term, Instant::now())));
-        let now = now_ms();
+        let (now, read_from) = (now_ms(), Instant::now());
         let (mut work, next) = led_since.map_or_else(Default::default, |(_, since)| {
             let delay = u64::try_from(EXPIRY_DELAY.saturating_sub(since.elapsed()).as_millis()).unwrap_or(0);
             data.read(|state| due(state, now, if delay > 0 { now + delay } else { 0 }))
         });
+        let read_time = read_from.elapsed();
         work.retain(|work| !matches!(work, Work::Step(Due::Abandon { id }) if data.is_filling(id)));
         // What is no longer due is aborted: its connections close, and the nodes end their steps.
         running.retain(|running, _| work.contains(running));
@@ -94,7 +95,8 @@ pub(super) async fn run(data: Data) {
             () = data.0.job_ended.notified() => {}
             () = sleep(rest.unwrap_or_default()), if rest.is_some() => {}
         }
-        sleep(DUE_READ_INTERVAL).await;
+        let is_restoring = data.read(|state| !state.restores.is_empty());
+        sleep(if is_restoring { read_time } else { DUE_READ_INTERVAL }).await;
     }
 }
 
