@@ -62,7 +62,7 @@ pub fn remove_all(path: impl AsRef<Path>) -> io::Result<()> {
     }
 }
 
-/// Removes all entries of a folder but its folders, and returns their names.
+/// Removes all entries of a folder but the folders that have entries, and returns their names.
 fn remove_files(folder: &OwnedFd) -> Result<Vec<CString>, Errno> {
     let mut folders = Vec::new();
     for entry in Dir::read_from(folder)? {
@@ -77,6 +77,8 @@ fn remove_files(folder: &OwnedFd) -> Result<Vec<CString>, Errno> {
             _ => unlink(folder, name, AtFlags::empty()),
         };
         match removed {
+            // Most folders of a container are empty mount points. To enter one takes ten system calls.
+            Err(Errno::ISDIR) if unlink(folder, name, AtFlags::REMOVEDIR).is_ok() => {}
             Err(Errno::ISDIR) => folders.push(name.to_owned()),
             removed => removed?,
         }
