@@ -22,6 +22,14 @@ CHANGE = "update orders set text = 'tested' where id % 100 = 0; delete from orde
 COUNT = "select count(*) from orders where text = md5(id::text)"
 DATA = "/var/lib/postgresql/data"
 PASSWORD = "word"
+APPLICATION = "shop"
+# Debian compiles Python's modules when it installs them. The image of the tests is only unpacked, so each start would compile them.
+DOCKERFILE = """
+FROM orch-examples/web
+USER root
+RUN python3 -m compileall -q /usr/lib/python3 /usr/lib/python3.*
+USER app
+"""
 # Seconds between two attempts to reach a program.
 POLL_INTERVAL = 0.002
 
@@ -37,7 +45,7 @@ class Service:
 SERVICES = {
     "db": Service("postgres", 5432, ["pg_isready"]),
     "redis": Service("redis", 6379, ["redis-cli", "ping"]),
-    "app": Service("orch-examples/web", 8000, ["wget", "-qO-", "http://127.0.0.1:8000/healthz"], ("db", "redis")),
+    "app": Service(APPLICATION, 8000, ["wget", "-qO-", "http://127.0.0.1:8000/healthz"], ("db", "redis")),
     "front": Service("nginx", 80, ["wget", "-qO-", "http://127.0.0.1/"], ("app",)),
 }
 VARIABLES = {
