@@ -11,6 +11,7 @@ pub mod cluster;
 mod definition;
 mod encryption;
 mod folders;
+mod history;
 mod image;
 mod ingress;
 mod network_prune;
@@ -161,6 +162,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
         .serve(&routes::TRUST_RULES, trust::list)
         .serve(&routes::ADD_TRUST_RULE, trust::add)
         .serve(&routes::REMOVE_TRUST_RULES, trust::remove)
+        .merge(history::routes())
         .merge(ingress::routes())
         .merge(status::routes())
         .merge(object::routes())
@@ -181,14 +183,18 @@ async fn propose_with(server: &Server, command: Command, goal: Option<Goal>) -> 
 
 async fn down(Inject(server): Injected, Path(name): Path<String>, body: Body<DownRequest>) -> Reply<ApplyResponse> {
     let Json(request) = body?;
+    let removes_logs = request.volumes && request.services.is_empty();
     let command = Down {
-        stack: name,
+        stack: name.clone(),
         volumes: request.volumes,
         services: request.services,
         timeout: request.timeout,
         remove_orphans: request.remove_orphans,
     };
     let (index, answer) = propose(&server, Command::RemoveStack(command)).await?;
+    if removes_logs {
+        history::remove_logs(server, name);
+    }
     Ok(Json(response(index, answer)))
 }
 

@@ -22,5 +22,6 @@ pub mod stack;
 pub mod statistics;
 pub mod status;
 pub mod transfer;
+mod usage_history;
 pub mod versions;
 pub mod why;

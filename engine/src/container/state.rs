@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::{ExitRecord, RunRecord};
+use crate::record::{ExitRecord, Loss, RunRecord};
 
 /// A container's phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +79,12 @@ impl Default for ContainerState {
 }
 
 impl ContainerState {
+    /// Whether a restart of the host has ended its last run.
+    #[must_use]
+    pub fn ended_with_host(&self) -> bool {
+        self.error == Loss::HostRestarted.text()
+    }
+
     pub(crate) fn run(&mut self, run: &RunRecord) {
         *self = Self {
             phase: Phase::Running,

@@ -30,6 +30,8 @@ const LOST_RUN_KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     let data = DataDir::open(&config.data_dir, config.storage)?;
+    // A boot empties the run directory. The boot ID does not show that for a host that is a container itself.
+    let is_after_boot = !config.run_dir.join("shim").exists();
     std::fs::create_dir_all(&config.run_dir).map_err(IoError::on("create", &config.run_dir))?;
     for child in ["", "shim", "containers", "root"] {
         let path = config.run_dir.join(child);
@@ -96,21 +98,25 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     });
     super::trash::start(&inner.data.trash, to_delete)
         .map_err(IoError::on("start a thread to empty", &inner.data.trash))?;
-    inner.adopt()?;
+    inner.adopt(is_after_boot)?;
     inner.sweep_run_dir();
     Ok(inner)
 }
 
 impl Inner {
     /// Updates every container's state from the records on disk and from the live shims.
-    fn adopt(self: &Arc<Self>) -> Result<(), EngineError> {
+    fn adopt(self: &Arc<Self>, is_after_boot: bool) -> Result<(), EngineError> {
         for container in self.all() {
             let (run, exit) = records(&container);
             let mut state = container.state.lock();
             if let Some(run) = &run {
                 state.public.run(run);
             }
-            if let Some(exit) = exit.filter(|exit| is_exit_of_run(exit, run.as_ref())) {
+            if let Some(mut exit) = exit.filter(|exit| is_exit_of_run(exit, run.as_ref())) {
+                // A shim that is asked to end cannot know that its host shuts down.
+                if exit.error == Loss::ShimGone.text() && (is_after_boot || exit.boot_id != self.boot_id) {
+                    Loss::HostRestarted.text().clone_into(&mut exit.error);
+                }
                 state.public.exit(&exit);
             }
         }
@@ -131,7 +137,7 @@ impl Inner {
             }
             let adopted = container.state.lock().link.is_some();
             if !adopted && container.state().phase.is_alive() {
-                self.record_loss(&container, Loss::ShimGone);
+                self.record_loss(&container, if is_after_boot { Loss::HostRestarted } else { Loss::ShimGone });
             }
         }
         Ok(())

@@ -91,6 +91,7 @@ impl Agent {
         let containers = engine.list();
         let shared = Arc::new(Shared {
             journal: journal::Journal::new(containers.iter().map(|info| &*info.config)),
+            history: crate::history::History::new(&config.data_dir),
             config,
             engine,
             netd,
@@ -118,6 +119,7 @@ impl Agent {
         tokio::spawn(disk_space::watch(shared.clone()));
         tokio::spawn(crate::image::spares::keep(shared.clone()));
         tokio::spawn(crate::memory_kills::watch(shared.clone()));
+        tokio::spawn(crate::sampler::run(shared.clone()));
         build::clean(&shared);
         Ok(Self { shared, host_has_booted })
     }
@@ -150,6 +152,11 @@ impl Agent {
     /// Its engine.
     pub fn engine(&self) -> &Engine {
         &self.shared.engine
+    }
+
+    /// The bytes on disk of the logs of removed containers and of the samples. Blocks.
+    pub fn history_bytes(&self) -> u64 {
+        self.shared.history.disk_bytes()
     }
 
     /// Writes the metrics of this node and its containers. Blocks.

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_engine::config::{ContainerId, ProcessConfig};
+use orch_engine::container::Phase;
+use orch_engine::engine::EngineError;
 use orch_engine::image::Healthcheck;
 use orch_spec::id::TaskId;
 use orch_spec::task::Health;
@@ -171,6 +173,10 @@ pub async fn watch(shared: Arc<Shared>, probes: Arc<Semaphore>, run: Run, probe:
                 run.explain(&shared, why);
                 Some(result)
             }
+            Outcome::Unstarted(error) => {
+                note_unstarted(&shared, &run, course, error);
+                None
+            }
             Outcome::Void => None,
         };
         if let Some(result) = result
@@ -191,8 +197,28 @@ enum Outcome {
     Counts { result: ProbeResult, age: Duration },
     /// A temporary server has answered.
     Temporary { result: ProbeResult, why: String },
+    /// orch could not start the check, which says nothing about the application.
+    Unstarted(String),
     /// The container was paused.
     Void,
+}
+
+/// Keeps the reason why a check could not be started. The health stays as it is.
+fn note_unstarted(shared: &Shared, run: &Run, course: Course, error: String) {
+    // The container has exited in the meantime.
+    if shared.engine.inspect(&run.container).map_or(true, |it| it.state.phase != Phase::Running) {
+        return;
+    }
+    if course.health == Health::Starting {
+        run.explain(shared, format!("orch cannot start the health check: {error}"));
+    }
+    let mut state = shared.lock();
+    if let Some(seen) = state.observed.tasks.get_mut(&run.task)
+        && seen.check_error != error
+    {
+        tracing::warn!(task = %run.task, error, "failed to start a health check, which does not count");
+        seen.check_error = error;
+    }
 }
 
 /// Runs a regular check on a container of this age.
@@ -205,8 +231,7 @@ async fn check(
 ) -> Outcome {
     let container = &run.container;
     // A paused container cannot answer, and in a cluster it would be restarted for that.
-    let is_paused =
-        || shared.engine.inspect(container).is_ok_and(|it| it.state.phase == orch_engine::container::Phase::Paused);
+    let is_paused = || shared.engine.inspect(container).is_ok_and(|it| it.state.phase == Phase::Paused);
     if is_paused() {
         return Outcome::Void;
     }
@@ -217,6 +242,10 @@ async fn check(
     let pauses = shared.engine.pauses(container);
     let result = run_probe(shared, container, probe, probe.timeout).await;
     drop(turn);
+    let result = match result {
+        Ok(result) => result,
+        Err(error) => return Outcome::Unstarted(error),
+    };
     if !result.success() {
         let was_paused = is_paused() || shared.engine.pauses(container) != pauses;
         return if was_paused { Outcome::Void } else { Outcome::Counts { result, age } };
@@ -250,6 +279,7 @@ fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Opt
         return None;
     }
     seen.health = course.health;
+    seen.check_error.clear();
     if course.health != Health::Starting {
         seen.not_ready.clear();
     }
@@ -266,18 +296,24 @@ fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Opt
     Some(has_changed)
 }
 
-/// Runs one probe.
-async fn run_probe(shared: &Arc<Shared>, container: &ContainerId, probe: &Probe, timeout: Duration) -> ProbeResult {
+/// Runs one probe. Fails if orch could not start it; a command that is missing or not executable is a failed probe.
+async fn run_probe(
+    shared: &Arc<Shared>,
+    container: &ContainerId,
+    probe: &Probe,
+    timeout: Duration,
+) -> Result<ProbeResult, String> {
     let start = now_ns();
     let process = ProcessConfig { args: probe.command.clone(), ..ProcessConfig::default() };
     let (engine, container) = (shared.engine.clone(), container.clone());
     let result = tokio::task::spawn_blocking(move || crate::probe::run(&engine, &container, process, timeout)).await;
     let (exit_code, output) = match result {
         Ok(Ok(outcome)) => outcome,
-        Ok(Err(e)) => (None, crate::chain(&e)),
-        Err(_) => (None, "failed to run the health probe".to_owned()),
+        Ok(Err(EngineError::NotStarted { code: 126 | 127, message })) => (None, message),
+        Ok(Err(e)) => return Err(crate::chain(&e)),
+        Err(e) => return Err(crate::chain(&e)),
     };
-    ProbeResult { start, end: now_ns(), exit_code, output }
+    Ok(ProbeResult { start, end: now_ns(), exit_code, output })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod container;
 mod egress;
 mod event;
 mod forward;
+mod history;
 mod image;
 mod ingress;
 mod log;
@@ -115,6 +116,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::SEND_BLOB, transfer::import_blob)
         .merge(registry::routes())
         .merge(build::routes())
+        .merge(history::routes())
         .merge(snapshot::routes(shared.clone()))
         .serve(&routes::IMPORT_IMAGE, image::import)
         .serve(&routes::LOAD_IMAGES, image::load)

@@ -26,7 +26,7 @@ use tokio::sync::{Notify, watch};
 use crate::record::Records;
 use crate::state::State;
 use crate::task::ObservedTask;
-use crate::{AgentConfig, chain, journal, removed_logs};
+use crate::{AgentConfig, chain, history, journal, removed_logs};
 pub(crate) use builds::Builds;
 pub(crate) use images::Images;
 pub(crate) use networking::{Encrypting, Lowered, Networking, ServedNames};
@@ -42,6 +42,7 @@ pub struct Shared {
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) records: Records,
     pub(crate) removed_logs: removed_logs::RemovedLogs,
+    pub(crate) history: history::History,
     pub(crate) log_drivers: orch_logging::LogDrivers,
     pub(crate) state: Mutex<State>,
     /// Held from reading a container's state in the engine until it is stored in `state`, so that an older reading never replaces a newer

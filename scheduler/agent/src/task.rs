@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::history::LastExit;
 use orch_assignment::TaskAssignment;
 use orch_engine::config::ContainerId;
 use orch_spec::id::{NetworkName, TaskId};
@@ -112,6 +113,9 @@ pub struct TaskRecord {
     /// Set while an exited container is being started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub begun_start: Option<BegunStart>,
+    /// The exit before the last start by its restart policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_exit: Option<LastExit>,
 }
 
 /// What a start has overwritten in the record.
@@ -183,6 +187,8 @@ pub struct ObservedTask {
     pub health_log: VecDeque<ProbeResult>,
     /// Failed probes in a row.
     pub health_failures: u64,
+    /// Why orch could not start the last probe; empty if it could.
+    pub check_error: String,
     /// The latest output of its hooks, oldest first, each with the time of the hook's end in ns since 1970.
     pub hook_output: VecDeque<(i64, String)>,
     /// The control plane that had it created; empty for a standalone container.

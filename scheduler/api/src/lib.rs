@@ -20,6 +20,7 @@ pub mod error;
 pub mod exposition;
 pub mod fan_out;
 pub mod histogram;
+pub mod history;
 pub mod host_paths;
 pub mod image;
 pub mod ingress;

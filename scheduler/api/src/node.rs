@@ -674,6 +674,9 @@ pub struct PruneRequest {
     /// Of the images, only those that match: `until=24h`, `label=KEY[=VALUE]`, `label!=KEY[=VALUE]`.
     #[serde(default)]
     pub image_filters: Vec<String>,
+    /// The logs of removed containers.
+    #[serde(default)]
+    pub former_logs: bool,
 }
 
 /// What was pruned.

@@ -61,6 +61,14 @@ pub struct ReleaseView {
     pub consequences: Vec<crate::control::ConsequenceView>,
 }
 
+impl ReleaseView {
+    /// The keys of a service that it has changed; see [`ReleaseView::changes`], whose phrases are like `migrate, web: image`.
+    pub fn changes_of(&self, service: &str) -> Vec<&str> {
+        let phrases = self.changes.iter().filter_map(|phrase| phrase.split_once(": "));
+        phrases.filter(|(names, _)| names.split(", ").any(|name| name == service)).map(|(_, key)| key).collect()
+    }
+}
+
 words! {
     /// The kind of request that has made a release.
     ReleaseOriginView {

@@ -2,6 +2,8 @@
 
 mod released;
 
+pub use self::released::lacks_route;
+
 use std::collections::BTreeSet;
 
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, RequestResult, Services};

@@ -51,6 +51,7 @@ mod cluster;
 mod container;
 #[cfg(test)]
 mod document;
+mod history;
 mod image;
 mod ingress;
 mod node;
@@ -62,6 +63,7 @@ mod trust;
 
 pub use self::cluster::*;
 pub use self::container::*;
+pub use self::history::*;
 pub use self::image::*;
 pub use self::ingress::*;
 pub use self::node::*;
@@ -85,6 +87,7 @@ pub fn all() -> impl Iterator<Item = &'static Rule> {
         object::RULES,
         node::RULES,
         container::RULES,
+        history::RULES,
         image::RULES,
         ingress::RULES,
         status::RULES,

@@ -56,14 +56,20 @@ pub struct Nodes {
 impl Nodes {
     /// Sends a request without a body to the node with this ID.
     pub(crate) async fn ask(&self, id: &str, call: RawCall) -> Result<Value, ErrorDetail> {
+        let (response, host) = self.open(id, call).await?;
+        decode(response, &host).await
+    }
+
+    /// The same with an answer that is not read yet, and the name of the node for messages.
+    pub(crate) async fn open(&self, id: &str, call: RawCall) -> Result<(Response<Body>, String), ErrorDetail> {
         if id != self.leader.peers.node().as_str() {
             let place = Place::find(&self.leader, id)?;
-            return decode(place.ask(&self.leader, call, Body::empty()).await?, &place.hostname).await;
+            return Ok((place.ask(&self.leader, call, Body::empty()).await?, place.hostname));
         }
         let request = Request::builder().method(&call.rule.method).uri(call.uri).body(Body::empty());
         let request = request.map_err(|error| ErrorDetail::new(ErrorCode::Invalid, chain(&error)))?;
         let Ok(response) = self.own.clone().oneshot(request).await;
-        decode(accepted(response).await?, "this host").await
+        Ok((accepted(response).await?, "this host".to_owned()))
     }
 }
 

@@ -28,8 +28,12 @@ pub(super) async fn change(
     let control = &server.control;
     rules::require_route(control, State::tracks_requests)?;
     let starts = matches!(change.effect, Effect::Act(Action::Start, _));
+    let removes_data = matches!(&change.effect, Effect::Down(options) if options.volumes);
     let (index, answer) =
         propose_with(&server, Command::Change { stack: stack.clone(), change: Box::new(change) }, goal).await?;
+    if removes_data && answer.is_whole {
+        super::history::remove_logs(server.clone(), stack.clone());
+    }
     if starts {
         super::await_wakes(control, &stack, index).await;
     }

@@ -76,6 +76,7 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
                 volumes: volumes || all_volumes,
                 all_volumes,
                 build_cache: true,
+                former_logs: true,
                 ..PruneRequest::default()
             };
             remove_unused(settings, &request, all_nodes, force).await
@@ -179,8 +180,9 @@ async fn remove_unused(settings: &Settings, request: &PruneRequest, all_nodes: b
         (false, _) => "",
     };
     let nodes = if all_nodes { " on all nodes" } else { "" };
-    let question =
-        format!("Remove {images}, the build cache{volumes} and stopped containers that belong to no stack{nodes}?");
+    let question = format!(
+        "Remove {images}, the build cache, the logs of removed containers{volumes} and stopped containers that belong to no stack{nodes}?"
+    );
     if !force && request.all_volumes {
         prune::print_named(&connect(settings)?, all_nodes).await?;
     }

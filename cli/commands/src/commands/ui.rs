@@ -23,7 +23,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::serve::ListenerExt;
 use base64::Engine;
-use orch_api::client::Client;
+use orch_api::client::{Client, ClientError};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
 use orch_console::args::Ui;
 use orch_console::connect::connect;
@@ -144,6 +144,10 @@ async fn answer(server: &Server, request: Request) -> Result<Response, ErrorDeta
             Ok(Json(serde_json::json!({"target": server.target, "read_only": server.read_only})).into_response())
         }
         (&Method::GET, "/ui/usage") => Ok(Json(server.usage.after(selection()?.after)).into_response()),
+        (&Method::GET, "/ui/why") => {
+            let Query(Selection { stack, service, .. }) = selection()?;
+            Ok(Json(why(&server.client, &stack, &service).await.map_err(relay::refusal)?).into_response())
+        }
         (&Method::GET, "/ui/live") => {
             let Query(Selection { stack, service, .. }) = selection()?;
             live::open(&server.client, &stack, service).await.map_err(relay::refusal)
@@ -155,4 +159,11 @@ async fn answer(server: &Server, request: Request) -> Result<Response, ErrorDeta
             server.relay.send(&Request::from_parts(head, body)).await.map_err(relay::refusal)
         }
     }
+}
+
+/// The lines that `orch why` prints; none for a service that is gone.
+async fn why(client: &Client, stack: &str, service: &str) -> Result<Vec<String>, ClientError> {
+    let view = client.call(&orch_api::routes::STACK, [stack], &()).await?;
+    let Some(service) = view.services.iter().find(|it| it.name == service) else { return Ok(Vec::new()) };
+    Ok(orch_stack::commands::why::explain(client, &view, service).await?.lines())
 }

@@ -152,6 +152,12 @@ pub struct Stats {
     /// Also show containers that are not running
     #[arg(short = 'a', long)]
     pub all: bool,
+    /// Show the history of each service since a time, or a duration ago (3h); a week is kept
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// With --since: end at a time, or a duration ago (1h)
+    #[arg(long, value_name = "TIME", requires = "since")]
+    pub until: Option<String>,
     #[command(flatten)]
     pub list: ListFormat,
     /// Only these services

@@ -3,11 +3,16 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{ServiceView, StackChange};
+use orch_api::error::ErrorCode;
+use orch_api::history::FormerLogQuery;
 use orch_api::node::{FollowEnd, LogQuery};
+use orch_api::request::lacks_route;
 use orch_api::routes;
 use orch_console::args::{ContainerLogs, LogSelection, Logs};
 use orch_console::connect::connect;
+use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
@@ -75,8 +80,29 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
         color: settings.color_stdout && !args.no_color,
         timestamps: args.timestamps,
     };
-    let view = client.call(&routes::STACK, [stack], &()).await?;
-    super::stack::act::check_services(&view, &args.services)?;
+    // Docker and Compose show only the containers that exist.
+    let reads_history = settings.dialect == Dialect::Orch && (query.since.is_some() || query.until.is_some());
+    let mut collector = Collector::new(client.clone(), style, args.select.follow);
+    let view = client.call(&routes::STACK, [stack], &()).await;
+    if reads_history {
+        add_history(&client, &mut collector, stack, &args, &query).await?;
+    }
+    let view = match view {
+        Err(ClientError::Refused(refusal))
+            if refusal.code == ErrorCode::NotFound && reads_history && has_history(&client, stack, None).await =>
+        {
+            collector.drain().await;
+            return Ok(Exit::Done);
+        }
+        view => view?,
+    };
+    for service in &args.services {
+        if let Err(unknown) = super::stack::act::check_services(&view, std::slice::from_ref(service))
+            && !(reads_history && has_history(&client, stack, Some(service)).await)
+        {
+            return Err(unknown.into());
+        }
+    }
     // A job includes its runs.
     let is_run = |service: &&ServiceView| {
         let run = service.job.as_ref().and_then(|job| job.run.as_ref());
@@ -88,7 +114,6 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
         (args.services.is_empty() || args.services.iter().any(|name| name == service))
             && args.index.is_none_or(|index| index == slot)
     };
-    let mut collector = Collector::new(client.clone(), style, args.select.follow);
     for task in view.tasks.iter().filter(|task| wanted(&task.service, task.slot) && !task.status.container.is_empty()) {
         collector.add_query(&task.service, task.slot, &task.status.container, &query);
     }
@@ -129,6 +154,42 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
     }
     collector.finish().await;
     Ok(Exit::Done)
+}
+
+/// Adds the logs of the stack's removed containers.
+async fn add_history(
+    client: &Client,
+    collector: &mut Collector,
+    stack: &str,
+    args: &Logs,
+    query: &LogQuery,
+) -> Result<()> {
+    let query = FormerLogQuery {
+        services: (!args.services.is_empty()).then(|| args.services.join(",")),
+        slot: args.index,
+        tail: query.tail,
+        since: query.since.clone(),
+        until: query.until.clone(),
+    };
+    match client.call(&routes::FORMER_LOGS, [stack], &query).await {
+        Ok(lines) => collector.add_former(lines),
+        // An older agent keeps none.
+        Err(error) if lacks_route(&error) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+/// Whether a stack or service that does not exist has left a log. Otherwise its name may be mistyped.
+async fn has_history(client: &Client, stack: &str, service: Option<&String>) -> bool {
+    let query = FormerLogQuery { services: service.cloned(), tail: Some(1), ..FormerLogQuery::default() };
+    let Ok(mut lines) = client.call(&routes::FORMER_LOGS, [stack], &query).await else { return false };
+    while let Ok(Some(line)) = lines.next().await {
+        if line.warning.is_none() {
+            return true;
+        }
+    }
+    false
 }
 
 /// `container logs`: stdout goes to stdout, stderr to stderr.

@@ -63,6 +63,9 @@ pub async fn show_top(client: &Client, container: &str) -> Result<()> {
 pub async fn stack(settings: &Settings, args: Stats) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
+    if let Some(since) = &args.since {
+        return super::usage_history::show(&client, &stack, since, &args).await;
+    }
     let mut tasks = act::running(&client, &stack, &args.services).await?;
     tasks.retain(|task| !task.status.sleeping);
     let containers: Vec<String> = tasks.into_iter().map(|task| task.status.container).collect();

@@ -16,11 +16,14 @@ use super::configuration::{configuration, name_files, standalone_network};
 use super::outcome::{TaskFailure, container_of, finish};
 use super::pre_start;
 use super::sandbox::{discard_sandbox, owner_namespace, sandbox, start_beside_sandbox};
+use crate::history::declared_service;
+use crate::history::logs::Former;
+use crate::lower::label;
 use crate::observe::{observed, refresh};
 use crate::plan::{Resource, StartCause, owners, resources};
 use crate::random::random_id;
 use crate::task::{BegunStart, ContainerState};
-use crate::{Shared, burst, chain, hooks, now_ms};
+use crate::{Shared, burst, chain, hooks, last_exit, now_ms};
 
 /// Fails when a resource that the task needs is not available.
 fn require_resources(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), TaskFailure> {
@@ -129,9 +132,17 @@ pub(super) fn start_container(
 }
 
 fn count_start(shared: &Arc<Shared>, task: &TaskAssignment, cause: StartCause) {
+    let mut exit = None;
+    if cause == StartCause::Policy && !task.stack.is_empty() {
+        exit = last_exit::describe(shared, &task.id);
+        shared.history.meter.lock().count_restart((task.stack.clone(), declared_service(task).to_owned()));
+    }
     let mut state = shared.lock();
     let Some(seen) = state.observed.tasks.get_mut(&task.id) else { return };
     let record = &mut seen.record;
+    if cause != StartCause::Wake {
+        record.last_exit = exit;
+    }
     record.begun_start = seen.container.as_ref().filter(|it| it.state == ContainerState::Exited).map(|it| BegunStart {
         former_run: it.started_at,
         restart_generation: record.restart_generation,
@@ -149,6 +160,7 @@ fn count_start(shared: &Arc<Shared>, task: &TaskAssignment, cause: StartCause) {
     seen.health = Health::None;
     seen.health_log.clear();
     seen.health_failures = 0;
+    seen.check_error.clear();
     drop(state);
     shared.save_task(&task.id);
 }
@@ -203,6 +215,28 @@ fn bequeath_volumes(shared: &Shared, task: &TaskAssignment, targets: &[String]) 
     }
 }
 
+/// Adds the log of a stack's container to the history. The labels describe it, since its task may have left the assignment.
+fn keep_log(shared: &Shared, id: &TaskId, container: &ContainerId) -> std::io::Result<()> {
+    let Ok(info) = shared.engine.inspect(container) else { return Ok(()) };
+    let label = |key: &str| info.config.labels.get(key).cloned().unwrap_or_default();
+    let Ok(directory) = shared.engine.log_directory(container) else { return Ok(()) };
+    if label(label::STACK).is_empty() {
+        return Ok(());
+    }
+    let declared = shared.lock().task(id).map(|task| declared_service(task).to_owned());
+    let former = Former {
+        container: container.0.clone(),
+        cluster: label(label::CLUSTER),
+        stack: label(label::STACK),
+        service: label(label::SERVICE),
+        declared_service: declared.unwrap_or_else(|| label(label::SERVICE)),
+        slot: label(label::SLOT).parse().unwrap_or(0),
+        removed_at: now_ms(),
+        bytes: 0,
+    };
+    shared.history.logs.keep(former, &directory)
+}
+
 pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
     let (container, volumes, last) = {
         let state = shared.lock();
@@ -214,6 +248,10 @@ pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
     let mut succeeded = discard_sandbox(shared, id);
     if let Some((container, targets)) = container {
         shared.removed_logs.keep(&shared.engine, &container, id);
+        // With `down -v` and `run --rm`, the user wants nothing to stay.
+        if !volumes && let Err(error) = keep_log(shared, id, &container) {
+            tracing::warn!(task = %id, %error, "failed to keep the log of a removed container");
+        }
         shared.log_drivers.open_files(&container.0);
         match shared.engine.remove(&container, true, volumes) {
             Ok(()) | Err(EngineError::NotFound { .. }) => {

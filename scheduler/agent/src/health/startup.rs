@@ -114,7 +114,9 @@ impl Startup {
                 let timeout = probe.timeout.min(due.saturating_duration_since(Instant::now()));
                 let began = self.started.elapsed();
                 let result = run_probe(&self.shared, &self.run.container, probe, timeout).await;
-                if result.success() {
+                if let Ok(result) = result
+                    && result.success()
+                {
                     return Some(result);
                 }
                 self.pace.note_failure(began, self.started.elapsed());

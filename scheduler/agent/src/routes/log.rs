@@ -22,7 +22,7 @@ use crate::task::status;
 use crate::{Shared, now_ms};
 
 /// Size at which collected lines are sent: large enough that a long log is sent quickly.
-const LOG_CHUNK_BYTES: usize = 64 * 1024;
+pub(super) const LOG_CHUNK_BYTES: usize = 64 * 1024;
 /// How often a follower checks whether its client is still connected.
 const CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -44,23 +44,14 @@ pub(super) async fn logs(
 /// The log from a container's files.
 async fn stored(shared: Arc<Shared>, id: &str, query: LogQuery) -> Result<Response<Body>, Refusal> {
     let container = find(&shared, id)?;
-    let time = |text: &Option<String>| {
-        text.as_deref()
-            .map(|t| {
-                parse_time(t).ok_or_else(|| {
-                    Refusal(ErrorDetail::new(ErrorCode::Invalid, format!("invalid time `{t}`: use RFC 3339")))
-                })
-            })
-            .transpose()
-    };
     let until = query.until_end;
     let now = i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX);
-    let after = if query.tail.is_some() { now } else { time(&query.since)?.unwrap_or(0) - 1 };
+    let after = if query.tail.is_some() { now } else { time(query.since.as_deref())?.unwrap_or(0) - 1 };
     let hooks = query.hooks.then(|| HookOutput { shared: shared.clone(), container: container.clone(), after });
     let query = EngineQuery {
         tail: query.tail,
-        since: time(&query.since)?,
-        until: time(&query.until)?,
+        since: time(query.since.as_deref())?,
+        until: time(query.until.as_deref())?,
         follow: query.follow,
         stream: None,
     };
@@ -75,6 +66,12 @@ async fn stored(shared: Arc<Shared>, id: &str, query: LogQuery) -> Result<Respon
     let stream =
         futures_util::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) });
     Ok(Response::new(Body::from_stream(stream)))
+}
+
+/// A time of a query, in ns since 1970.
+pub(super) fn time(text: Option<&str>) -> Result<Option<i64>, Refusal> {
+    let invalid = |text| Refusal(ErrorDetail::new(ErrorCode::Invalid, format!("invalid time `{text}`: use RFC 3339")));
+    text.map(|text| parse_time(text).ok_or_else(|| invalid(text))).transpose()
 }
 
 /// Whether a follower can stop waiting for lines.

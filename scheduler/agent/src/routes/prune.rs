@@ -31,6 +31,9 @@ pub(super) async fn all(State(shared): State<Arc<Shared>>, Json(request): Json<P
         needs::find(&shared, false).await?;
     }
     let mut pruned = Pruned { kept: Some(BTreeMap::new()), ..Pruned::default() };
+    if request.former_logs {
+        pruned.reclaimed += shared.blocking(|shared| shared.history.logs.remove(|_| true)).await?;
+    }
     if request.containers {
         pruned.removed = remove_stopped(&shared, &PruneFilter::default()).await;
     }

@@ -17,7 +17,7 @@ use crate::error::{ErrorCode, ErrorDetail, Reason};
 use crate::{host_paths, routes};
 
 /// Whether the agent, or one of the managers, does not know the route of a request.
-pub(super) fn lacks_route(error: &ClientError) -> bool {
+pub fn lacks_route(error: &ClientError) -> bool {
     // To another host, an agent does not reveal whether a route exists.
     let is_hidden =
         |detail: &ErrorDetail| detail.code == ErrorCode::Forbidden && detail.message.ends_with(Access::Socket.needs());

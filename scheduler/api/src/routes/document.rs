@@ -122,6 +122,7 @@ fn operations() -> impl Iterator<Item = &'static Operation> {
         object::OPERATIONS,
         node::OPERATIONS,
         container::OPERATIONS,
+        super::history::OPERATIONS,
         image::OPERATIONS,
         super::ingress::OPERATIONS,
         super::status::OPERATIONS,

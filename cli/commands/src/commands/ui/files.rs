@@ -8,8 +8,8 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files!(
-    "index.html" "icon.svg" "style.css" "actions.js" "api.js" "charts.js" "dom.js" "format.js" "graph.js" "lists.js"
-    "logs.js" "main.js" "parts.js" "reload.js" "service.js" "stacks.js" "state.js" "status.js"
+    "index.html" "icon.svg" "style.css" "actions.js" "api.js" "charts.js" "dom.js" "format.js" "graph.js" "history.js"
+    "lists.js" "logs.js" "main.js" "parts.js" "reload.js" "service.js" "stacks.js" "state.js" "status.js"
 );
 
 /// The file at the path of a request.

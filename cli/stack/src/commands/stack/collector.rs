@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 use std::time::Duration;
 
-use orch_api::client::{Client, ClientError};
+use orch_api::client::{Client, ClientError, Lines};
 use orch_api::error::{ErrorCode, chain};
+use orch_api::history::FormerLine;
 use orch_api::node::{FollowEnd, HOOK_STREAM, LogLine, LogQuery};
 use orch_api::routes;
 use orch_console::printer;
@@ -61,15 +62,23 @@ pub struct Collector {
     pub waits_for_nodes: bool,
 }
 
-/// The log of one container.
+/// A line with the name of its container.
+type NamedLine = (String, LogLine);
+
+/// The log of one container, or those of all removed ones.
 struct Source {
-    name: String,
-    lines: mpsc::Receiver<LogLine>,
+    lines: mpsc::Receiver<NamedLine>,
     /// The log's next line, if that has arrived.
-    head: Option<LogLine>,
+    head: Option<NamedLine>,
     /// The container has sent nothing lately, so lines of other containers do not wait for it.
     silent: bool,
+    /// Its lines exist already, so it is never silent.
+    is_former: bool,
     ended: bool,
+}
+
+fn container_name(service: &str, slot: u32) -> String {
+    if slot == 0 { format!("{service}-run") } else { format!("{service}-{slot}") }
 }
 
 impl Collector {
@@ -93,11 +102,12 @@ impl Collector {
         if !self.known.insert(container.to_owned()) {
             return;
         }
-        let name = if slot == 0 { format!("{service}-run") } else { format!("{service}-{slot}") };
+        let name = container_name(service, slot);
         self.width = self.width.max(name.chars().count() + if query.hooks { HOOK_SIGN.len() } else { 0 });
         let (sender, lines) = mpsc::channel(LOG_QUEUE_LINES);
         let log = Log {
             client: self.client.clone(),
+            name: name.clone(),
             container: container.to_owned(),
             query: query.clone(),
             reconnect: self.follow,
@@ -105,11 +115,36 @@ impl Collector {
             last: String::new(),
             seen: 0,
         };
-        self.sources.push(Source { name: name.clone(), lines, head: None, silent: false, ended: false });
+        self.sources.push(Source::new(lines));
         let finish = self.finish.subscribe();
         tokio::spawn(async move {
             if let Err(e) = log.read(&sender, finish).await {
                 printer::message(&format!("warning: cannot read the log of {name}: {}", chain(&e)));
+            }
+        });
+    }
+
+    /// Starts reading the logs of removed containers.
+    pub(crate) fn add_former(&mut self, mut former: Lines<FormerLine>) {
+        let (sender, lines) = mpsc::channel(LOG_QUEUE_LINES);
+        self.sources.push(Source { is_former: true, ..Source::new(lines) });
+        tokio::spawn(async move {
+            loop {
+                match former.next().await {
+                    Ok(Some(FormerLine { warning: Some(text), .. })) => printer::warnings(&[text]),
+                    Ok(Some(FormerLine { service, slot, time, stream, log, warning: None })) => {
+                        if sender.send((container_name(&service, slot), LogLine { time, stream, log })).await.is_err() {
+                            return;
+                        }
+                    }
+                    Ok(None) => return,
+                    Err(e) => {
+                        return printer::warnings(&[format!(
+                            "cannot read the logs of removed containers: {}",
+                            chain(&e)
+                        )]);
+                    }
+                }
             }
         });
     }
@@ -155,7 +190,7 @@ impl Collector {
             }
             let timeout = if incomplete && self.follow { SILENT_LOG_TIMEOUT } else { Duration::MAX };
             if tokio::time::timeout(timeout, self.wait_for_line()).await.is_err() {
-                let quiet = self.sources.iter_mut().filter(|source| source.head.is_none());
+                let quiet = self.sources.iter_mut().filter(|source| source.head.is_none() && !source.is_former);
                 for source in quiet {
                     source.silent = true;
                 }
@@ -166,7 +201,7 @@ impl Collector {
     fn take_oldest(&mut self) -> Option<(String, LogLine)> {
         let headed = self.sources.iter_mut().filter(|source| source.head.is_some());
         let oldest = headed.min_by(|a, b| a.time().cmp(b.time()))?;
-        Some((oldest.name.clone(), oldest.head.take()?))
+        oldest.head.take()
     }
 
     /// Waits until a log without a head has a line, or ends.
@@ -197,6 +232,7 @@ impl Collector {
         }
         let mut text = String::new();
         if self.style.prefix {
+            self.width = self.width.max(name.chars().count());
             let sign = if line.stream == HOOK_STREAM { HOOK_SIGN } else { "" };
             let padded = format!("{:width$}  | ", name.to_owned() + sign, width = self.width);
             if self.style.color {
@@ -220,6 +256,10 @@ impl Collector {
 }
 
 impl Source {
+    fn new(lines: mpsc::Receiver<NamedLine>) -> Self {
+        Self { lines, head: None, silent: false, is_former: false, ended: false }
+    }
+
     /// Takes the next line as head if one has arrived.
     fn poll(&mut self) {
         if self.head.is_some() || self.ended {
@@ -232,7 +272,7 @@ impl Source {
         }
     }
 
-    fn take(&mut self, line: Option<LogLine>) {
+    fn take(&mut self, line: Option<NamedLine>) {
         self.ended = line.is_none();
         self.head = line;
         self.silent = false;
@@ -240,13 +280,14 @@ impl Source {
 
     /// Timestamps sort as text: they have nine digits after the second and end with `Z`.
     fn time(&self) -> &str {
-        self.head.as_ref().map_or("", |line| &line.time)
+        self.head.as_ref().map_or("", |(_, line)| &line.time)
     }
 }
 
 /// Reads one log, and continues after a restart of the agent.
 struct Log {
     client: Client,
+    name: String,
     container: String,
     query: LogQuery,
     reconnect: bool,
@@ -258,7 +299,11 @@ struct Log {
 }
 
 impl Log {
-    async fn read(mut self, to: &mpsc::Sender<LogLine>, mut finish: watch::Receiver<bool>) -> Result<(), ClientError> {
+    async fn read(
+        mut self,
+        to: &mpsc::Sender<NamedLine>,
+        mut finish: watch::Receiver<bool>,
+    ) -> Result<(), ClientError> {
         loop {
             let finished = *finish.borrow_and_update();
             let read = tokio::select! {
@@ -281,7 +326,7 @@ impl Log {
     }
 
     /// Cancellation loses no line.
-    async fn read_once(&mut self, to: &mpsc::Sender<LogLine>, follow: bool) -> Result<(), ClientError> {
+    async fn read_once(&mut self, to: &mpsc::Sender<NamedLine>, follow: bool) -> Result<(), ClientError> {
         let query = resumed(self.query.clone(), &self.last, follow);
         let mut passed = self.seen;
         let mut log = self.client.call(&routes::CONTAINER_LOGS, [&self.container], &query).await?;
@@ -292,7 +337,7 @@ impl Log {
             }
             passed = 0;
             let time = line.time.clone();
-            if to.send(line).await.is_err() {
+            if to.send((self.name.clone(), line)).await.is_err() {
                 return Ok(());
             }
             self.seen = if time == self.last { self.seen + 1 } else { 1 };
@@ -334,18 +379,15 @@ fn resumed(mut query: LogQuery, last: &str, follow: bool) -> LogQuery {
 mod tests {
     use super::*;
 
-    fn line(time: u32, text: &str) -> LogLine {
+    fn line(name: &str, time: u32, text: &str) -> NamedLine {
         let time = format!("2026-01-01T00:00:{time:02}.000000000Z");
-        LogLine { time, stream: "stdout".into(), log: format!("{text}\n") }
+        (name.to_owned(), LogLine { time, stream: "stdout".into(), log: format!("{text}\n") })
     }
 
-    fn collector(follow: bool, logs: Vec<mpsc::Receiver<LogLine>>) -> Collector {
+    fn collector(follow: bool, logs: Vec<mpsc::Receiver<NamedLine>>) -> Collector {
         let style = Style { prefix: true, color: false, timestamps: false };
         let mut collector = Collector::new(Client::unix("/unused"), style, follow);
-        collector.sources = (0..)
-            .zip(logs)
-            .map(|(n, lines)| Source { name: format!("s-{n}"), lines, head: None, silent: false, ended: false })
-            .collect();
+        collector.sources = logs.into_iter().map(Source::new).collect();
         collector
     }
 
@@ -358,13 +400,13 @@ mod tests {
         let (a, from_a) = mpsc::channel(4);
         let (b, from_b) = mpsc::channel(4);
         let mut collector = collector(false, vec![from_a, from_b]);
-        a.send(line(2, "two")).await.unwrap();
-        a.send(line(4, "four")).await.unwrap();
+        a.send(line("s-0", 2, "two")).await.unwrap();
+        a.send(line("s-0", 4, "four")).await.unwrap();
         drop(a);
         let late = tokio::spawn(async move {
             tokio::task::yield_now().await;
-            b.send(line(1, "one")).await.unwrap();
-            b.send(line(3, "three")).await.unwrap();
+            b.send(line("s-1", 1, "one")).await.unwrap();
+            b.send(line("s-1", 3, "three")).await.unwrap();
         });
         for expected in ["s-1 one", "s-0 two", "s-1 three", "s-0 four", "end"] {
             assert_eq!(next_line(&mut collector).await, expected);
@@ -377,9 +419,9 @@ mod tests {
         let (a, from_a) = mpsc::channel(4);
         let (b, from_b) = mpsc::channel(4);
         let mut collector = collector(true, vec![from_a, from_b]);
-        a.send(line(2, "two")).await.unwrap();
+        a.send(line("s-0", 2, "two")).await.unwrap();
         assert_eq!(next_line(&mut collector).await, "s-0 two");
-        b.send(line(1, "late")).await.unwrap();
+        b.send(line("s-1", 1, "late")).await.unwrap();
         assert_eq!(next_line(&mut collector).await, "s-1 late");
         drop((a, b));
         assert_eq!(next_line(&mut collector).await, "end");

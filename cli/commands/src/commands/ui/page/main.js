@@ -128,7 +128,7 @@ function draw() {
   frame ??= requestAnimationFrame(() => {
     frame = null;
     const focused = document.activeElement;
-    const keys = [['/', 'filter'], ['j k', 'next, previous'], ['1–5', 'views'], ...current.view.log ? [['l c e w s', 'tabs'], ['p', 'pause']] : []];
+    const keys = [['/', 'filter'], ['j k', 'next, previous'], ['1–5', 'views'], ...current.view.log ? [['l c h e w s', 'tabs'], ['p', 'pause']] : []];
     patch(document.getElementById('page'), [
       header(),
       connectionNotice(),

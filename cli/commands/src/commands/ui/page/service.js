@@ -5,13 +5,14 @@ import { optional, url } from './api.js';
 import { usageCells, usageTiles } from './charts.js';
 import { h } from './dom.js';
 import { memorySize, plural } from './format.js';
+import { History } from './history.js';
 import { problemNotices } from './lists.js';
 import { Log } from './logs.js';
-import { badge, card, empty, eventTable, serviceAddress, siteLink, square, squares, stackLink, table, tile, time } from './parts.js';
+import { badge, card, eventTable, serviceAddress, siteLink, square, squares, stackLink, table, tile, time } from './parts.js';
 import { announce, readEvents, state } from './state.js';
 import { byTrouble, isTrouble, runSummary, updateSummary } from './status.js';
 
-const TABS = ['Logs', 'Containers', 'Events', 'Why', 'Settings'];
+const TABS = ['Logs', 'Containers', 'History', 'Events', 'Why', 'Settings'];
 // Each explanation is a request, and replicas mostly share their reason.
 const MAX_EXPLAINED = 6;
 const MAX_NOTICES = 2;
@@ -62,8 +63,7 @@ function verdict({ node: id, hostname, fits, reason, text }, spec) {
 
 const explanation = ({ task, summary, nodes }, spec) => h('div.why', { key: task.id },
   h('h3', summary),
-  task.status.health !== 'healthy' && task.status.health_output && h('pre', task.status.health_output),
-  !task.node && h('dl', nodes.sort((a, b) => a.hostname.localeCompare(b.hostname)).map(node => verdict(node, spec))));
+  h('dl', nodes.sort((a, b) => a.hostname.localeCompare(b.hostname)).map(node => verdict(node, spec))));
 
 /** A line `path: value` for each setting that has a value. */
 const settingLines = (value, path = []) => typeof value === 'object'
@@ -73,6 +73,7 @@ const settingLines = (value, path = []) => typeof value === 'object'
 export function serviceView(stack, name) {
   const find = () => state.services.find(service => service.stack === stack && service.name === name);
   const log = new Log();
+  const history = new History(stack, name);
   let isRevealed = false;
 
   // People share screens, and passwords also stand in commands, health checks and labels.
@@ -88,19 +89,21 @@ export function serviceView(stack, name) {
   async function read(tab) {
     const service = find();
     if (!service) return;
-    const explained = service.tasks.toSorted(byTrouble).slice(0, MAX_EXPLAINED);
+    const explained = service.tasks.filter(task => !task.node).toSorted(byTrouble).slice(0, MAX_EXPLAINED);
     const names = new Set([name, ...service.tasks.map(task => task.service)]);
     // The events of the stack name who has asked for a change.
     const concerns = event => event.type === 'stack' || event.id === service.id || names.has(event.attributes.service);
-    const [detail, events, why] = await Promise.all([
+    const [detail, events, story, why] = await Promise.all([
       optional(url`/v1/services/${service.id}`),
       tab === 'events' && readEvents(stack).then(all => all.filter(concerns)),
+      tab === 'why' && optional(url`/ui/why?stack=${stack}&service=${name}`),
       tab === 'why' && Promise.all(explained.map(task => optional(url`/v1/tasks/${task.id}/why`))),
+      tab === 'history' && history.read(),
     ]);
-    return { detail, events, why };
+    return { detail, events, story, why };
   }
 
-  function draw({ detail, events, why } = {}, tab = 'logs') {
+  function draw({ detail, events, story, why } = {}, tab = 'logs') {
     const service = find();
     if (!service) return card('', h('p.empty', `There is no service ${stack}_${name}.`));
     const { job, tasks } = service;
@@ -109,7 +112,8 @@ export function serviceView(stack, name) {
       logs: () => log.draw(),
       containers: () => containers(service),
       events: () => events && eventTable(events),
-      why: () => why && (why.length ? why.filter(Boolean).map(one => explanation(one, detail?.spec)) : empty('It has no tasks.')),
+      history: () => history.draw(),
+      why: () => story && [h('div.why', h('pre', story.join('\n'))), why.filter(Boolean).map(one => explanation(one, detail?.spec))],
       settings: () => detail && settings(detail.spec),
     };
     const sibling = other => h(`a.badge.${other.summary.tone}`,

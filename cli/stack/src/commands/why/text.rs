@@ -1,0 +1,102 @@
+//! The answer of `why` as text, for the command and the web UI.
+
+use orch_api::history::ExitCause;
+use orch_console::cells::{ago, milliseconds};
+use orch_console::printer::inert;
+
+use super::story::Release;
+use super::{Container, Explanation};
+
+impl Explanation {
+    /// Its lines, without control characters.
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = vec![self.headline()];
+        lines.extend(self.problems.iter().map(|problem| format!("{}: {}", problem.kind, problem.message)));
+        for container in &self.containers {
+            lines.push(String::new());
+            add_container(container, &mut lines);
+        }
+        if self.further > 0 {
+            lines.push(String::new());
+            lines.push(format!(
+                "{} more containers are not well; `orch -p {} ps -a` lists them",
+                self.further, self.stack
+            ));
+        }
+        if let Some(release) = &self.release {
+            lines.push(String::new());
+            lines.push(self.release_line(release));
+        }
+        if !self.next.is_empty() {
+            lines.push(String::new());
+            lines.push(format!("next: {}", self.next));
+        }
+        lines.iter().map(|line| inert(line)).collect()
+    }
+
+    fn headline(&self) -> String {
+        let Self { stack, service, ready, desired, .. } = self;
+        let count = if self.completes { String::new() } else { format!(": {ready} of {desired} replicas ready") };
+        let verdict = if self.containers.iter().any(|it| !it.ports.is_empty()) {
+            "; a published port does not answer"
+        } else if self.has_trouble() || !self.problems.is_empty() {
+            ""
+        } else if self.last_failure().is_some() {
+            "; it has failed before"
+        } else {
+            "; no problems"
+        };
+        format!("service {service} of stack {stack}{count}{verdict}")
+    }
+
+    fn release_line(&self, release: &Release) -> String {
+        let title = if self.last_failure().is_some() { "release before the exit" } else { "last release" };
+        let kind = if release.is_rollback { ", a rollback" } else { "" };
+        let by = if release.initiator.is_empty() { String::new() } else { format!(" by {}", release.initiator) };
+        let when = ago(milliseconds(&release.created_at));
+        format!("{title}: {}{kind}, {when}{by}: {}", release.number, release.changes.join(", "))
+    }
+}
+
+fn add_container(container: &Container, lines: &mut Vec<String>) {
+    let node = if container.node.is_empty() { String::new() } else { format!(" on {}", container.node) };
+    let restarts = match container.restarts {
+        0 => String::new(),
+        1 => ", restarted once".to_owned(),
+        count => format!(", restarted {count} times"),
+    };
+    lines.push(format!("{}{node}: {}{restarts}", container.name, container.state));
+    let exit = match container.finished_at {
+        None => "last exit".to_owned(),
+        // A host without power records no time.
+        time if container.exit_cause == ExitCause::HostRestart => format!("last exit, noticed {}", ago(time)),
+        time => format!("last exit, {}", ago(time)),
+    };
+    let mut facts = vec![
+        (exit.as_str(), &container.last_exit),
+        ("error", &container.error),
+        ("orch cannot start the health check, so the check does not count", &container.check_error),
+    ];
+    facts.extend(container.ports.iter().map(|text| ("port", text)));
+    facts.extend(container.waiting_on.iter().map(|text| ("waits for", text)));
+    facts.extend(container.nodes.iter().map(|text| ("not on", text)));
+    lines.extend(facts.iter().filter(|(_, text)| !text.is_empty()).map(|(title, text)| format!("  {title}: {text}")));
+
+    let health: Vec<String> = container.health_output.lines().map(str::to_owned).collect();
+    add_block("output of the health check", &health, lines);
+    add_block("last log lines before the exit", &container.log_before_exit, lines);
+    if container.log != container.log_before_exit {
+        add_block(
+            if container.log_before_exit.is_empty() { "last log lines" } else { "newest log lines" },
+            &container.log,
+            lines,
+        );
+    }
+}
+
+fn add_block(title: &str, block: &[String], lines: &mut Vec<String>) {
+    if !block.is_empty() {
+        lines.push(format!("  {title}:"));
+        lines.extend(block.iter().map(|line| format!("  | {line}")));
+    }
+}
