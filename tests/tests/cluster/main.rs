@@ -9,6 +9,7 @@ mod completion;
 mod docker_api;
 mod egress;
 mod encryption;
+mod history;
 mod host_guards;
 mod images;
 mod ingress;

@@ -57,6 +57,14 @@ fn page_shows_and_changes_a_stack_and_finds_its_agent_again() {
     page.shows(&["hunter2"], &[]);
     page.press("e");
     page.shows(&["user:root"], &[]);
+    page.press("h");
+    page.shows(&["Each bar is a minute", "Memory", "Errors (5xx)", "Restarts"], &[]);
+    page.click("Week");
+    page.shows(&["Each bar is 60 min"], &[]);
+    assert_eq!(page.evaluate("document.querySelectorAll('.bars.memory rect').length > 0"), true);
+    assert_eq!(page.evaluate("document.querySelectorAll('.bars.memory line.release').length"), 1);
+    page.press("w");
+    page.shows(&["service web of stack shop: 1 of 1 replicas ready; no problems", "last release: 1"], &[]);
     page.press("l");
 
     host.kill_agent();
