@@ -400,7 +400,8 @@ impl Host {
         });
     }
 
-    /// Asserts that the data directory holds only what exists without containers and volumes: its skeleton, the control log, images.
+    /// Asserts that the data directory holds only what exists without containers and volumes: its skeleton, the control log, images, and
+    /// the history, which outlives a stack.
     #[track_caller]
     fn state_is_empty(&self) {
         const FRAME: &[&str] = &[
@@ -433,6 +434,7 @@ impl Host {
             "engine/init-layer/",
             "control/",
             "control.before-upgrade/",
+            "history/",
         ];
         // The disk decides how long a deletion takes: one that discards blocks needs seconds for a few thousand files.
         let trash = self.data().join("engine/trash");

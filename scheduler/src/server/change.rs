@@ -9,7 +9,7 @@ use axum::http::Response;
 use orch_api::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestEnd, RequestLine};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::{Answer, Command, State, TrackedRequest};
-use orch_spec::request::{Action, Effect, Goal, RequestResult};
+use orch_spec::request::{Action, Effect, Goal, RequestResult, Services};
 use tokio::sync::mpsc;
 
 use super::tail::StackTail;
@@ -29,9 +29,12 @@ pub(super) async fn change(
     rules::require_route(control, State::tracks_requests)?;
     let starts = matches!(change.effect, Effect::Act(Action::Start, _));
     let removes_data = matches!(&change.effect, Effect::Down(options) if options.volumes);
+    // A stack that is down may have nothing left but its logs.
+    let is_down =
+        change.selection.services == Services::All && control.read(|state| !state.stacks.contains_key(&stack));
     let (index, answer) =
         propose_with(&server, Command::Change { stack: stack.clone(), change: Box::new(change) }, goal).await?;
-    if removes_data && answer.is_whole {
+    if removes_data && (answer.is_whole || is_down) {
         super::history::remove_logs(server.clone(), stack.clone());
     }
     if starts {

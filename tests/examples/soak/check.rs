@@ -214,7 +214,9 @@ fn runs_assigned_tasks(fleet: &mut Fleet, number: usize, tasks: &[Value]) -> Res
     let own = mounts.lines().filter(|line| line.contains(" /run/orch/") || line.contains(&data));
     left("mount", &own.map(str::to_owned).collect::<Vec<_>>())?;
     left("file in /run", &traces::tree(&host.path("/run")))?;
-    left("state", &traces::tree(&host.data()).into_iter().filter(|p| !p.contains("images")).collect::<Vec<_>>())?;
+    let mut state = traces::tree(&host.data());
+    state.retain(|path| !path.contains("images") && !path.starts_with("history/"));
+    left("state", &state)?;
     // The host routes only to tasks and whole networks, to no other address of the containers' networks.
     let routes = host.sh(Place::Host, "nft list ruleset; ip neigh show nud permanent");
     let addresses =

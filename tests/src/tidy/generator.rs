@@ -194,6 +194,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
     (
         "only nodes and the leader send it",
         &[
+            "DELETE /v1/node/stacks/{name}/former-logs",
             "POST /v1/peer/*",
             "PUT /v1/peer/*",
             "DELETE /v1/peer/*",

@@ -3,6 +3,7 @@
 use orch_tests::host::Host;
 use orch_tests::ingress::{self, PLAIN};
 use orch_tests::machine::Place;
+use orch_tests::traces::tree;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
 
 /// Deploys a service that logs its version, and waits for that line.
@@ -53,7 +54,7 @@ fn down_with_volumes_and_prune_remove_the_logs_of_removed_containers() {
     assert_eq!(since(&host, &[]), "version 4");
     host.orch(&["down"]).ok();
     host.orch(&["down", "-v"]).ok();
-    until(WAIT_TIMEOUT, "no log is left", || host.orch(&["logs", "--since", "1h"]).stderr.contains("no such stack"));
+    until(WAIT_TIMEOUT, "no log is left", || tree(&host.data().join("history/logs")).is_empty());
 }
 
 #[test]

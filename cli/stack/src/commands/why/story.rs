@@ -8,7 +8,7 @@ use orch_api::history::{ExitCause, LastExit};
 use orch_api::release::{ReleaseList, ReleaseOriginView};
 use orch_api::status::ProblemView;
 use orch_console::cells::milliseconds;
-use orch_spec::task::{DesiredTask, PortAssignment, TaskState};
+use orch_spec::task::{DesiredTask, Health, PortAssignment, TaskState};
 use serde::Serialize;
 
 use super::{Container, Explanation};
@@ -38,7 +38,11 @@ pub(super) fn concerns(problem: &ProblemView, service: &ServiceView, tasks: &[&T
     match problem.kind.as_str() {
         // Without a leader, all else may be outdated.
         "quorum-at-risk" => true,
-        "node-down" | "disk-low" => tasks.iter().any(|task| task.hostname == problem.object),
+        "node-down" => tasks.iter().any(|task| task.hostname == problem.object),
+        // The tasks of a single host have no host name.
+        "disk-low" => tasks
+            .iter()
+            .any(|task| task.hostname == problem.object || task.hostname.is_empty() && !task.node.is_empty()),
         _ => problem.stack == service.stack && problem.services.contains(&service.name),
     }
 }
@@ -108,9 +112,8 @@ impl Explanation {
 /// The last release that has changed the service before its last failure, or before now.
 pub(super) fn release(explanation: &Explanation, list: &ReleaseList, now: u64) -> Option<Release> {
     let failed_at = explanation.last_failure().and_then(|it| it.finished_at).unwrap_or(now);
-    // The clocks of nodes and client differ a little, and a release has only whole seconds.
     let mut changing = list.releases.iter().filter(|it| !it.changes_of(&explanation.service).is_empty());
-    let found = changing.find(|it| milliseconds(&it.created_at).is_some_and(|time| time <= failed_at + 5000))?;
+    let found = changing.find(|it| milliseconds(&it.created_at).is_some_and(|time| time <= failed_at))?;
     let age = failed_at.saturating_sub(milliseconds(&found.created_at)?);
     let is_rollback = found.origin == ReleaseOriginView::Rollback;
     let is_present = list.releases.first().is_some_and(|present| present.number == found.number);
@@ -148,8 +151,7 @@ pub(super) fn next_step(explanation: &Explanation, view: &StackView, tasks: &[&T
     if let Some(disk) = problems.iter().find(|it| it.kind == "disk-low") {
         return Some(disk.hint.clone());
     }
-    let is_broken =
-        failure.is_some() || tasks.iter().any(|task| task.status.health == orch_spec::task::Health::Unhealthy);
+    let is_broken = failure.is_some() || tasks.iter().any(|task| task.status.health == Health::Unhealthy);
     if is_broken && release.is_some_and(|it| it.is_suspect) {
         return Some(format!("orch -p {stack} rollback"));
     }
@@ -240,6 +242,15 @@ mod tests {
         );
         assert_eq!(next(failed(0), &[quorum, own, disk], task()).unwrap(), "orch system prune");
         assert_eq!(next(failed(0), &[quorum, own], task()).unwrap(), "orch -p shop logs --since 1h db");
+    }
+
+    #[test]
+    fn full_disk_concerns_the_services_of_its_node() {
+        let problem = ProblemView { kind: "disk-low".to_owned(), object: "host1".to_owned(), ..ProblemView::default() };
+        let on = |hostname: &str| {
+            concerns(&problem, &ServiceView::default(), &[&TaskView { hostname: hostname.to_owned(), ..task() }])
+        };
+        assert_eq!(["host1", "", "host2"].map(on), [true, true, false]);
     }
 
     #[test]

@@ -85,13 +85,14 @@ fn add_container(container: &Container, lines: &mut Vec<String>) {
     let health: Vec<String> = container.health_output.lines().map(str::to_owned).collect();
     add_block("output of the health check", &health, lines);
     add_block("last log lines before the exit", &container.log_before_exit, lines);
-    if container.log != container.log_before_exit {
-        add_block(
-            if container.log_before_exit.is_empty() { "last log lines" } else { "newest log lines" },
-            &container.log,
-            lines,
-        );
-    }
+    let title = if container.log_before_exit.is_empty() { "last log lines" } else { "log lines since" };
+    add_block(title, without_overlap(&container.log_before_exit, &container.log), lines);
+}
+
+/// The later lines of a log without those at their beginning with which the earlier lines end.
+fn without_overlap<'l>(earlier: &[String], later: &'l [String]) -> &'l [String] {
+    let overlap = (0..=later.len()).rfind(|count| earlier.ends_with(&later[..*count]));
+    &later[overlap.unwrap_or(0)..]
 }
 
 fn add_block(title: &str, block: &[String], lines: &mut Vec<String>) {

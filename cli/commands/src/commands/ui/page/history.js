@@ -51,6 +51,8 @@ export class History {
     const mark = release => h('line.release', { key: release.number, x1: x(release.time), x2: x(release.time), y1: 0, y2: '100%' });
     const label = ({ number, time, changes }) => h('text.release', { key: number, x: x(time), y: 13, 'text-anchor': 'middle' },
       h('title', `Release ${number} at ${minute(time)}: ${changes.join('; ')}`), number);
+    // The newest comes first. Of several that are too close for their numbers, it has the label.
+    const hasRoom = ({ time }, index) => !index || releases[index - 1].time - time > (end - start) / 40;
     const tick = (part, index) => h('text', { x: `${100 * part}%`, y: 13, 'text-anchor': ['start', 'middle', 'end'][index] },
       minute(start + part * (end - start)));
     const chart = ({ title, field, tone, format, floor, isCount }) => {
@@ -72,6 +74,6 @@ export class History {
     return h('div.why',
       h('div.buttons', Object.keys(RANGES).map(choose), h('span.dim', `Each bar is ${usage.step === 60 ? 'a minute' : duration(usage.step * 1000)}.`)),
       usage.warnings.map(text => h('p.notice.warn', text)),
-      h('div.history', h('small.dim', 'Releases'), h('svg', releases.map(label)), CHARTS.map(chart), h('span'), h('svg', [0, 0.5, 1].map(tick))));
+      h('div.history', h('small.dim', 'Releases'), h('svg', releases.filter(hasRoom).map(label)), CHARTS.map(chart), h('span'), h('svg', [0, 0.5, 1].map(tick))));
   }
 }
