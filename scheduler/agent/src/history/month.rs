@@ -1,5 +1,7 @@
 //! A simulated month of a node with 200 containers. With `--nocapture` it prints the figures of `docs/benchmarks.md`.
 
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -35,7 +37,8 @@ fn reading(minute: u64) -> Reading {
 /// A release replaces the container of a service. A tenth of the services have written more than is kept.
 fn release(history: &History, scratch: &Path, number: u64, now: u64) {
     let log = scratch.join(FILE_NAME);
-    std::fs::write(&log, vec![b'\n'; if number.is_multiple_of(10) { 10 << 20 } else { 100 << 10 }]).unwrap();
+    let bytes = if number.is_multiple_of(10) { 10 << 20 } else { 100 << 10 };
+    std::io::copy(&mut std::io::repeat(b'\n').take(bytes), &mut File::create(&log).unwrap()).unwrap();
     let (stack, declared_service) = series(number);
     let former = Former {
         container: format!("{now:064x}"),
@@ -95,7 +98,9 @@ fn history_of_200_containers_stays_within_its_limits() {
         }
     }
     let query = UsageQuery::default().bounded(START_MS / 1000 + minutes * 60);
+    let began = std::time::Instant::now();
     let periods = history.samples.read("project-0", &query, || None);
+    eprintln!("the samples of one stack are read in {:?}", began.elapsed());
     let requests: u64 = periods.iter().filter(|it| it.service == "service-0").map(|it| it.requests).sum();
     assert_eq!(requests, 502 * minutes.min(KEPT_SECONDS / 60 + 1));
 }
