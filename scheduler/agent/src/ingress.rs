@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orch_assignment::{IngressAssignment, IngressReport, NodeReport};
+use orch_assignment::{Comparison, IngressAssignment, IngressReport, NodeReport, RouteAnswers};
 use orch_engine::image::ImageConfig;
 use orch_ingress::Proxy;
 use orch_spec::id::TaskId;
@@ -21,8 +21,10 @@ use crate::{Shared, chain};
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Between attempts to bind a port that is in use, or to start a proxy.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Between two checks that the proxy answers.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Between two questions for server errors while a release is new. A rollback waits for the answer.
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The same at other times. It also shows whether the proxy answers.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long new routes wait for netd's routes to other nodes' containers.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -60,6 +62,10 @@ fn read_images(shared: &Shared) {
     }
 }
 
+fn is_undecided(answers: &RouteAnswers) -> bool {
+    matches!(answers.comparison, Comparison::Equal | Comparison::Doubtful)
+}
+
 /// Background task. Until the first assignment, the proxy of the former agent serves on.
 pub(crate) async fn supervise(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
     let (mut changes, mut supervisor, mut reported) = (shared.version.subscribe(), Supervisor::default(), None);
@@ -91,6 +97,7 @@ pub(crate) async fn supervise(shared: Arc<Shared>, reports: mpsc::Sender<NodeRep
         let pause = match &report {
             Some(report) if !report.busy.is_empty() => BUSY_POLL_INTERVAL,
             Some(report) if !report.problems.is_empty() => RETRY_DELAY,
+            Some(report) if report.answers.iter().any(is_undecided) => RELEASE_POLL_INTERVAL,
             _ => CHECK_INTERVAL,
         };
         reported = report;
@@ -155,6 +162,7 @@ impl Supervisor {
             });
         }
         report.busy = proxy.busy()?;
+        report.answers = proxy.answers()?;
         self.retired.take_if(|old| old.busy().map(|busy| report.busy.extend(busy)).is_err());
         self.proxy = Some(proxy);
         Ok(report)

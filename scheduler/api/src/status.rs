@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ProblemView {
-    /// `service-unavailable`, `crash-loop`, `out-of-memory`, `consequence`, `release-failed`, `job-failed`, `node-down`, `quorum-at-risk`, `disk-low`,
-    /// `backup`, `replica`, `certificate` or `outdated-content`. Later versions may have more.
+    /// `service-unavailable`, `crash-loop`, `out-of-memory`, `server-errors`, `consequence`, `release-failed`, `job-failed`, `node-down`,
+    /// `quorum-at-risk`, `disk-low`, `backup`, `replica`, `certificate` or `outdated-content`. Later versions may have more.
     pub kind: String,
     /// Empty for a problem of a node or of the cluster.
     pub stack: String,

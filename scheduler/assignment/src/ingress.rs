@@ -57,6 +57,23 @@ pub struct RouteAssignment {
     /// Present if a route of its service has `forward_auth`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<LoginAssignment>,
+    /// The release that its answers count for. `None`: the managers do not judge answers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<RouteRelease>,
+}
+
+/// The present release of a route's stack.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteRelease {
+    /// Its log index. Numbers of releases begin again after `down -v`.
+    pub index: u64,
+    /// The [`RouteBackend::version`] of the containers that belong to it. Others answer for the former release.
+    pub version: u64,
+    /// It changes other services, too. Clients of those need time to connect again.
+    pub changes_others: bool,
+    /// One of those has no ready container yet, so errors say nothing about the release.
+    pub is_incomplete: bool,
 }
 
 /// The part of a route whose service believes the identity that `forward_auth` has found.
@@ -94,6 +111,9 @@ pub struct RouteBackend {
     /// It is on the network of its host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_on_host: bool,
+    /// Stands for its specification and its image.
+    #[serde(default)]
+    pub version: u64,
 }
 
 /// A chain of certificates with its private key.
@@ -115,4 +135,42 @@ pub struct IngressReport {
     pub busy: BTreeSet<TaskId>,
     /// Why it does not serve a port.
     pub problems: Vec<String>,
+    /// The routes that have server errors, or whose release is new.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub answers: Vec<RouteAnswers>,
+}
+
+/// What a proxy has seen of the answers of one service for one host. It has no counts, because each change is an entry of the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteAnswers {
+    /// The stack.
+    pub stack: String,
+    /// The service.
+    pub service: String,
+    /// The host of the route.
+    pub host: String,
+    /// The [`RouteRelease::index`].
+    pub release: u64,
+    /// How that release compares with the former one.
+    pub comparison: Comparison,
+    /// The percentage of server errors, if it is high.
+    pub error_percent: Option<u8>,
+    /// When it became high or the release worse, milliseconds since the epoch.
+    pub since: Option<u64>,
+}
+
+/// How the answers of a release compare with those of the former one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Comparison {
+    /// The former release has answered no request, or is long ago.
+    #[default]
+    Unknown,
+    /// No request fails that the former release has answered.
+    Equal,
+    /// Some do, but too few to prove anything.
+    Doubtful,
+    /// Enough of them fail.
+    Worse,
 }

@@ -114,6 +114,7 @@ mod tests {
             sleeps: false,
             https: false,
             is_on_host: false,
+            version: 0,
         };
         let route = |(stack, host, bit): (&str, &str, u8)| RouteAssignment {
             route: Route { host: host.to_owned(), ..Route::default() },

@@ -32,7 +32,10 @@ pub use cluster::{
     ServiceAssignment,
 };
 pub use encryption::{EncryptionAssignment, EncryptionReport, EncryptionStep, NodeKeys};
-pub use ingress::{IngressAssignment, IngressReport, KeyedChain, LoginAssignment, RouteAssignment, RouteBackend};
+pub use ingress::{
+    Comparison, IngressAssignment, IngressReport, KeyedChain, LoginAssignment, RouteAnswers, RouteAssignment,
+    RouteBackend, RouteRelease,
+};
 pub use orch_shared_set::{SetChange, SharedSet};
 pub use parts::{Parts, RouteKey, Row, Table, Topic};
 
@@ -401,6 +404,10 @@ impl NodeFacts {
     pub const DATA_DIR: &str = "orch.data-dir";
     /// The label that names the node's data directory while its disk is nearly full.
     pub const DISK_LOW: &str = "orch.disk-low";
+    /// Beside that label: what is left of the disk, for people.
+    pub const DISK_REST: &str = "orch.disk-rest";
+    /// Beside that label: the node needs all its images, so a prune does not help.
+    pub const DISK_NEEDED: &str = "orch.disk-needed";
     /// The label that lists the keys of services which the node carries out, and an older one would ignore.
     pub const ABILITIES: &str = "orch.abilities";
     /// In that list: the node can encrypt its tunnels.

@@ -259,6 +259,9 @@ pub struct Targets {
     pub sets_versions: bool,
     /// The log index from which on updates of its services are its own; `None` = its own index.
     pub since: Option<u64>,
+    /// The log index of a release whose answers must be as good as those of the former one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial: Option<u64>,
 }
 
 impl Targets {

@@ -9,6 +9,7 @@ mod node;
 pub(crate) mod notification;
 mod object;
 mod release;
+mod route;
 mod service;
 mod subject;
 
@@ -35,7 +36,8 @@ impl State {
     pub fn problems(&self, now: Now) -> Vec<Problem> {
         let mut problems = node::problems(self, now);
         for stack in self.stacks.values().filter(|stack| stack.removing.is_none()) {
-            problems.extend(service::problems(self, stack, now));
+            let of_services = service::problems(self, stack, now).into_iter().chain(route::problems(self, stack));
+            problems.extend(of_services.map(|problem| release::name_recent(self, problem)));
             problems.extend(release::problems(self, stack, now));
             problems.extend(object::problems(self, stack));
             problems.extend(self.backup_problem(stack, now));

@@ -5,6 +5,7 @@
 //!
 //! `target` says where each way back goes, and `plan::rollback` plans them all.
 
+pub(crate) mod answers;
 mod changes;
 mod former;
 mod occasion;
@@ -153,6 +154,7 @@ impl State {
             && let ReleaseResult::Deploying(open) = &present.result
         {
             targets.services.extend(open.targets.services.iter().cloned());
+            targets.trial = open.targets.trial;
         }
     }
 
@@ -362,7 +364,9 @@ impl State {
                 && (occasion.requested.contains(*name) || release.unproved.contains(*name) && !is_tool)
         };
         let services = release.services.iter().filter(counts).map(|(name, _)| name.clone());
-        let targets = Targets { since: Some(release.index), ..Targets::of_versions(name, services) };
+        let rolls_back = occasion.options.map_or(release.rolls_back, |options| options.rollback);
+        let trial = (rolls_back && !former::ignores_answers(self)).then_some(release.index);
+        let targets = Targets { since: Some(release.index), trial, ..Targets::of_versions(name, services) };
         release.result = ReleaseResult::Deploying(Box::new(self.open_request(&Goal::Ready, &targets)));
         if let Some(options) = occasion.options {
             release.rolls_back = options.rollback;

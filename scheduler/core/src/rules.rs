@@ -167,6 +167,8 @@ pub(crate) const GRANTED_SETTINGS: u32 = 27;
 pub(crate) const CONSEQUENCES: u32 = 28;
 /// Stacks record their grants with their authors, and a client that is bound to stacks is judged by that record.
 pub(crate) const GRANTS: u32 = 28;
+/// Proxies report server errors, and those count against a new release.
+pub(crate) const ANSWERS: u32 = 28;
 
 // Networks, ports and the ingress
 

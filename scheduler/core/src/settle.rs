@@ -222,6 +222,13 @@ impl Settling<'_> {
         self.marks.rollouts.insert((stack.to_owned(), service.to_owned()));
     }
 
+    /// Marks the updates of a stack that are in progress.
+    pub(crate) fn mark_rollouts(&mut self, stack: &str) {
+        let services = self.state.stacks.get(stack).into_iter().flat_map(|it| &it.services);
+        let rolling = services.filter(|(_, service)| service.is_rolling());
+        self.marks.rollouts.extend(rolling.map(|(name, _)| (stack.to_owned(), name.clone())));
+    }
+
     fn mark_if_rolling(&mut self, stack: &str, service: &str) {
         if self.service(stack, service).is_some_and(Service::is_rolling) {
             self.mark_rollout(stack, service);

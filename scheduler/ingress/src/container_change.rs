@@ -33,10 +33,10 @@ fn settings(ingress: &IngressAssignment) -> impl Eq {
 }
 
 fn route_settings(
-    RouteAssignment { route, stack, service, users, login, waits: _, backends: _ }: &RouteAssignment,
+    RouteAssignment { route, stack, service, users, login, release, waits: _, backends: _ }: &RouteAssignment,
 ) -> impl Eq {
     let login = login.as_ref().map(|LoginAssignment { allow, headers, waits: _, backends: _ }| (allow, headers));
-    (route, stack, service, users, login)
+    (route, stack, service, users, login, release)
 }
 
 impl ContainerChange {

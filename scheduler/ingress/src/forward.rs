@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::backend::{Backend, Claim};
 use crate::body::Upload;
+use crate::history::Container;
 use crate::interim::Interims;
 use crate::refusal::{Refusal, bad};
 use crate::server::Server;
@@ -47,12 +48,12 @@ pub(crate) struct Destination<'r> {
 }
 
 impl Destination<'_> {
-    /// Returns the head of the answer. `container` gets the name of the last one that was asked.
+    /// Returns the head of the answer. `container` gets the last one that was asked.
     pub(crate) async fn send(
         &self,
         mut request: Box<Request<Upload>>,
         interims: &mut Interims<'_>,
-        container: &mut Option<Arc<str>>,
+        container: &mut Option<Container>,
     ) -> Result<(Response<Incoming>, Claim), Refusal> {
         let is_repeatable = request.body().is_end_stream() && request.method().is_idempotent();
         let mut spare =
@@ -67,7 +68,7 @@ impl Destination<'_> {
                 None => Box::pin(self.connect(chosen, needs_http1)).await?,
             };
             let backend = Arc::clone(&claim.backend);
-            *container = Some(Arc::clone(&backend.name));
+            *container = Some(Container { name: Arc::clone(&backend.name), version: backend.assigned.version });
             address(&mut request, self.host, backend.assigned.h2c && !needs_http1)
                 .ok_or(bad("the host is not valid"))?;
             let outcome = tokio::select! {

@@ -10,6 +10,8 @@ use orch_api::histogram::Histogram;
 use orch_api::ingress::RequestLine;
 use parking_lot::Mutex;
 
+use crate::answers::{Answer, Answers, Visit};
+
 /// About 2 MB.
 const MAX_RECORDS: usize = 10_000;
 
@@ -17,6 +19,7 @@ const MAX_RECORDS: usize = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     by_status: Mutex<BTreeMap<u16, u64>>,
+    pub(crate) answers: Mutex<Answers>,
     /// Each request that waits for a container holds a reference.
     pub(crate) waiting: Arc<()>,
 }
@@ -36,9 +39,23 @@ pub(crate) struct Record {
     pub(crate) status: u16,
     pub(crate) bytes: u64,
     pub(crate) duration: Duration,
-    pub(crate) container: Option<Arc<str>>,
+    pub(crate) container: Option<Container>,
+    /// Present if the request went to the route's own service.
+    pub(crate) visit: Option<Visit>,
     /// That of a refusal.
     pub(crate) reason: &'static str,
+}
+
+/// The container that was asked.
+#[derive(Debug, Clone)]
+pub(crate) struct Container {
+    pub(crate) name: Arc<str>,
+    pub(crate) version: u64,
+}
+
+/// The time since the epoch.
+pub(crate) fn now() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 #[derive(Default)]
@@ -52,7 +69,11 @@ impl History {
     pub(crate) fn add(&self, record: Record, counter: &Counter) {
         *counter.by_status.lock().entry(record.status).or_default() += 1;
         self.durations.observe(record.duration);
-        let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros() as u64);
+        let time = now();
+        if let (Some(visit), Some(container)) = (record.visit, &record.container) {
+            counter.answers.lock().add(Answer { time, status: record.status, version: container.version, visit });
+        }
+        let now = time.as_micros() as u64;
         let mut records = self.records.lock();
         let number = records.back().map_or(now, |(last, _)| now.max(last + 1));
         if records.len() == MAX_RECORDS {
@@ -76,7 +97,7 @@ impl History {
             status: it.status,
             bytes: it.bytes,
             duration_ms: it.duration.as_micros() as f64 / 1000.0,
-            container: it.container.as_deref().unwrap_or_default().to_owned(),
+            container: it.container.map(|container| container.name.to_string()).unwrap_or_default(),
             reason: it.reason.to_owned(),
         };
         (new.last().map_or(known, |(number, _)| *number), new.into_iter().map(line).collect())

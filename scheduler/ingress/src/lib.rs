@@ -5,11 +5,12 @@
 //!
 //! The way of a request: `listener` (PROXY protocol, TLS) → [`http1`] or [`http2`] → `request` (route and restrictions; [`target`] and
 //! [`headers`] are pure) → `relay` (`forward_auth`, `sticky`, `compress`) → `forward` → `backend`. `clients` limits connections and requests,
-//! and ends those that stall.
+//! and ends those that stall. `history` keeps the latest requests, and `answers` judges their statuses.
 //!
 //! Deliberately absent: caching, rewriting, and the ordering of certificates, which is the leader's work.
 #![forbid(unsafe_code)]
 
+mod answers;
 mod backend;
 mod body;
 mod clients;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::ingress::RequestLine;
-use orch_assignment::IngressAssignment;
+use orch_assignment::{IngressAssignment, RouteAnswers};
 use orch_spec::id::{NodeId, TaskId};
 use serde::de::DeserializeOwned;
 
@@ -95,6 +95,11 @@ impl Proxy {
     /// The tasks that get no new requests, and still have some.
     pub fn busy(&self) -> io::Result<BTreeSet<TaskId>> {
         self.call(&Call::Busy, &[])
+    }
+
+    /// The routes that have server errors, or whose release is new.
+    pub fn answers(&self) -> io::Result<Vec<RouteAnswers>> {
+        self.call(&Call::Answers, &[])
     }
 
     /// Makes it close its listening sockets, and exit with its last connection.

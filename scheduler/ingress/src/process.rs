@@ -88,6 +88,7 @@ impl Process {
             Call::Busy => return send(agent, &self.server.backends.busy(), &[]),
             Call::Statistics => return send(agent, &self.server.statistics(), &[]),
             Call::Requests(after) => return send(agent, &self.server.history.after(after), &[]),
+            Call::Answers => return send(agent, &self.server.answers(), &[]),
             Call::Retire => self.retire(),
             Call::Change(node, change) => self.server.change(&node, &change),
             Call::Configure(node, routes) => {

@@ -45,6 +45,8 @@ pub(crate) enum Call {
     Statistics,
     /// Answered by the number of the last request, and those after this one.
     Requests(u64),
+    /// Answered by the routes that have server errors, or whose release is new.
+    Answers,
 }
 
 /// The counters of a proxy.

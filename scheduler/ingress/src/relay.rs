@@ -12,6 +12,7 @@ use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use orch_spec::ingress::ForwardAuth;
 
+use crate::answers::Visit;
 use crate::backend::Claim;
 use crate::body::Upload;
 use crate::clients::Open;
@@ -145,6 +146,10 @@ impl Relay<'_, '_> {
         } else if headers::has_word(request.headers(), EXPECT, "100-continue") {
             self.interims.hold(request.body_mut());
         }
+        let target = request.uri().path_and_query().map_or("", |it| it.as_str());
+        exchange.record.visit = Some(Visit::new(self.origin.client, request.method().as_str(), target));
+        // That of `forward_auth` has done its part.
+        exchange.record.container = None;
         let destination =
             Destination { server: exchange.server, entry, pool: |it| &it.containers, host: self.host, wanted };
         let (mut response, claim) =

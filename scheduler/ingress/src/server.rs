@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
-use orch_assignment::IngressAssignment;
+use orch_assignment::{IngressAssignment, RouteAnswers};
 use orch_certificate::{Certificate, local};
 use orch_spec::id::NodeId;
 use orch_spec::ingress::Tls;
@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::backend::Backends;
 use crate::clients::Clients;
 use crate::container_change::ContainerChange;
-use crate::history::History;
+use crate::history::{self, History};
 use crate::protocol::Statistics;
 use crate::table::{Pool, Table};
 use crate::workers::Workers;
@@ -98,6 +98,11 @@ impl Server {
         self.backends.sweep();
     }
 
+    pub(crate) fn answers(&self) -> Vec<RouteAnswers> {
+        let (table, now) = (self.table(), history::now());
+        table.counters.iter().filter_map(|((host, _), counter)| counter.answers.lock().report(host, now)).collect()
+    }
+
     pub(crate) fn statistics(&self) -> Statistics {
         let table = self.table();
         let expiries =
@@ -137,6 +142,7 @@ mod tests {
             sleeps: false,
             https: false,
             is_on_host: false,
+            version: 0,
         };
         let backends = |first: u8| Vec::from_iter((0..2).filter(|it| bits >> (first + it) & 1 == 1).map(backend));
         let route = |(path, first): (&str, u8)| RouteAssignment {

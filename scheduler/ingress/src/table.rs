@@ -14,7 +14,7 @@ use orch_spec::model::ContentBytes;
 use crate::backend::Backend;
 use crate::container_change::ContainerChange;
 use crate::headers::Identity;
-use crate::history::Counter;
+use crate::history::{self, Counter};
 use crate::sticky::Cookie;
 use crate::target;
 use crate::users::Users;
@@ -108,6 +108,8 @@ impl Table {
         let mut hosts: HashMap<&String, Host> = HashMap::new();
         for (position, it) in assigned.routes.iter().enumerate() {
             let counter = table.counters.entry((it.route.host.clone(), format!("{}_{}", it.stack, it.service)));
+            let counter = counter.or_insert_with_key(|key| former.counters.get(key).cloned().unwrap_or_default());
+            counter.answers.lock().follow(it, history::now());
             let users = table.users.entry(it.users.clone().unwrap_or_default());
             let users = users.or_insert_with_key(|secret| {
                 former.users.get(secret).cloned().unwrap_or_else(|| Arc::new(Users::new(&secret.0)))
@@ -126,9 +128,7 @@ impl Table {
                 users: Arc::clone(users),
                 cookie: route.sticky.then(|| Cookie::new(&it.stack, &it.service)),
                 headers: route.headers.iter().filter_map(header).collect(),
-                counter: Arc::clone(
-                    counter.or_insert_with_key(|key| former.counters.get(key).cloned().unwrap_or_default()),
-                ),
+                counter: Arc::clone(counter),
             });
         }
         for (&name, host) in &mut hosts {

@@ -52,6 +52,7 @@ mod removals;
 mod replacing;
 mod requests;
 mod resets;
+mod server_errors;
 mod snapshots;
 mod stack_builds;
 mod starts;

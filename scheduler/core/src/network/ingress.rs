@@ -16,6 +16,7 @@ use orch_spec::task::TaskState;
 
 use crate::error::{Clash, Missing, Refusal};
 use crate::operation::{Changes, Moment};
+use crate::release::answers::version_mark;
 use crate::state::{
     IngressCommand, IngressSettings, IssuedCertificate, Network, Node, NodeState, Revision, RevisionId, RolloutState,
     Serving, Stack, State, Task,
@@ -353,6 +354,7 @@ impl State {
             waits,
             backends,
             login: None,
+            release: self.route_release(stack, service),
         }
     }
 
@@ -393,6 +395,7 @@ impl State {
                 https: own.https,
                 sleeps: revision.idle_ms.is_some(),
                 is_on_host: revision.is_on_host(),
+                version: version_mark(revision, &task.image_id),
             })
         };
         let is_expected = |task: &Task| {

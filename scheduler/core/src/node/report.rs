@@ -5,7 +5,7 @@ mod former;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_assignment::NodeReport;
+use orch_assignment::{Comparison, NodeReport};
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
@@ -24,6 +24,8 @@ struct Marks {
     removed: Vec<TaskId>,
     /// Stacks with a task that has failed too often.
     failing: BTreeSet<String>,
+    /// Stacks whose answers are worse than before.
+    worse_releases: BTreeSet<String>,
     frees_resources: bool,
     /// A node may have taken a task out of load balancing.
     confirms_drains: bool,
@@ -72,6 +74,8 @@ impl State {
                     }
                 }
                 NodeReport::Ingress(report) => {
+                    let worse = report.answers.iter().filter(|it| it.comparison == Comparison::Worse);
+                    marks.worse_releases.extend(worse.map(|it| it.stack.clone()));
                     if let Some(node) = self.nodes.get_mut(node) {
                         node.ingress = Some(report.clone());
                     }
@@ -102,6 +106,9 @@ impl State {
         }
         for stack in &marks.failing {
             settling.mark_relocation(stack);
+        }
+        for stack in &marks.worse_releases {
+            settling.mark_rollouts(stack);
         }
         for id in &marks.removed {
             settling.remove_task(id);

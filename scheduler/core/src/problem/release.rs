@@ -12,6 +12,31 @@ const ROLLBACK_SPAN_MS: u64 = 15_000;
 const RECOVERY_MS: u64 = 60_000;
 /// How long after a release's beginning a replica's failure is put down to it, milliseconds: as long as an update gives a replica.
 const RELEASE_SPAN_MS: u64 = 600_000;
+/// A problem that begins within this time after a release names it, milliseconds.
+const RECENT_RELEASE_MS: u64 = 1_800_000;
+/// By so much a problem may seem older than the release that has caused it, milliseconds: nodes have their own clocks.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
+
+/// Adds to a problem of a service that it began soon after the present release. A release that has failed is a problem of its own.
+pub(super) fn name_recent(state: &State, mut problem: Problem) -> Problem {
+    let releases = state.releases.get(&problem.stack).filter(|it| it.last_ready().is_some());
+    let Some(release) = releases.and_then(|it| it.present()) else { return problem };
+    let delay = problem.since.and_then(|since| (since + CLOCK_TOLERANCE_MS).checked_sub(release.created_at));
+    let is_suspect = !release.origin.is_way_back() && !matches!(release.result, ReleaseResult::Failed(_));
+    let Some(delay) = delay.filter(|delay| *delay <= RECENT_RELEASE_MS && is_suspect && problem.lost_node.is_none())
+    else {
+        return problem;
+    };
+    let when = match delay / 60_000 {
+        0 | 1 => "right".to_owned(),
+        minutes => format!("{minutes} minutes"),
+    };
+    problem.message += &format!(
+        "; this began {when} after release {}, which `orch -p {} rollback` takes back",
+        release.number, problem.stack
+    );
+    problem
+}
 
 pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
     let mut problems = Vec::from_iter(failed(state, stack, now));

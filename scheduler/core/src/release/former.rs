@@ -53,3 +53,8 @@ pub(super) fn forgets_restrictions_with_volumes(state: &State) -> bool {
 pub(super) fn lets_releases_push_out_restores(state: &State) -> bool {
     !state.follows(rules::PARTIAL_RESTORES)
 }
+
+/// The statuses of answers did not count for a release.
+pub(super) fn ignores_answers(state: &State) -> bool {
+    !state.follows(rules::ANSWERS)
+}

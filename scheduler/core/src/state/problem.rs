@@ -16,6 +16,8 @@ pub enum ProblemKind {
     CrashLoop,
     /// Fewer replicas are ready than wanted, or clients cannot reach them.
     ServiceUnavailable,
+    /// A route answers with server errors.
+    ServerErrors,
     /// A change has made something worse, and no person has confirmed that.
     Consequence,
     /// The last release has failed.
@@ -45,6 +47,7 @@ impl ProblemKind {
             Self::OutOfMemory => "out-of-memory",
             Self::CrashLoop => "crash-loop",
             Self::ServiceUnavailable => "service-unavailable",
+            Self::ServerErrors => "server-errors",
             Self::Consequence => "consequence",
             Self::ReleaseFailed => "release-failed",
             Self::JobFailed => "job-failed",

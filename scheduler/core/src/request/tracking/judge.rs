@@ -26,7 +26,7 @@ const MAX_FAULTS: usize = 100;
 pub(super) enum Verdict {
     /// Something is missing, such as this task.
     Waiting(Option<TaskId>),
-    /// Only uptime is missing.
+    /// Only uptime is missing, or the time in which the answers of a release are compared.
     Steadying {
         ms: u64,
     },
@@ -49,6 +49,9 @@ enum Judgement {
 
 pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
     let (updating, mut faults) = judge_updates(subject);
+    let stack = &subject.open.targets.stack;
+    let trial = subject.open.targets.trial.filter(|_| *subject.goal == Goal::Ready);
+    faults.extend(trial.and_then(|release| subject.state.answers_fault(stack, release)));
     if !faults.is_empty() {
         return result(faults);
     }
@@ -84,6 +87,11 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
         last_faults.extend(lost_services(subject));
     }
     last_faults.extend(kept_volumes(subject));
+    let steady_ms = subject.open.steady_since.map_or(0, |since| now_ms.saturating_sub(since));
+    let trial_ms = trial.map_or(0, |release| subject.state.trial_ms(stack, release)).saturating_sub(steady_ms);
+    if trial_ms > 0 && last_faults.is_empty() {
+        return Verdict::Steadying { ms: trial_ms };
+    }
     result(last_faults)
 }
 

@@ -114,6 +114,7 @@ pub(super) fn failure(state: &State, task: &Task) -> Option<String> {
         _ if status.restarts > 0 => Some("was restarted by its restart policy".to_owned()),
         _ if status.health == Health::Unhealthy && status.health_output.is_empty() => Some("is unhealthy".to_owned()),
         _ if status.health == Health::Unhealthy => Some(format!("is unhealthy: {}", status.health_output.trim())),
+        _ if task.is_ready() => state.present_answers_fault(&task.stack).map(|it| format!("has failed: {}", it.text)),
         _ => None,
     }
 }

@@ -1,0 +1,29 @@
+//! The problem of a service that answers with server errors.
+
+use std::collections::BTreeMap;
+
+use orch_assignment::{Comparison, RouteAnswers};
+
+use super::{Problem, ProblemKind};
+use crate::release::answers::describe_worse;
+use crate::state::{Stack, State};
+
+pub(super) fn problems(state: &State, stack: &Stack) -> Vec<Problem> {
+    let mut by_service: BTreeMap<&str, Vec<&RouteAnswers>> = BTreeMap::new();
+    for answers in state.present_answers(&stack.name).filter(|it| stack.services.contains_key(&it.service)) {
+        by_service.entry(&answers.service).or_default().push(answers);
+    }
+    by_service.values().filter_map(|answers| problem(answers)).collect()
+}
+
+/// `all`: what each node reports for each host of one service.
+fn problem(all: &[&RouteAnswers]) -> Option<Problem> {
+    let worst = all.iter().max_by_key(|it| (it.error_percent, it.comparison))?;
+    let what = match worst.error_percent {
+        Some(percent) => format!("answers {percent} % of the requests for {} with server errors (5xx)", worst.host),
+        None if worst.comparison == Comparison::Worse => describe_worse(worst),
+        None => return None,
+    };
+    let problem = Problem::of_service(ProblemKind::ServerErrors, &worst.stack, &worst.service, &what);
+    Some(Problem { since: all.iter().filter_map(|it| it.since).min(), ..problem })
+}

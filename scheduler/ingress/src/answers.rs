@@ -1,0 +1,200 @@
+//! Judges the answers of a route: whether many are server errors, and whether a release is worse than the former one.
+//!
+//! Any stranger can provoke errors. So a release is only compared on requests that the former release has answered well: see `comparison`.
+
+mod comparison;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use orch_assignment::{Comparison, RouteAnswers, RouteAssignment, RouteRelease};
+
+use self::comparison::Tally;
+pub(crate) use self::comparison::Visit;
+
+/// Fewer errors prove nothing.
+const MIN_ERRORS: u64 = 10;
+/// The share of server errors from which a route has a problem.
+const MIN_ERROR_PERCENT: u64 = 10;
+/// A window ends after this time, if it has [`MIN_WINDOW_ANSWERS`].
+const WINDOW: Duration = Duration::from_secs(30);
+const MIN_WINDOW_ANSWERS: u64 = 20;
+/// How long errors count, and how long a release is new.
+const MEMORY: Duration = Duration::from_secs(600);
+/// How long the errors of a release must go on: a program that starts may fail a burst of requests.
+const MIN_ERROR_SPAN: Duration = Duration::from_secs(1);
+/// The same if the release changes other services, too.
+const MIN_ERROR_SPAN_WITH_OTHERS: Duration = Duration::from_secs(3);
+/// Kinds of requests that are remembered for each of the two releases: about 200 KB.
+const MAX_KINDS: usize = 512;
+
+/// An answer of a container. Times are those since the epoch.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Answer {
+    pub(crate) time: Duration,
+    pub(crate) status: u16,
+    /// The version of the container.
+    pub(crate) version: u64,
+    pub(crate) visit: Visit,
+}
+
+/// What a proxy remembers of the answers of one service for one host.
+#[derive(Debug, Default)]
+pub(crate) struct Answers {
+    stack: String,
+    service: String,
+    release: Option<RouteRelease>,
+    released_at: Duration,
+    /// By kind of request.
+    former: HashMap<u64, Tally>,
+    present: HashMap<u64, Tally>,
+    window: Window,
+    /// The share of errors, while it is high.
+    error_percent: Option<u8>,
+    /// When the present trouble began.
+    since: Option<Duration>,
+}
+
+/// The latest answers.
+#[derive(Debug, Default)]
+struct Window {
+    began: Duration,
+    answers: u64,
+    errors: u64,
+}
+
+impl Window {
+    fn high_percent(&self) -> Option<u8> {
+        let percent = (self.errors * 100).checked_div(self.answers)?;
+        u8::try_from(percent).ok().filter(|_| self.errors >= MIN_ERRORS && percent >= MIN_ERROR_PERCENT)
+    }
+
+    fn has_ended(&self, now: Duration) -> bool {
+        let age = now.abs_diff(self.began);
+        age >= MEMORY || age >= WINDOW && self.answers >= MIN_WINDOW_ANSWERS
+    }
+}
+
+/// Servers answer 501 and 505 to methods and versions of HTTP that they do not know. That is the client's fault.
+fn is_server_error(status: u16) -> bool {
+    status >= 500 && !matches!(status, 501 | 505)
+}
+
+impl Answers {
+    /// Takes note of the route's release.
+    pub(crate) fn follow(&mut self, route: &RouteAssignment, now: Duration) {
+        self.stack.clone_from(&route.stack);
+        self.service.clone_from(&route.service);
+        let index = |release: Option<RouteRelease>| release.map(|it| it.index);
+        if index(self.release) != index(route.release) {
+            self.retire_present();
+            self.released_at = now;
+            self.window = Window { began: now, ..Window::default() };
+            self.error_percent = None;
+            self.since = None;
+        }
+        self.release = route.release;
+    }
+
+    /// Makes the present release the former one. What it has broken must not excuse the next release.
+    fn retire_present(&mut self) {
+        for (kind, tally) in std::mem::take(&mut self.present) {
+            if self.former.get(&kind).is_none_or(|former| !tally.is_worse_than(former)) {
+                *entry(&mut self.former, kind) = tally;
+            }
+        }
+    }
+
+    pub(crate) fn add(&mut self, answer: Answer) {
+        let Some(release) = self.release else { return };
+        let is_error = is_server_error(answer.status);
+        let is_former = answer.version != release.version;
+        // Another service is being replaced.
+        if is_error && release.is_incomplete {
+            return;
+        }
+        self.count(answer.time, is_error);
+        // A page that is missing or forbidden says nothing about the code behind it.
+        if !is_error && answer.status >= 400 {
+            return;
+        }
+        let kind = answer.visit.kind;
+        if is_former {
+            // A migration of the new release may break the former containers, too. That excuses nothing.
+            if !is_error {
+                entry(&mut self.former, kind).add_success(answer.visit);
+            }
+        } else if is_error {
+            entry(&mut self.present, kind).add_error(answer.visit, answer.time);
+        } else {
+            entry(&mut self.present, kind).add_success(answer.visit);
+        }
+    }
+
+    fn count(&mut self, now: Duration, is_error: bool) {
+        self.end_window(now);
+        self.window.answers += 1;
+        if is_error {
+            self.window.errors += 1;
+            self.error_percent = self.error_percent.or_else(|| self.window.high_percent());
+        }
+    }
+
+    fn end_window(&mut self, now: Duration) {
+        if self.window.has_ended(now) {
+            self.error_percent = self.window.high_percent();
+            self.window = Window { began: now, ..Window::default() };
+        }
+    }
+
+    /// `None` if there is nothing to say.
+    pub(crate) fn report(&mut self, host: &str, now: Duration) -> Option<RouteAnswers> {
+        let release = self.release?;
+        self.end_window(now);
+        let comparison = self.compare(release, now);
+        let has_trouble = comparison == Comparison::Worse || self.error_percent.is_some();
+        self.since = has_trouble.then(|| self.since.unwrap_or(now));
+        (has_trouble || comparison != Comparison::Unknown).then(|| RouteAnswers {
+            stack: self.stack.clone(),
+            service: self.service.clone(),
+            host: host.to_owned(),
+            release: release.index,
+            comparison,
+            error_percent: self.error_percent,
+            since: self.since.and_then(|since| u64::try_from(since.as_millis()).ok()),
+        })
+    }
+
+    fn compare(&self, release: RouteRelease, now: Duration) -> Comparison {
+        let is_worse = |(kind, tally): &(&u64, &Tally)| self.former.get(kind).is_some_and(|it| tally.is_worse_than(it));
+        let series = self.present.iter().filter(is_worse).map(|(_, tally)| tally.series);
+        let series = Vec::from_iter(series.filter(|it| now.abs_diff(it.last) < MEMORY));
+        let errors: u64 = series.iter().map(|it| it.errors).sum();
+        let (first, last) = (series.iter().map(|it| it.first).min(), series.iter().map(|it| it.last).max());
+        let span = last.zip(first).map(|(last, first)| last.abs_diff(first)).unwrap_or_default();
+        let min_span = if release.changes_others { MIN_ERROR_SPAN_WITH_OTHERS } else { MIN_ERROR_SPAN };
+        if errors >= MIN_ERRORS && span >= min_span {
+            Comparison::Worse
+        } else if now.abs_diff(self.released_at) >= MEMORY || self.former.is_empty() {
+            Comparison::Unknown
+        } else if errors > 0 {
+            Comparison::Doubtful
+        } else {
+            Comparison::Equal
+        }
+    }
+}
+
+/// The tally of a kind of request. A full table drops its rarer half, so a crawler does not push out the pages of customers.
+fn entry(tallies: &mut HashMap<u64, Tally>, kind: u64) -> &mut Tally {
+    if tallies.len() >= MAX_KINDS && !tallies.contains_key(&kind) {
+        let mut ranks = Vec::from_iter(tallies.iter().map(|(kind, tally)| (tally.answers(), *kind)));
+        let (rare, ..) = ranks.select_nth_unstable(MAX_KINDS / 2);
+        for (_, kind) in rare {
+            tallies.remove(kind);
+        }
+    }
+    tallies.entry(kind).or_default()
+}

@@ -1,0 +1,132 @@
+use std::net::IpAddr;
+
+use super::*;
+
+/// A route with a clock. Each request takes 100 ms.
+struct Site {
+    answers: Answers,
+    release: RouteRelease,
+    now: Duration,
+}
+
+impl Site {
+    fn new() -> Self {
+        let mut site = Self { answers: Answers::default(), release: RouteRelease::default(), now: MEMORY * 100 };
+        site.release();
+        site
+    }
+
+    fn release(&mut self) {
+        self.assign(RouteRelease { index: self.release.index + 1, version: self.release.version + 1, ..self.release });
+    }
+
+    fn assign(&mut self, release: RouteRelease) {
+        self.release = release;
+        self.answers.follow(&RouteAssignment { release: Some(release), ..RouteAssignment::default() }, self.now);
+    }
+
+    /// `requests`: client, URL and status. `*` in a URL becomes the number of the round.
+    fn get(&mut self, rounds: u32, requests: &[(u8, &str, u16)]) {
+        for round in 0..rounds {
+            for &(client, target, status) in requests {
+                self.now += Duration::from_millis(100);
+                let client = Some(IpAddr::from([192, 0, 2, client]));
+                let visit = Visit::new(client, "GET", &target.replace('*', &round.to_string()));
+                self.answers.add(Answer { time: self.now, status, version: self.release.version, visit });
+            }
+        }
+    }
+
+    fn report(&mut self) -> RouteAnswers {
+        self.answers.report("shop.test", self.now).unwrap_or_default()
+    }
+}
+
+type Requests<'r> = &'r [(u8, &'r str, u16)];
+
+#[test]
+fn release_is_worse_only_where_the_former_one_has_answered() {
+    use Comparison::{Equal, Unknown, Worse};
+    let customers: Requests<'_> = &[(1, "/item/*", 200), (2, "/item/*", 200), (3, "/item/*", 200)];
+    let cases: &[(&str, Requests<'_>, Requests<'_>, Comparison)] = &[
+        ("all fails", &[(1, "/buy", 200)], &[(1, "/buy", 500)], Worse),
+        ("all fails, with other IDs", &[(1, "/buy?n=1*", 200)], &[(1, "/buy?n=2*", 502)], Worse),
+        ("half fails", &[(1, "/buy", 200)], &[(1, "/buy", 500), (1, "/buy", 200)], Worse),
+        ("one page fails", &[(1, "/", 200), (1, "/buy", 200)], &[(1, "/", 200), (1, "/buy", 500)], Worse),
+        ("new customers fail", customers, &[(4, "/item/*", 500), (5, "/item/*", 500), (6, "/item/*", 500)], Worse),
+        ("no former request", &[], &[(1, "/buy", 500)], Unknown),
+        ("a page that failed before", &[(1, "/", 200), (9, "/crash", 500)], &[(9, "/crash", 500)], Equal),
+        ("a page that is not known", &[(1, "/", 200)], &[(1, "/", 200), (1, "/crash", 500)], Equal),
+        ("a page that was missing", &[(1, "/", 200), (9, "/x", 404)], &[(9, "/x", 500)], Equal),
+        ("another query", &[(1, "/buy", 200)], &[(1, "/buy?id=bad", 500)], Equal),
+        ("a stranger's ID", customers, &[(9, "/item/999", 500)], Equal),
+        ("a customer's ID", customers, &[(1, "/item/999", 500), (2, "/item/*", 200)], Equal),
+        ("an ID behind a balancer", &[(1, "/item/1", 200)], &[(1, "/item/1", 200), (1, "/item/999", 500)], Equal),
+        ("a stranger's body", &[(1, "/buy", 200), (1, "/buy", 500)], &[(1, "/buy", 500)], Equal),
+        ("an unknown method", &[(1, "/buy", 200)], &[(1, "/buy", 501)], Equal),
+    ];
+    for &(name, former, present, expected) in cases {
+        let mut site = Site::new();
+        site.get(30, former);
+        site.release();
+        site.get(30, present);
+        assert_eq!(site.report().comparison, expected, "{name}");
+    }
+}
+
+#[test]
+fn few_or_passing_errors_prove_nothing() {
+    let mut site = Site::new();
+    site.get(1, &[(1, "/buy", 200)]);
+    site.release();
+    site.get(9, &[(1, "/buy", 500)]);
+    assert_eq!(site.report().comparison, Comparison::Doubtful);
+    site.get(20, &[(1, "/buy", 200)]);
+    assert_eq!(site.report().comparison, Comparison::Equal);
+    site.now += MEMORY;
+    assert_eq!(site.answers.report("shop.test", site.now), None);
+}
+
+#[test]
+fn errors_count_once_the_other_services_are_ready() {
+    let mut site = Site::new();
+    site.get(30, &[(1, "/buy", 200)]);
+    site.assign(RouteRelease { index: 2, changes_others: true, is_incomplete: true, ..site.release });
+    site.get(100, &[(1, "/buy", 500)]);
+    assert_eq!((site.report().comparison, site.report().error_percent), (Comparison::Equal, None));
+    site.assign(RouteRelease { is_incomplete: false, ..site.release });
+    site.get(20, &[(1, "/buy", 500)]);
+    assert_eq!(site.report().comparison, Comparison::Doubtful);
+    site.get(20, &[(1, "/buy", 500)]);
+    assert_eq!(site.report().comparison, Comparison::Worse);
+}
+
+#[test]
+fn bad_release_and_crawler_do_not_excuse_the_next_release() {
+    let mut site = Site::new();
+    site.get(30, &[(1, "/buy", 200)]);
+    for number in 0..4 * MAX_KINDS {
+        let letters: String = number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
+        site.get(1, &[(9, &format!("/{letters}"), 200)]);
+        assert!(site.answers.present.len() <= MAX_KINDS);
+    }
+    for _ in 0..2 {
+        site.release();
+        site.get(30, &[(1, "/buy", 500)]);
+        assert_eq!(site.report().comparison, Comparison::Worse);
+    }
+}
+
+#[test]
+fn high_share_of_errors_begins_at_once_and_ends_with_a_good_window() {
+    let mut site = Site::new();
+    site.get(9, &[(1, "/", 500), (1, "/", 200)]);
+    assert_eq!(site.report().error_percent, None);
+    site.get(1, &[(1, "/", 200), (1, "/", 500)]);
+    let first = site.report();
+    assert_eq!(first.error_percent, Some(50));
+    site.get(100, &[(1, "/", 500)]);
+    assert_eq!(site.report(), first);
+    site.get(600, &[(1, "/", 200)]);
+    assert_eq!(site.report(), RouteAnswers::default());
+}
