@@ -43,6 +43,7 @@ mod error;
 mod eviction;
 mod filter;
 mod find;
+mod former_releases;
 #[cfg(test)]
 mod full_disk;
 mod growing;

@@ -191,6 +191,10 @@ impl SnapshotStore {
         }
     }
 
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
     fn folder(&self, id: &str) -> PathBuf {
         self.root.join(folder_name(id))
     }

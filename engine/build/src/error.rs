@@ -35,7 +35,7 @@ impl StepFailure {
             disk_space.free_bytes < FULL_DISK_BYTES || (disk_space.files > 0 && disk_space.free_files == 0)
         };
         if self.hint.is_empty() && images.disk_space().is_ok_and(is_full) {
-            return self.hint("the disk of the images is full: free some, for example with `orch system prune`");
+            return self.hint("the disk of the images is full: `orch system df` shows what takes it; `orch system prune --all` removes unused images");
         }
         self
     }

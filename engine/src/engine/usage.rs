@@ -33,6 +33,8 @@ pub struct DiskUsage {
     pub containers: Vec<ContainerUsage>,
     /// Volumes, with bytes and users.
     pub volumes: Vec<(VolumeInfo, u64, Vec<ContainerId>)>,
+    /// Bytes of the snapshots. Blocks that they share with volumes by reflinks count, too.
+    pub snapshots: u64,
 }
 
 impl Engine {
@@ -63,8 +65,8 @@ impl Engine {
     ///
     /// # Errors
     /// When images or volumes cannot be listed.
-    pub fn disk_usage(&self) -> Result<DiskUsage, EngineError> {
-        let images = self.images().disk_usage()?;
+    pub fn disk_usage(&self, needs: &image::Needs) -> Result<DiskUsage, EngineError> {
+        let images = self.images().disk_usage(needs)?;
         let containers = self.inner.all().into_iter().map(|container| ContainerUsage {
             id: container.id.clone(),
             name: container.name(),
@@ -79,7 +81,7 @@ impl Engine {
             (volume, bytes, users)
         });
         let volumes = volumes.collect();
-        Ok(DiskUsage { images, containers, volumes })
+        Ok(DiskUsage { images, containers, volumes, snapshots: tree_bytes(self.snapshots().root()) })
     }
 }
 

@@ -185,7 +185,7 @@ fn human_size(bytes: u64) -> String {
 /// A hint for a full disk.
 fn hint(error: &io::Error) -> &'static str {
     if is_disk_full(error) {
-        ": the disk of the images is full; free some, for example with `orch image prune`"
+        ": the disk of the images is full; `orch system prune --all` removes unused ones, and `orch system df` shows the rest"
     } else {
         ""
     }

@@ -1,13 +1,13 @@
 //! Removes unused images before the disk of the image store is full.
 //!
-//! Nothing is removed while more than a tenth of the disk, or 10 GiB, and 5 % of its files are free. Otherwise, until that holds again:
+//! The images of `former_releases` go first. Nothing else is removed while more than a tenth of the disk, or 10 GiB, and 5 % of its files are free. Otherwise, until that holds again:
 //!
 //! 1. parts of abandoned transfers, the oldest first;
 //! 2. entries of the build cache, the least recently used first;
 //! 3. images without a name that can be pulled again, or whose name a newer image has taken, an hour after their last use,
 //!    the least recently used first.
 //!
-//! Never removed: images with a name, images that are held, blobs of running transfers, and images that never had a name and
+//! Never removed: other images with a name, images that are held, blobs of running transfers, and images that never had a name and
 //! exist only here.
 
 use std::collections::BTreeSet;
@@ -88,7 +88,12 @@ impl ImageStore {
         let disk_space = self.disk_space()?;
         let mut cleared =
             FreedSpace { images: Vec::new(), untagged: Vec::new(), parts: 0, bytes: 0, disk_space, is_short: false };
-        if !is_short(&disk_space, wanted) {
+        // On a full disk, the removals below make room for the note.
+        if let Err(error) = self.note_deployed(needs) {
+            tracing::warn!(error = &error as &dyn std::error::Error, "failed to note the images of services");
+        }
+        self.remove_former_releases(needs, wanted, &mut cleared)?;
+        if !is_short(&cleared.disk_space, wanted) {
             return Ok(cleared);
         }
         let in_use = self.transit().wanted();
@@ -118,24 +123,30 @@ impl ImageStore {
             }
         }
         for id in removable(&self.holdings(&used, &in_use)?, now) {
-            let _turn = self.lock_layers();
-            let mut state = self.state();
-            let mut refs = state.refs.clone();
-            let unheld = self.claim(id, Reason::Unused, needs).ok();
-            let Some(record) = unheld.and_then(|unheld| refs.delete(id, &unheld)) else { continue };
-            self.write_refs(&mut state, refs)?;
-            cleared.bytes += self.sweep(&mut state)?;
-            drop(state);
-            tracing::info!(image = %id, names = ?record.names.values(), "removed an unused image: the disk is filling up");
-            cleared.images.push(id);
-            cleared.untagged.extend(record.names.into_values());
-            cleared.disk_space = self.disk_space()?;
+            self.evict(id, needs, &mut cleared)?;
             if !is_short(&cleared.disk_space, wanted) {
                 return Ok(cleared);
             }
         }
         cleared.is_short = true;
         Ok(cleared)
+    }
+
+    /// Removes an image, unless something holds it.
+    pub(super) fn evict(&self, id: Digest, needs: &Needs, freed: &mut FreedSpace) -> Result<(), ImageError> {
+        let _turn = self.lock_layers();
+        let mut state = self.state();
+        let mut refs = state.refs.clone();
+        let unheld = self.claim(id, Reason::Unused, needs).ok();
+        let Some(record) = unheld.and_then(|unheld| refs.delete(id, &unheld)) else { return Ok(()) };
+        self.write_refs(&mut state, refs)?;
+        freed.bytes += self.sweep(&mut state)?;
+        drop(state);
+        tracing::info!(image = %id, names = ?record.names.values(), "removed an unused image: the disk is filling up");
+        freed.images.push(id);
+        freed.untagged.extend(record.names.into_values());
+        freed.disk_space = self.disk_space()?;
+        Ok(())
     }
 
     fn holdings(&self, used: &BTreeSet<Digest>, in_use: &BTreeSet<Digest>) -> Result<Vec<Candidate>, ImageError> {

@@ -217,8 +217,8 @@ impl ImageStore {
         filter.matches(created, &documents.config.config.labels)
     }
 
-    /// Disk usage of the store, and how much of it the engine does not hold.
-    pub fn disk_usage(&self) -> Result<DiskUsage, ImageError> {
+    /// Disk usage of the store, and how much of it nothing holds.
+    pub fn disk_usage(&self, needs: &Needs) -> Result<DiskUsage, ImageError> {
         let mut state = self.state();
         let failed = |source| store("measure the image store", source);
         let mut usage = DiskUsage { images: state.refs.images.len(), ..DiskUsage::default() };
@@ -227,7 +227,7 @@ impl ImageStore {
         let ids = state.refs.images.keys().copied().collect();
         let images = self.needed(&mut state, ids)?;
         let kept: Vec<Digest> =
-            state.refs.images.keys().filter(|id| !self.holders(**id, &Needs::new()).is_empty()).copied().collect();
+            state.refs.images.keys().filter(|id| !self.holders(**id, needs).is_empty()).copied().collect();
         let needed = self.needed(&mut state, kept)?;
         for (_, digest, bytes) in self.blobs.list().map_err(failed)? {
             if digest.is_some_and(|digest| steps.blobs.contains(&digest) && !images.blobs.contains(&digest)) {

@@ -44,7 +44,13 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
     if config.data_dir != std::path::Path::new("/var/lib/orch") {
         labels.insert(NodeFacts::DATA_DIR.to_owned(), config.data_dir.display().to_string());
     }
-    labels.extend(is_disk_low(shared).then(|| (NodeFacts::DISK_LOW.to_owned(), config.data_dir.display().to_string())));
+    if let Some(rest) = low_disk(shared) {
+        labels.insert(NodeFacts::DISK_LOW.to_owned(), config.data_dir.display().to_string());
+        labels.insert(NodeFacts::DISK_REST.to_owned(), rest);
+        if shared.images.has_no_unused.load(Relaxed) {
+            labels.insert(NodeFacts::DISK_NEEDED.to_owned(), true.to_string());
+        }
+    }
     let abilities = [
         &orch_spec::model::LIVE_KEYS[..],
         &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION, orch_spec::log_driver::ABILITY, orch_spec::trust::ABILITY],
@@ -80,11 +86,20 @@ pub(crate) fn mtu(Shared { config, netd, .. }: &Shared) -> Option<u32> {
     netd.underlay_mtu(own?).ok()
 }
 
-/// Whether the disk of the data directory is nearly out of bytes or of files.
-pub(crate) fn is_disk_low(shared: &Shared) -> bool {
-    shared.engine.images().disk_space().is_ok_and(|disk| {
-        disk.free_bytes < (disk.bytes / LOW_DISK_SHARE).min(AMPLE_DISK_BYTES)
-            || disk.free_files < disk.files / LOW_DISK_SHARE / 2
+/// What is left of the disk of the data directory, if it is nearly out of bytes or of files. In whole percent, so it seldom changes.
+pub(crate) fn low_disk(shared: &Shared) -> Option<String> {
+    let disk = shared.engine.images().disk_space().ok()?;
+    let (free, all, of) = if disk.free_bytes < (disk.bytes / LOW_DISK_SHARE).min(AMPLE_DISK_BYTES) {
+        (disk.free_bytes, disk.bytes, crate::image::fetch::format_bytes(disk.bytes))
+    } else if disk.free_files < disk.files / LOW_DISK_SHARE / 2 {
+        (disk.free_files, disk.files, format!("{} inodes", disk.files))
+    } else {
+        return None;
+    };
+    Some(match free * 100 / all {
+        0 if free == 0 => format!("nothing of {of} is free"),
+        0 => format!("less than 1 % of {of} is free"),
+        percent => format!("{percent} % of {of} is free"),
     })
 }
 

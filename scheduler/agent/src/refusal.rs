@@ -85,7 +85,9 @@ pub(crate) fn snapshot_detail(error: &orch_engine::snapshot::SnapshotError) -> E
     let (code, hint) = match error {
         SnapshotError::Volume(error) => return volume_detail(error),
         SnapshotError::Missing { .. } => (ErrorCode::NotFound, ""),
-        SnapshotError::Space { .. } => (ErrorCode::Failed, "`orch snapshot rm` and `orch system prune` free space"),
+        SnapshotError::Space { .. } => {
+            (ErrorCode::Failed, "`orch system df` shows what takes the space, and which commands free some")
+        }
         SnapshotError::Overdue { .. } => {
             (ErrorCode::Failed, "the containers go on; allow more with --max-pause or `max_pause`")
         }

@@ -1,6 +1,7 @@
 //! Reports to the control plane: statuses of tasks, copies of volumes, removed networks and volumes, the node's facts.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use orch_assignment::NodeReport;
@@ -71,8 +72,7 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
 
 /// Reports the node's facts again when its devices or its MTU change, or its disk fills up.
 pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
-    let observe =
-        || (shared.engine.cdi_devices().names(), crate::facts::is_disk_low(&shared), crate::facts::mtu(&shared));
+    let observe = || (shared.engine.cdi_devices().names(), crate::facts::low_disk(&shared), crate::facts::mtu(&shared));
     let (mut known, mut changes, mut was_in_cluster) = (observe(), shared.version.subscribe(), false);
     while !reports.is_closed() {
         // The first manager has an MTU from then on.
@@ -89,8 +89,10 @@ pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<Node
         let mut now = observe();
         // A link that is away for a moment keeps its MTU.
         now.2 = now.2.or(known.2);
-        if now != known {
-            tracing::info!(devices = now.0.join(", "), is_disk_low = now.1, mtu = now.2, "facts of this node changed");
+        let has_no_unused = now.1.is_some() && !crate::image::disk_space::has_unused(&shared).await;
+        let has_other_advice = shared.images.has_no_unused.swap(has_no_unused, Relaxed) != has_no_unused;
+        if now != known || has_other_advice {
+            tracing::info!(devices = now.0.join(", "), low_disk = now.1, mtu = now.2, "facts of this node changed");
             if reports.send(NodeReport::Facts(crate::facts(&shared))).await.is_err() {
                 return;
             }

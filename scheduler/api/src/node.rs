@@ -643,6 +643,12 @@ pub struct DiskUse {
     /// Entries of the build cache that no image needs, and cache mounts.
     #[serde(default)]
     pub build_cache: (u64, u64),
+    /// Snapshots of stacks.
+    #[serde(default)]
+    pub snapshots: u64,
+    /// The size of the disk of the data directory, and its free space. Agents before 0.4.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<(u64, u64)>,
     /// What each container has written, by id, its log not counted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub container_sizes: BTreeMap<String, u64>,

@@ -318,3 +318,38 @@ fn df_shows_the_largest_volume_first() {
     let words: Vec<&str> = shown.stdout.split_whitespace().skip_while(|word| *word != "VOLUME").collect();
     assert_eq!((&words[..5], shown.stderr.as_str()), (&["VOLUME", "SIZE", "b", "2.0MB", "a"][..], ""));
 }
+
+#[test]
+fn images_of_former_releases_go_before_the_disk_is_full() {
+    let host = Host::with_busybox();
+    host.move_to_small_disk();
+    host.write("Dockerfile", "FROM busybox\nARG V\nRUN head -c 1000000 /dev/urandom >/bundle");
+    // Each version takes 2 MB of the 24.
+    for version in 0..14 {
+        let web = format!("image: 'shop:{version}', build: {{args: [V={version}]}}, init: true, command: sleep 600");
+        host.write("stack.yaml", &format!("name: shop\nservices: {{web: {{{web}}}}}"));
+        host.orch(&["up", "-d", "--build"]).ok();
+        if version == 1 {
+            host.orch(&["image", "tag", "shop:1", "shop:kept"]).ok();
+        }
+    }
+    host.orch(&["status"]).ok();
+    host.orch(&["image", "inspect", "shop:1", "busybox"]).ok();
+    assert_ne!(host.orch(&["image", "inspect", "shop:0"]).code, 0);
+    host.orch(&["rollback"]).ok();
+}
+
+#[test]
+fn disk_usage_shows_snapshots_and_advises_only_what_frees_space() {
+    let host = Host::with_busybox();
+    let db = "image: busybox, init: true, command: sleep 600, volumes: ['data:/data']";
+    host.write("stack.yaml", &format!("name: shop\nservices: {{db: {{{db}}}}}\nvolumes: {{data: }}"));
+    host.up();
+    host.orch(&["exec", "-T", "db", "sh", "-c", "head -c 2000000 /dev/urandom >/data/file"]).ok();
+    host.orch(&["snapshot", "create", "good"]).ok();
+    host.orch(&["down", "-v"]).ok();
+    let shown = host.orch(&["system", "df"]).ok().stdout;
+    let row = |name| Vec::from_iter(shown.lines().find(|it| it.starts_with(name)).unwrap().split_whitespace());
+    assert_eq!((row("snapshots")[1], row("images")[2]), ("2.0MB", "0B"), "{shown}");
+    assert!(shown.contains("are free") && shown.contains("snapshot rm") && !shown.contains("prune"), "{shown}");
+}

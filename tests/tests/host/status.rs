@@ -179,6 +179,7 @@ fn nearly_full_disk_has_its_message() {
         &format!("fallocate -l $(($(df -k --output=avail {data} | tail -n 1) - 2000))K {data}/filler"),
     );
     assert!(problem(&host, "disk-low")["message"].as_str().unwrap().contains(&data));
+    assert!(problem(&host, "disk-low")["message"].as_str().unwrap().contains("% of 24.0 MB is free"));
     receiver.gets("begin", "disk-low");
     host.sh(Place::Host, &format!("rm {data}/filler"));
     until(WAIT_TIMEOUT, "the problem is over", || host.orch(&["status"]).code == 0);

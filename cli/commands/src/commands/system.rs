@@ -14,10 +14,12 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_console::terminal::confirmed;
-use orch_console::units::{memory_size, size};
+use orch_console::units::memory_size;
 use orch_stack::commands::stack::reconnect::AGENT_RESTART_TIMEOUT;
 
 use super::volume::prune;
+
+mod disk_use;
 
 /// `explain`.
 pub(super) fn explain(code: &str) -> Result<Exit> {
@@ -66,7 +68,7 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
     match command {
         SystemCommand::Info { format } => info(settings, format == "json").await,
         SystemCommand::Df { each_volume, format } => {
-            disk_use(settings, each_volume || settings.verbose, format == "json").await
+            disk_use::show(settings, each_volume || settings.verbose, format == "json").await
         }
         SystemCommand::Prune { all, volumes, all_volumes, all_nodes, force } => {
             let request = PruneRequest {
@@ -91,6 +93,11 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
             print_findings(&checks.findings, &format)
         }
         SystemCommand::ImportDocker { socket, no_images, volume, projects } => {
+            if settings.remote.is_some() {
+                let text = "`system import-docker` reads Docker's files on the host that gets them, so it cannot use a context";
+                let hint = "run it on that server, or add `--context default` for the Docker of this machine";
+                return Err(Failure::usage(text).hint(hint).into());
+            }
             let of_file = orch_stack::stack_file::volumes_of(settings, &projects);
             super::from_docker::import(
                 settings.dialect,
@@ -145,29 +152,6 @@ async fn info(settings: &Settings, as_json: bool) -> Result<Exit> {
             devices(&info),
             abilities(&info)
         ));
-    }
-    Ok(Exit::Done)
-}
-
-async fn disk_use(settings: &Settings, verbose: bool, as_json: bool) -> Result<Exit> {
-    let usage = connect(settings)?.call(&routes::DISK_USE, [], &()).await?;
-    if as_json {
-        printer::json(&usage)?;
-    } else {
-        let row = |name: &str, (total, free): (u64, u64)| vec![name.to_owned(), size(total), size(free)];
-        let rows = [
-            row("images", usage.images),
-            row("containers", usage.containers),
-            row("volumes", usage.volumes),
-            row("build cache", usage.build_cache),
-        ];
-        printer::out(&printer::table(&["TYPE", "SIZE", "RECLAIMABLE"], &rows));
-        if verbose {
-            let mut volumes = Vec::from_iter(usage.volume_sizes);
-            volumes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-            let rows: Vec<_> = volumes.into_iter().map(|(name, bytes)| vec![name, size(bytes)]).collect();
-            printer::out(&format!("\n{}", printer::table(&["VOLUME", "SIZE"], &rows)));
-        }
     }
     Ok(Exit::Done)
 }

@@ -39,10 +39,10 @@ fn results_survive_a_restart_and_end_with_a_prune() {
     let bench = bench.reopen();
     assert_eq!(bench.build(DOCKERFILE).id, first.id);
     assert_eq!(bench.carried_out(), 0);
-    let usage = bench.engine.images().disk_usage().unwrap();
+    let usage = bench.engine.images().disk_usage(&Default::default()).unwrap();
     assert!(usage.build_cache > 0 && usage.build_steps > 0, "{usage:?}");
     assert!(bench.builder.prune(Duration::ZERO).unwrap() > 0);
-    let usage = bench.engine.images().disk_usage().unwrap();
+    let usage = bench.engine.images().disk_usage(&Default::default()).unwrap();
     assert_eq!((usage.build_cache, usage.build_steps), (0, 0));
     bench.build(DOCKERFILE);
     assert_eq!(bench.carried_out(), 3);

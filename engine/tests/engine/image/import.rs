@@ -307,9 +307,9 @@ fn image_is_removed_with_its_last_name_unless_used() {
     assert_eq!(pruned.deleted, [first.id]);
     assert!(pruned.bytes > 0 && !first.layers[0].exists());
 
-    assert!(store.disk_usage().unwrap().reclaimable > 0);
+    assert!(store.disk_usage(&Default::default()).unwrap().reclaimable > 0);
     assert_eq!(store.remove("app", &unused, false).unwrap().deleted, Some(second.id));
-    let usage = store.disk_usage().unwrap();
+    let usage = store.disk_usage(&Default::default()).unwrap();
     assert_eq!((usage.images, usage.blobs, usage.layers, usage.layer_count), (0, 0, 0, 0));
 }
 

@@ -195,5 +195,5 @@ fn prune_keeps_the_blobs_that_a_transfer_relies_on() {
     to.adopt(&offer).unwrap();
     assert_eq!(files(&to, "app"), ["f1", "f2", "f3"]);
     to.prune(&used, true).unwrap();
-    assert_eq!(to.disk_usage().unwrap().blobs, 0);
+    assert_eq!(to.disk_usage(&Default::default()).unwrap().blobs, 0);
 }

@@ -8,6 +8,8 @@ use crate::{Shared, chain, now_ms};
 
 /// Between two checks of the disk. Pulls check it themselves, so only writes of containers fill it in between.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// A prune that frees less is no help.
+const MIN_ADVISED_BYTES: u64 = 1_000_000;
 
 /// Background task: checks the disk periodically.
 pub(crate) async fn watch(shared: Arc<Shared>) {
@@ -35,4 +37,11 @@ pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
             Err(error) => tracing::warn!(error = chain(&error), "failed to free space on the image disk"),
         });
     let _ = freeing.await;
+}
+
+/// Whether `system prune --all` would free enough to be worth its advice.
+pub(crate) async fn has_unused(shared: &Arc<Shared>) -> bool {
+    let Ok(needs) = needs::find(shared, false).await else { return false };
+    let usage = shared.blocking(move |shared| shared.engine.images().disk_usage(&needs)).await;
+    usage.is_ok_and(|usage| usage.is_ok_and(|it| it.reclaimable + it.build_cache >= MIN_ADVISED_BYTES))
 }

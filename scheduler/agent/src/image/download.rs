@@ -211,7 +211,7 @@ fn disk(error: &std::io::Error) -> ErrorDetail {
     let detail = ErrorDetail::new(ErrorCode::Failed, format!("cannot write a layer: {error}"));
     match error.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-            detail.with_hint("the image disk is full: free space with `orch image prune`, see `orch system df`")
+            detail.with_hint("the image disk is full: free space with `orch system prune --all`, see `orch system df`")
         }
         _ => detail,
     }

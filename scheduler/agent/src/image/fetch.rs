@@ -356,6 +356,7 @@ impl Fetch<'_> {
 
     async fn from(&mut self, holder: &Holder) -> Result<(), FetchError> {
         let offer = from_api(self.offer(holder).await?).map_err(FetchError::permanent)?;
+        super::disk_space::free_space(self.shared, 0).await;
         let mut is_announced = false;
         loop {
             let store = self.shared.engine.images();
@@ -478,7 +479,7 @@ async fn receive(
 }
 
 /// Formats a number of bytes, as in `1.5 MB`.
-fn format_bytes(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     let units = [(30, "GB"), (20, "MB"), (10, "KB")];
     let unit = units.iter().find(|(shift, _)| bytes >> shift > 0);
     unit.map_or_else(

@@ -49,7 +49,7 @@ async fn fetch(shared: &Arc<Shared>, image: &str) -> bool {
         return false;
     }
     // The node's own containers need the rest.
-    if crate::facts::is_disk_low(shared) {
+    if crate::facts::low_disk(shared).is_some() {
         return false;
     }
     match Digest::parse(image) {

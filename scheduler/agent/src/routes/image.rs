@@ -16,7 +16,7 @@ use orch_engine::image::{Image, ImageError, ImportOptions, Platform};
 use super::{Answer, Refusal, blocking, image_detail};
 use crate::Shared;
 use crate::body::{body_reader, written_body};
-use crate::image::needs;
+use crate::image::{disk_space, needs};
 
 impl From<ImageError> for Refusal {
     fn from(error: ImageError) -> Self {
@@ -189,6 +189,7 @@ fn downloaded(shared: &Shared, url: String) -> Body {
 }
 
 pub(super) async fn load(State(shared): State<Arc<Shared>>, body: Body) -> Answer<Vec<ImageView>> {
+    disk_space::free_space(&shared, 0).await;
     let reader = body_reader(body);
     blocking(move || {
         let images = shared.engine.images();

@@ -14,6 +14,7 @@ use orch_engine::privilege::Privilege;
 use orch_spec::id::NodeId;
 
 use super::{Answer, blocking};
+use crate::image::needs;
 use crate::network::underlay;
 use crate::{Shared, facts, view};
 
@@ -146,8 +147,10 @@ fn unenforced(shared: &Shared) -> BTreeMap<String, String> {
 }
 
 pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUse> {
+    let needs = needs::find(&shared, true).await?;
     blocking(move || {
-        let usage = shared.engine.disk_usage()?;
+        let usage = shared.engine.disk_usage(&needs)?;
+        let disk = shared.engine.images().disk_space()?;
         let stopped = usage.containers.iter().filter(|c| !c.running);
         Ok(Json(DiskUse {
             images: (usage.images.blobs + usage.images.layers, usage.images.reclaimable),
@@ -164,6 +167,8 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
                 usage.volumes.iter().map(|(_, bytes, _)| bytes).sum(),
                 usage.volumes.iter().filter(|(_, _, users)| users.is_empty()).map(|(_, bytes, _)| bytes).sum(),
             ),
+            snapshots: usage.snapshots,
+            disk: Some((disk.bytes, disk.free_bytes)),
             container_sizes: usage.containers.iter().map(|c| (c.id.0.clone(), c.layer)).collect(),
             volume_sizes: usage.volumes.iter().map(|(volume, bytes, _)| (volume.name.clone(), *bytes)).collect(),
         }))

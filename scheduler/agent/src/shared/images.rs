@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use orch_api::histogram::Histogram;
 use orch_api::registry::TransferEvent;
@@ -25,6 +26,8 @@ pub(crate) struct Images {
     pub(crate) pulls: Mutex<BTreeMap<String, watch::Sender<TransferEvent>>>,
     /// The names of images that were pulled for a container that does not exist yet, and when.
     pub(crate) pulled: Mutex<BTreeMap<String, std::time::Instant>>,
+    /// The disk is low, and a prune of images would not help.
+    pub(crate) has_no_unused: AtomicBool,
     /// Durations of the pulls that have transferred an image.
     pub(crate) pull_times: Histogram,
     /// A permit is held while a layer is downloaded from a registry.
@@ -42,6 +45,7 @@ impl Images {
             registries,
             pulls: Mutex::default(),
             pulled: Mutex::default(),
+            has_no_unused: AtomicBool::default(),
             pull_times: Histogram::default(),
             downloads: Semaphore::new(MAX_CONCURRENT_LAYERS),
             fetches: Semaphore::new(MAX_CONCURRENT_FETCHES),

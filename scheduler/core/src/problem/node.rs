@@ -23,18 +23,29 @@ pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
     let mut problems =
         Vec::from_iter(quorum(state, now).into_iter().chain(broken_tunnel(state, now)).chain(small_mtu(state)));
     for node in state.nodes.values() {
-        let name = &node.facts.hostname;
         if node.state == NodeState::Down {
             problems.extend(down(state, node, now));
         } else if let Some(problem) = slow_restart(node, now) {
             problems.push(problem);
         } else if let Some(folder) = node.facts.labels.get(NodeFacts::DISK_LOW) {
-            let message = format!("the disk of {folder} on node {name} is nearly full");
-            let hint = format!("orch system prune{}", if state.has_several_nodes() { " --all-nodes" } else { "" });
-            problems.push(Problem::new(ProblemKind::DiskLow, ("", name), message, hint));
+            problems.push(low_disk(state, node, folder));
         }
     }
     problems
+}
+
+fn low_disk(state: &State, node: &Node, folder: &str) -> Problem {
+    let (name, labels) = (&node.facts.hostname, &node.facts.labels);
+    let rest = labels.get(NodeFacts::DISK_REST).map_or("it is nearly full", String::as_str);
+    let message = format!("the disk of {folder} on node {name} is low on space: {rest}");
+    let hint = if labels.contains_key(NodeFacts::DISK_NEEDED) {
+        "orch system df"
+    } else if state.has_several_nodes() {
+        "orch system prune --all --all-nodes"
+    } else {
+        "orch system prune --all"
+    };
+    Problem::new(ProblemKind::DiskLow, ("", name), message, hint.to_owned())
 }
 
 fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {

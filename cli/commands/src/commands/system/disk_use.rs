@@ -1,0 +1,112 @@
+//! `system df`: what takes the disk of each node, and which commands free some.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use futures_util::future::join_all;
+use orch_api::client::Client;
+use orch_api::node::DiskUse;
+use orch_api::routes;
+use orch_console::connect::connect;
+use orch_console::exit::Exit;
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_console::units::size;
+use serde::Serialize;
+
+/// By host name. A node that does not answer has the reason.
+type Nodes = BTreeMap<String, Result<DiskUse, String>>;
+
+#[derive(Serialize)]
+struct Report<'r> {
+    #[serde(flatten)]
+    own: &'r DiskUse,
+    /// In a cluster; null for a node that does not answer.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    nodes: BTreeMap<&'r str, Option<&'r DiskUse>>,
+}
+
+pub(super) async fn show(settings: &Settings, each_volume: bool, as_json: bool) -> Result<Exit> {
+    let client = connect(settings)?;
+    let own = client.call(&routes::DISK_USE, [], &()).await?;
+    let nodes = of_nodes(&client).await;
+    if as_json {
+        let nodes = nodes.iter().map(|(name, usage)| (name.as_str(), usage.as_ref().ok())).collect();
+        printer::json(&Report { own: &own, nodes })?;
+        return Ok(Exit::Done);
+    }
+    printer::out(&type_table(&own));
+    if !nodes.is_empty() {
+        printer::out(&format!("\n{}", node_table(&nodes)));
+    } else if let Some((all, free)) = own.disk {
+        printer::line(&format!("\n{} of {} are free on the disk", size(free), size(all)));
+    }
+    for (name, why) in nodes.iter().filter_map(|(name, usage)| Some((name, usage.as_ref().err()?))) {
+        printer::message(&format!("warning: node {name} does not answer: {why}"));
+    }
+    let all = Vec::from_iter(nodes.values().flatten());
+    let advice = if nodes.is_empty() { advice(&[&own], "") } else { advice(&all, " --all-nodes") };
+    if !advice.is_empty() {
+        printer::out(&format!("\n{}", printer::table(&["TO FREE SPACE", "FREES UP TO"], &advice)));
+    }
+    if each_volume {
+        let mut volumes = Vec::from_iter(own.volume_sizes);
+        volumes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        let rows: Vec<_> = volumes.into_iter().map(|(name, bytes)| vec![name, size(bytes)]).collect();
+        printer::out(&format!("\n{}", printer::table(&["VOLUME", "SIZE"], &rows)));
+    }
+    Ok(Exit::Done)
+}
+
+/// Empty on a single host, and on a worker, which cannot list the nodes.
+async fn of_nodes(client: &Client) -> Nodes {
+    let nodes = client.call(&routes::NODES, [], &()).await.unwrap_or_default();
+    if nodes.len() < 2 {
+        return Nodes::new();
+    }
+    let answers =
+        join_all(nodes.iter().map(|node| client.send(routes::DISK_USE.with([], &()).on_node(&node.id)))).await;
+    nodes.into_iter().zip(answers).map(|(node, it)| (node.hostname, it.map_err(|why| why.to_string()))).collect()
+}
+
+/// Each type with its size, and with the part that nothing needs.
+fn types(usage: &DiskUse) -> [(&'static str, (u64, u64)); 5] {
+    [
+        ("images", usage.images),
+        ("containers", usage.containers),
+        ("volumes", usage.volumes),
+        ("build cache", usage.build_cache),
+        ("snapshots", (usage.snapshots, 0)),
+    ]
+}
+
+fn type_table(usage: &DiskUse) -> String {
+    let rows = types(usage).map(|(name, (all, unused))| vec![name.to_owned(), size(all), size(unused)]);
+    printer::table(&["TYPE", "SIZE", "RECLAIMABLE"], &rows)
+}
+
+fn node_table(nodes: &Nodes) -> String {
+    let names = types(&DiskUse::default()).map(|(name, _)| name.to_uppercase());
+    let header = Vec::from_iter(["NODE"].into_iter().chain(names.iter().map(String::as_str)).chain(["DISK", "FREE"]));
+    let row = |(name, usage): (&String, &Result<DiskUse, String>)| {
+        let mut row = vec![name.clone()];
+        if let Ok(usage) = usage {
+            row.extend(types(usage).map(|(_, (all, _))| size(all)));
+            row.extend(usage.disk.into_iter().flat_map(|(all, free)| [size(all), size(free)]));
+        }
+        row.resize(header.len(), "-".to_owned());
+        row
+    };
+    printer::table(&header, &Vec::from_iter(nodes.iter().map(row)))
+}
+
+/// The commands that would free something. Those for data only list it: a user must choose.
+fn advice(nodes: &[&DiskUse], option: &str) -> Vec<Vec<String>> {
+    let sum = |part: fn(&DiskUse) -> u64| nodes.iter().map(|usage| part(usage)).sum::<u64>();
+    let all = [
+        (format!("orch system prune --all{option}"), sum(|it| it.images.1 + it.build_cache.1)),
+        ("orch volume ls, then orch volume rm NAME".to_owned(), sum(|it| it.volumes.1)),
+        ("orch snapshot ls, then orch snapshot rm NAME".to_owned(), sum(|it| it.snapshots)),
+    ];
+    all.into_iter().filter(|(_, bytes)| *bytes > 0).map(|(command, bytes)| vec![command, size(bytes)]).collect()
+}
