@@ -65,3 +65,9 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
     remove_folder(&folder(&data_dir.join("control")))
 }
+
+/// Also removes the backup that `cluster upgrade` has made, when the host leaves: its key lies beside it, and it has the cluster's secrets.
+pub(crate) fn forget_all(data_dir: &Path) -> io::Result<()> {
+    forget(data_dir)?;
+    remove_folder(&data_dir.join("before-upgrade"))
+}

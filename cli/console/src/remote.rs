@@ -83,7 +83,11 @@ impl Remote {
                     second_best = second_best.filter(|known| !is_better(known)).or(Some(found));
                 }
                 Ok(_) => {}
-                Err(error) => drop(first_error.get_or_insert(error)),
+                // That a manager refuses the client says more than that another one is away.
+                Err(error) if first_error.as_ref().is_none_or(|first| is_absence(first) && !is_absence(&error)) => {
+                    first_error = Some(error);
+                }
+                Err(_) => {}
             }
         }
         second_best.map(|found| self.learn(found)).ok_or_else(|| {
@@ -133,6 +137,12 @@ impl Remote {
         }
         found
     }
+}
+
+/// Whether no program has answered at an address.
+fn is_absence(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut)
 }
 
 /// Asks a host for its cluster.

@@ -470,7 +470,7 @@ pub fn finish_leaving(data_dir: &Path) -> std::io::Result<()> {
     };
     gone(std::fs::remove_dir_all(data_dir.join("identity")))?;
     gone(std::fs::remove_dir_all(data_dir.join("control")))?;
-    crate::before_upgrade::forget(data_dir)?;
+    crate::before_upgrade::forget_all(data_dir)?;
     gone(std::fs::remove_file(data_dir.join("node-id")))?;
     backups::forget(data_dir)?;
     gone(std::fs::remove_file(data_dir.join(LEFT_MARKER_FILE)))

@@ -45,13 +45,20 @@ fn view(state: &State, stack: &str, release: &Release) -> ReleaseView {
         origin,
         created_at: time(release.created_at),
         initiator: release.initiator.clone(),
-        source: release.source.clone(),
+        source: release.source.clone().or_else(|| returned_source(state, stack, release)),
         snapshot: snapshot_name(state, release),
         returns_to: release.returns_to,
         earlier: state.release_before(stack, release).map(|it| it.number),
         changes: release.changes.clone(),
         consequences: release.consequences.iter().map(crate::plan_view::consequence).collect(),
     }
+}
+
+/// The commit that a way back has returned to, also by way of earlier ones.
+fn returned_source(state: &State, stack: &str, release: &Release) -> Option<String> {
+    let kept = &state.releases.get(stack)?.kept;
+    let target = |way_back: &&Release| kept.iter().find(|it| Some(it.number) == way_back.returns_to);
+    std::iter::successors(Some(release), target).find_map(|it| it.source.clone())
 }
 
 fn snapshot_name(state: &State, release: &Release) -> Option<String> {

@@ -36,15 +36,12 @@ fn guide_of_servers_runs_as_shown_and_its_context_outlives_the_first_manager() {
     let project = servers.private_folder("shop");
     guide::run(laptop, "docs/guides/servers.md");
 
-    laptop
-        .invoke(&["up", "-d"])
-        .folder(&project)
-        .run()
-        .ok()
-        .says(&["edits of the sources of web need `orch up --build`"]);
+    let up = || laptop.invoke(&["up", "-d"]).folder(&project).run().ok();
+    assert!(!up().stderr.contains("edits of the sources"));
+    laptop.write("shop/index.html", "second");
+    up().says(&["edits of the sources of web need `orch up --build`"]);
 
     // One replica, whose image and file the other managers fetch in case its node is lost.
-    laptop.write("shop/index.html", "second");
     laptop.write("shop/httpd.conf", "# second");
     laptop.invoke(&["up", "-d", "--wait", "--build", "--scale", "web=1"]).folder(&project).run().ok();
     let ids = |number| servers.hosts.host(number).orch(&["image", "ls", "-q"]).ok().lines().len();

@@ -124,6 +124,17 @@ fn guide_of_secrets_runs_as_shown() {
     guide::run(&host, "docs/guides/secrets.md");
 }
 
+/// Debian has one version of PostgreSQL, which stands for both.
+#[test]
+fn guide_of_postgres_runs_as_shown() {
+    let host = Host::with_busybox();
+    host.load("postgres");
+    for tag in ["postgres:15", "postgres:17"] {
+        host.orch(&["image", "tag", "postgres", tag]).ok();
+    }
+    guide::run(&host, "docs/guides/postgres.md");
+}
+
 #[test]
 fn guide_of_git_runs_as_shown() {
     guide::run(&Host::with_busybox(), "docs/guides/git.md");

@@ -124,10 +124,18 @@ fn taken_back(draft: &Draft<'_>, name: &str, image_id: &str) -> Option<u64> {
     images.find(|(service, image, _)| *service == name && *image == image_id).map(|(.., release)| release.number)
 }
 
-/// Warns if an `up` deploys an image that a rollback has taken back.
-pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, image_id: &str) {
+/// Warns if an `up` deploys an image that a rollback has taken back. With other volumes it is a new attempt, as for a new major version
+/// of a database.
+pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, planned: &Revision, image_id: &str) {
+    let state = draft.state;
+    let had_same_volumes = |number: u64| {
+        let mut kept = state.releases.get(&draft.stack.name).into_iter().flat_map(|it| &it.kept);
+        let version = kept.find(|it| it.number == number).and_then(|it| it.services.get(name));
+        version.is_none_or(|it| state.revision(it.revision).volumes == planned.volumes)
+    };
     if draft.restored_images.is_none()
         && let Some(number) = taken_back(draft, name, image_id)
+        && had_same_volumes(number)
     {
         draft.warn(format!("service {name} repeats release {number}, which was taken back: it gets that image again"));
     }

@@ -125,7 +125,7 @@ impl<'s> Write<'s> {
         if !force {
             named = kept_image::unless_taken_back(draft, name, &self.revision, named);
         }
-        kept_image::warn_of_repetition(draft, name, &named);
+        kept_image::warn_of_repetition(draft, name, &self.revision, &named);
         named
     }
 

@@ -391,7 +391,7 @@ impl Up<'_> {
             None
         };
         let (revision, image_id) = deployed.or(kept).unwrap_or((revision, image_id));
-        kept_image::warn_of_repetition(draft, name, &image_id);
+        kept_image::warn_of_repetition(draft, name, &revision, &image_id);
         (revision, image_id)
     }
 

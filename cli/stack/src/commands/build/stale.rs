@@ -1,13 +1,19 @@
 //! Tells which built images are older than their sources. Nothing is built for it, and only changed files are read.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use orch_api::build::{BuildEvent, BuildRequest};
 use orch_api::client::Client;
+use orch_api::query::ImagesQuery;
 use orch_api::routes;
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
+use orch_dockerfile::ignore::Ignore;
 
 use super::{BuildWhen, Builds, StackBuilds};
 use crate::build::request::BuildOptions;
@@ -20,9 +26,11 @@ impl StackBuilds<'_> {
         }
         let services: BTreeSet<String> =
             self.built().map(|(name, _)| name.clone()).filter(|name| !self.fresh.borrow().contains(name)).collect();
-        // To compare them, the files of this machine would have to be sent.
+        // To compare them, the files of this machine would have to be sent. Their times must do.
         if settings.remote.is_some() {
-            let names = Vec::from_iter(services.iter().map(String::as_str)).join(", ");
+            let edited = join_all(services.iter().map(|name| self.may_be_edited(client, name))).await;
+            let names = services.iter().zip(edited).filter(|(_, is_edited)| *is_edited != Some(false));
+            let names = Vec::from_iter(names.map(|(name, _)| name.as_str())).join(", ");
             if !names.is_empty() {
                 printer::message(&format!("note: edits of the sources of {names} need `orch up --build`"));
             }
@@ -73,6 +81,19 @@ impl StackBuilds<'_> {
         found
     }
 
+    /// Whether a file of a service's build context was written after its image got its name; `None` = unknown.
+    async fn may_be_edited(&self, client: &Client, service: &str) -> Option<bool> {
+        let spec = self.loaded.spec.services.get(service)?;
+        let build = &spec.build_spec().filter(|build| build.additional_contexts.is_empty())?;
+        let query = ImagesQuery { name: vec![spec.image.clone()] };
+        let found = client.call(&routes::RESOLVE_IMAGES, [], &query).await.ok()?;
+        let built = UNIX_EPOCH + Duration::from_millis(found.into_values().flatten().map(|image| image.since).max()?);
+        let folder = Path::new(&build.context);
+        let ignore = super::sources::ignore_file(build).map(|(_, text)| text).unwrap_or_default();
+        let has_new_dockerfile = is_newer(&folder.join(&build.dockerfile), built).unwrap_or(false);
+        Some(has_new_dockerfile || has_newer_file(folder, &Ignore::parse(&ignore).ok()?, built).ok()?)
+    }
+
     /// Whether the sources of a service have changed since its image was built; `None` = unknown.
     async fn is_stale(&self, client: &Client, service: &str) -> Option<bool> {
         let spec = self.loaded.spec.services.get(service)?;
@@ -90,4 +111,33 @@ impl StackBuilds<'_> {
         }
         is_stale
     }
+}
+
+fn is_newer(path: &Path, time: SystemTime) -> io::Result<bool> {
+    Ok(path.symlink_metadata()?.modified()? > time)
+}
+
+/// Whether a build context has a file or folder that was written after this time. `git status` writes to `.git`, so that is left out.
+fn has_newer_file(context: &Path, ignore: &Ignore, time: SystemTime) -> io::Result<bool> {
+    let mut folders = vec![PathBuf::new()];
+    while let Some(folder) = folders.pop() {
+        let whole = context.join(&folder);
+        // A file may have been removed or renamed.
+        if !ignore.excludes(folder.as_os_str().as_bytes()) && is_newer(&whole, time)? {
+            return Ok(true);
+        }
+        for entry in whole.read_dir()? {
+            let entry = entry?;
+            let path = folder.join(entry.file_name());
+            let name = path.as_os_str().as_bytes();
+            if !entry.file_type()?.is_dir() {
+                if !ignore.excludes(name) && is_newer(&entry.path(), time)? {
+                    return Ok(true);
+                }
+            } else if entry.file_name() != ".git" && (!ignore.excludes(name) || ignore.may_include_below(name)) {
+                folders.push(path);
+            }
+        }
+    }
+    Ok(false)
 }
