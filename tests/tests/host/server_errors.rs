@@ -130,7 +130,7 @@ fn errors_after_a_release_are_a_problem_that_names_it() {
     host.up();
     with_clients(&host, [CUSTOMER], || {
         let message = receiver.gets("begin", "server-errors");
-        let parts = ["service web of stack shop answers", "after release 2", "`orch -p shop rollback`"];
+        let parts = ["service web of stack shop answers", "after release 2", "orch -p shop rollback"];
         has(message["text"].as_str().unwrap(), &parts);
     });
     host.orch(&["rollback"]).ok();
