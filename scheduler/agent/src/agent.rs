@@ -154,11 +154,6 @@ impl Agent {
         &self.shared.engine
     }
 
-    /// The bytes on disk of the logs of removed containers and of the samples. Blocks.
-    pub fn history_bytes(&self) -> u64 {
-        self.shared.history.disk_bytes()
-    }
-
     /// Writes the metrics of this node and its containers. Blocks.
     pub fn write_metrics(&self, out: &mut Exposition) {
         metrics::write(&self.shared, out);

@@ -32,9 +32,10 @@ impl History {
         }
     }
 
-    /// The bytes of logs and samples on disk. Blocks.
-    pub(crate) fn disk_bytes(&self) -> u64 {
-        self.logs.disk_bytes() + self.samples.disk_bytes()
+    /// The bytes of logs and samples on disk, and those of the logs alone. Blocks.
+    pub(crate) fn disk_bytes(&self) -> (u64, u64) {
+        let logs = self.logs.disk_bytes();
+        (logs + self.samples.disk_bytes(), logs)
     }
 
     /// Removes what is too old at this time, in milliseconds since the epoch. Blocks.

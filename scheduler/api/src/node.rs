@@ -646,6 +646,9 @@ pub struct DiskUse {
     /// Snapshots of stacks.
     #[serde(default)]
     pub snapshots: u64,
+    /// Samples, and the logs of removed containers, which a prune removes.
+    #[serde(default)]
+    pub history: (u64, u64),
     /// The size of the disk of the data directory, and its free space. Agents before 0.4.0 do not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<(u64, u64)>,

@@ -8,6 +8,8 @@ use crate::{Shared, chain, now_ms};
 
 /// Between two checks of the disk. Pulls check it themselves, so only writes of containers fill it in between.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// On a full disk, the log of a removed container stays this long, milliseconds: it may explain a release that has just failed.
+const SPARED_LOG_MS: u64 = 3_600_000;
 /// A prune that frees less is no help.
 const MIN_ADVISED_BYTES: u64 = 1_000_000;
 
@@ -27,6 +29,7 @@ pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
     let freeing =
         tokio::task::spawn_blocking(move || match shared.engine.images().free_disk_space(&needs, wanted, now_ms()) {
             Ok(cleared) if cleared.is_short => {
+                shared.history.logs.remove(|log| log.removed_at.saturating_add(SPARED_LOG_MS) < now_ms());
                 tracing::warn!(
                     free = cleared.disk_space.free_bytes,
                     wanted,

@@ -168,6 +168,7 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
                 usage.volumes.iter().filter(|(_, _, users)| users.is_empty()).map(|(_, bytes, _)| bytes).sum(),
             ),
             snapshots: usage.snapshots,
+            history: shared.history.disk_bytes(),
             disk: Some((disk.bytes, disk.free_bytes)),
             container_sizes: usage.containers.iter().map(|c| (c.id.0.clone(), c.layer)).collect(),
             volume_sizes: usage.volumes.iter().map(|(volume, bytes, _)| (volume.name.clone(), *bytes)).collect(),

@@ -70,13 +70,14 @@ async fn of_nodes(client: &Client) -> Nodes {
 }
 
 /// Each type with its size, and with the part that nothing needs.
-fn types(usage: &DiskUse) -> [(&'static str, (u64, u64)); 5] {
+fn types(usage: &DiskUse) -> [(&'static str, (u64, u64)); 6] {
     [
         ("images", usage.images),
         ("containers", usage.containers),
         ("volumes", usage.volumes),
         ("build cache", usage.build_cache),
         ("snapshots", (usage.snapshots, 0)),
+        ("history", usage.history),
     ]
 }
 
@@ -104,7 +105,7 @@ fn node_table(nodes: &Nodes) -> String {
 fn advice(nodes: &[&DiskUse], option: &str) -> Vec<Vec<String>> {
     let sum = |part: fn(&DiskUse) -> u64| nodes.iter().map(|usage| part(usage)).sum::<u64>();
     let all = [
-        (format!("orch system prune --all{option}"), sum(|it| it.images.1 + it.build_cache.1)),
+        (format!("orch system prune --all{option}"), sum(|it| it.images.1 + it.build_cache.1 + it.history.1)),
         ("orch volume ls, then orch volume rm NAME".to_owned(), sum(|it| it.volumes.1)),
         ("orch snapshot ls, then orch snapshot rm NAME".to_owned(), sum(|it| it.snapshots)),
     ];
