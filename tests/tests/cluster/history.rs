@@ -48,7 +48,12 @@ fn bound_client_reads_the_history_of_its_stack_on_all_nodes_and_no_other() {
         assert_eq!(other(arguments).fails().says(&["may only see"]).stdout, "");
     }
 
+    let disks = manager.orch(&["system", "df"]).ok().stdout;
+    let rows = disks.lines().skip_while(|line| !line.starts_with("NODE")).take_while(|line| !line.is_empty());
+    assert_eq!(rows.filter(|row| row.ends_with('B')).count(), 2, "{disks}");
+
     hosts.host(2).kill_agent();
+    manager.orch(&["system", "df"]).ok().says(&["does not answer"]);
     own(&logs).ok().prints(&["version 1"]).says(&["the history of node", "is missing"]);
     own(&stats).ok().prints(&["web "]).says(&["the history of node", "is missing"]);
 }
