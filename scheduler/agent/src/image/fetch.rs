@@ -132,7 +132,15 @@ pub(crate) async fn fetch(shared: Arc<Shared>, image: String) {
 pub(crate) async fn fetch_named(shared: &Arc<Shared>, name: &str) -> Result<bool, String> {
     let Some(image) = shared.control.image_named(name.to_owned()).await else { return Ok(false) };
     let Ok(_turn) = shared.images.fetches.acquire().await else { return Ok(false) };
-    attempt(shared, &image.id).await.map(|()| true).map_err(|error| error.text)
+    attempt(shared, &image.id).await.map_err(|error| error.text)?;
+    // This node may have had the image under another name, as with the sent files of a stack and its copy.
+    let images = shared.engine.images();
+    if images.named(name).is_none() {
+        let naming = Naming { name: name.to_owned(), since: image.since, digest: None, checked: 0 };
+        let offer = images.offer(&image.id).map_err(|error| chain(&error))?;
+        images.adopt(&Offer { names: vec![naming], any_platform: true, ..offer }).map_err(|error| chain(&error))?;
+    }
+    Ok(true)
 }
 
 /// Fetches the images that a task uses beside its own, and that this node lacks: mounted ones and those of `pre_start` steps. Must run on a
