@@ -44,6 +44,7 @@ mod eviction;
 mod filter;
 mod find;
 mod former_releases;
+mod folder;
 #[cfg(test)]
 mod full_disk;
 mod growing;

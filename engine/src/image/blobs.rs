@@ -229,6 +229,17 @@ impl Blobs {
         Ok((File::open(path)?, compressed))
     }
 
+    /// Gives a blob a further name in a folder, which takes no space. On another file system the file is copied.
+    pub(crate) fn link_into(&self, digest: Digest, folder: &Path) -> io::Result<()> {
+        let missing = || io::Error::new(io::ErrorKind::NotFound, format!("blob {digest} is not in the store"));
+        let (path, _) = self.find(digest).ok_or_else(missing)?;
+        let target = folder.join(path.file_name().unwrap_or_default());
+        if target.exists() || std::fs::hard_link(&path, &target).is_ok() {
+            return Ok(());
+        }
+        std::fs::copy(&path, &target).map(drop)
+    }
+
     /// Reads a small blob and checks its digest.
     pub(crate) fn read(&self, digest: Digest, limit: u64) -> io::Result<Vec<u8>> {
         let bytes = read_small(self.open(digest)?, limit)?;
