@@ -14,7 +14,7 @@ use crate::storage::{Kind, Name, Storage};
 use crate::vault::MAX_SMALL_FILE_BYTES;
 
 /// As many as restic tries. Each costs a run of scrypt.
-const MAX_KEYS: usize = 20;
+pub(crate) const MAX_KEYS: usize = 20;
 
 /// A creator writes `config` one request after its key. A key that stays alone for this long is that of a dead one.
 const ABANDONED_KEY_AGE: Duration = Duration::from_secs(2);

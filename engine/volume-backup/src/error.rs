@@ -106,7 +106,8 @@ impl Error {
             Self::Missing { .. } => "check the location, and that its disk is mounted; the first push creates it",
             Self::Occupied { .. } => "name a missing or empty folder for a new repository",
             Self::Passphrase { .. } => {
-                "use the passphrase that the repository was created with; --passphrase-file and ORCH_PASSPHRASE override the stack file"
+                "use the repository's present passphrase; --passphrase-file and ORCH_PASSPHRASE override the stack file. \
+                 `orch up --change-passphrase` gives the repository of a deployed stack the passphrase of the stack file"
             }
             Self::Damaged { .. } => "`restic check --read-data` lists all damage; other backups may be intact",
             Self::Locked { .. } => {

@@ -52,6 +52,15 @@ impl KeyFile {
         let key: [u8; 64] = random();
         let part = |range: std::ops::Range<usize>| Binary(key[range].to_vec());
         let master = MasterKey { encrypt: part(0..32), mac: MacKey { k: part(32..48), r: part(48..64) } };
+        (Self::sealing(&json::encode(&master), passphrase), Cipher::new(&key))
+    }
+
+    /// A file with the same master key under the passphrase `new`; `None` if `present` does not open this one.
+    pub(crate) fn with_passphrase(&self, present: &str, new: &str) -> Option<Self> {
+        Some(Self::sealing(&self.derive(present).ok()?.open(&self.data.0)?, new))
+    }
+
+    fn sealing(master: &[u8], passphrase: &str) -> Self {
         let mut file = Self {
             created: None,
             username: AUTHOR.to_owned(),
@@ -64,8 +73,8 @@ impl KeyFile {
             data: Binary::default(),
         };
         let outer = file.derive(passphrase).expect("the cost is within the limits");
-        file.data = Binary(outer.seal(&json::encode(&master)));
-        (file, Cipher::new(&key))
+        file.data = Binary(outer.seal(master));
+        file
     }
 
     /// The file's content with the present time, so that each call gives a file of another name.

@@ -28,6 +28,7 @@ mod location;
 mod lock;
 mod name;
 mod pack;
+mod passphrase;
 mod prune;
 mod repository;
 mod restore;

@@ -23,7 +23,7 @@ use crate::storage::{Kind, Storage};
 use crate::survey::Survey;
 use crate::tree::Node;
 use crate::vault::Vault;
-use crate::{prune, restore};
+use crate::{passphrase, prune, restore};
 
 /// How long a restore waits for a removal: most take seconds.
 const RESTORE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -176,6 +176,22 @@ impl Repository {
             Ok(_) | Err(Error::Locked { .. }) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Lets the passphrase `new` open the repository, too. `present` has opened it. A repeated call adds nothing.
+    ///
+    /// # Errors
+    /// When the keys cannot be read or written.
+    pub fn add_passphrase(&self, present: &str, new: &str) -> Result<(), Error> {
+        passphrase::add(&self.vault, present, new)
+    }
+
+    /// Removes the keys of this crate, and those that `former` opens, except the keys of `kept`.
+    ///
+    /// # Errors
+    /// [`Error::Passphrase`] if `kept` opens no key; nothing is removed then.
+    pub fn remove_other_passphrases(&self, kept: &str, former: &str) -> Result<(), Error> {
+        passphrase::remove_others(&self.vault, kept, former)
     }
 
     /// Stores the files of `folder`, which must not change meanwhile. Several hosts may do that at once.
