@@ -4,6 +4,7 @@ mod address;
 pub mod authority;
 mod backup;
 mod backup_keys;
+mod before_down;
 mod before_up;
 mod binds;
 mod change;

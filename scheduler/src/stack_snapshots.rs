@@ -4,6 +4,7 @@
 //! whichever leader began it; it also starts what the clock asks for.
 
 mod backup;
+mod backup_images;
 mod document;
 mod due;
 mod folders;
@@ -11,6 +12,7 @@ mod host_paths;
 mod image;
 pub(crate) mod job;
 mod node;
+mod passphrase;
 mod replicate;
 mod restore;
 mod schedule;

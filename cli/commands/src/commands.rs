@@ -6,6 +6,7 @@ mod cluster;
 mod container;
 mod container_files;
 mod context;
+mod deletion;
 mod download;
 mod from_docker;
 mod image;
@@ -305,6 +306,7 @@ async fn select_copy(command: &Command, settings: &Settings) -> Result<Option<Se
 async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     let of_copy = select_copy(&command, settings).await?;
     let settings = of_copy.as_ref().unwrap_or(settings);
+    orch_console::deletion::confirm(settings, || deletion::confirmation(&command, settings))?;
     match command {
         Command::Snapshot { command } => snapshot::run(settings, command).await,
         Command::Release { command } => release::run(settings, command).await,

@@ -417,6 +417,9 @@ pub struct Up {
     /// Change nothing if the plan has consequences for data, access, runs or backups
     #[arg(long)]
     pub refuse_consequences: bool,
+    /// Give the repository of the scheduled backups the passphrase of the stack file, in place of the deployed one
+    #[arg(long, conflicts_with_all = ["from", "rollback"])]
+    pub change_passphrase: bool,
     /// Create containers without starting them
     #[arg(long)]
     pub no_start: bool,
@@ -468,6 +471,9 @@ pub struct Down {
     /// Also remove the volumes that the services mount, except external ones, and anonymous volumes
     #[arg(short = 'v', long)]
     pub volumes: bool,
+    /// Do not ask before deleting volumes through a context
+    #[arg(short = 'y', long)]
+    pub yes: bool,
     /// Also remove images: `all`, or `local` for those without an `image` name
     #[arg(long, value_name = "WHICH")]
     pub rmi: Option<String>,

@@ -9,6 +9,7 @@ pub mod cells;
 pub mod connect;
 pub mod contexts;
 pub mod credentials;
+pub mod deletion;
 pub mod dialect;
 pub mod docker_target;
 pub mod exit;

@@ -165,6 +165,12 @@ fn run(job: RepositoryJob, progress: orch_volume_backup::Progress<'_>) -> Result
                 repository.restore_volume(&backup, key, folder, progress).map_err(detail)?;
             }
         }
+        RepositoryAction::AddPassphrase { new } => {
+            repository.add_passphrase(&access.passphrase, &new.passphrase).map_err(detail)?;
+        }
+        RepositoryAction::RemoveOtherPassphrases { former } => {
+            repository.remove_other_passphrases(&access.passphrase, &former.passphrase).map_err(detail)?;
+        }
         RepositoryAction::Repair => repository.repair().map_err(detail)?,
         RepositoryAction::Remove { backups, are_expired } => {
             let backups = with_ids(&repository, &backups)?;

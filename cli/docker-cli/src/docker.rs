@@ -23,6 +23,7 @@ use clap::{CommandFactory, FromArgMatches};
 use orch_api::client::{Client, escape};
 use orch_console::args::{Docker, DockerCommand, InspectFormat};
 use orch_console::connect::connect;
+use orch_console::deletion::{self, Confirmation};
 use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
@@ -116,10 +117,25 @@ fn report(error: &anyhow::Error) -> Exit {
     }
 }
 
+/// `None` = the command deletes no data.
+fn confirmation(command: &DockerCommand) -> Option<Confirmation> {
+    match command {
+        DockerCommand::VolumeRm(args) => {
+            Some(Confirmation::Question(format!("Delete volume {}", args.names.join(", "))))
+        }
+        DockerCommand::Rm { volumes: true, names, .. } => {
+            Some(Confirmation::Question(format!("Delete the anonymous volumes of container {}", names.join(", "))))
+        }
+        DockerCommand::Prune(_) => Some(Confirmation::Own),
+        _ => None,
+    }
+}
+
 fn run(target: Vec<String>, command: DockerCommand) -> Result<Exit> {
     let arguments = ["orch".to_owned()].into_iter().chain(target).chain(["version".to_owned()]);
     let settings =
         Settings::new(&grammar::parse(arguments)?.global, Dialect::Docker, orch_console::settings::Reach::Host)?;
+    deletion::confirm(&settings, || confirmation(&command))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let engine = Engine::new(connect(&settings)?);

@@ -76,6 +76,11 @@ impl Loaded {
         diagnostics::print(&problems.iter().collect::<Vec<_>>(), &self.inner.files, settings);
     }
 
+    /// The errors of the secrets that [`load_to_deploy`] has not found.
+    pub(crate) fn missing_secrets(&self) -> &[Problem] {
+        &self.inner.missing_secrets
+    }
+
     /// Problem: the host does not have a device of a service.
     pub(crate) fn missing_device(&self, service: &str, device: &NoDevice) -> Problem {
         let problem = Problem::error(code::NO_DEVICE, format!("service `{service}`: {}", device.message));
@@ -312,6 +317,16 @@ fn request(settings: &Settings) -> Result<LoadRequest> {
 pub fn load(settings: &Settings, services: &[String]) -> Result<Loaded> {
     load_request(settings, LoadRequest { enabled: services.to_vec(), ..request(settings)? }, News::Only)?
         .locked(settings)
+}
+
+/// As [`load`], but a secret may lack its file or variable: the leader may have its content. Compose refuses that.
+///
+/// # Errors
+/// As [`load`].
+pub(crate) fn load_to_deploy(settings: &Settings, services: &[String]) -> Result<Loaded> {
+    let allows_missing_secrets = !settings.dialect.is_compose();
+    let request = LoadRequest { enabled: services.to_vec(), allows_missing_secrets, ..request(settings)? };
+    load_request(settings, request, News::Only)?.locked(settings)
 }
 
 /// As [`load`], for commands that create no containers: files of secrets and configs need not exist.

@@ -12,6 +12,7 @@
 mod agent;
 mod archive;
 pub mod backoff;
+mod backup_images;
 mod body;
 pub mod boot;
 mod build;

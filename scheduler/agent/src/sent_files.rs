@@ -2,28 +2,33 @@
 //!
 //! A backup has them as one further volume, with an archive for each image. Former versions read only the volumes that they know.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, SentImage};
 use orch_engine::image::ImportOptions;
 use orch_engine::snapshot::Progress;
+use tempfile::{Builder, TempDir};
 
 use crate::refusal::{detail, image_detail};
 use crate::{Shared, repository};
 
 /// The key of that volume. No key of a stack's volume begins with this sign.
 const KEY: &str = "@sent-files";
-/// The folder in the data directory that has the archives during a job.
-const SCRATCH_FOLDER: &str = "sent-files";
+/// During a job, its files are in a folder of the data directory whose name begins so.
+const SCRATCH_PREFIX: &str = "sent-files";
 
 /// Removes the archives that a killed agent has left.
 pub(crate) fn remove_leftovers(data_dir: &Path) {
-    // Usually the folder does not exist.
-    let _ = fs::remove_dir_all(data_dir.join(SCRATCH_FOLDER));
+    for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(SCRATCH_PREFIX) {
+            // The next start tries again.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
 }
 
 /// Stores the files of these images, or fetches them and makes the images that are not present.
@@ -33,12 +38,7 @@ pub(crate) fn run(
     images: &[SentImage],
     progress: &Progress,
 ) -> Result<RepositoryAnswer, ErrorDetail> {
-    let scratch = shared.config.data_dir.join(SCRATCH_FOLDER);
-    DirBuilder::new().recursive(true).mode(0o700).create(&scratch).map_err(failed)?;
-    let own = tempfile::tempdir_in(&scratch).map_err(failed)?;
-    let folder = own.path().join("archives");
-    fs::create_dir(&folder).map_err(failed)?;
-    job.folders = [(KEY.to_owned(), (folder.clone(), own.path().join("no-index")))].into();
+    let (_scratch, folder) = scratch_volume(shared, &mut job, KEY).map_err(failed)?;
     if matches!(job.action, RepositoryAction::Fetch { .. }) {
         let answer = repository::run_child(shared, &job, progress)?;
         for image in images.iter().filter(|image| image.present_id.is_none()) {
@@ -52,6 +52,16 @@ pub(crate) fn run(
         shared.engine.write_files(id, archive).map_err(|error| detail(&error))?;
     }
     repository::run_child(shared, &job, progress)
+}
+
+/// Makes an empty folder the only volume of a job. The folder goes with the first value.
+pub(crate) fn scratch_volume(shared: &Shared, job: &mut RepositoryJob, key: &str) -> io::Result<(TempDir, PathBuf)> {
+    let private = Permissions::from_mode(0o700);
+    let own = Builder::new().prefix(SCRATCH_PREFIX).permissions(private).tempdir_in(&shared.config.data_dir)?;
+    let folder = own.path().join("archives");
+    fs::create_dir(&folder)?;
+    job.folders = [(key.to_owned(), (folder.clone(), own.path().join("no-index")))].into();
+    Ok((own, folder))
 }
 
 fn archive_of(folder: &Path, image: &SentImage) -> PathBuf {

@@ -60,6 +60,9 @@ pub struct ApplyRequest {
     /// If the change needs a snapshot, take a new one. Otherwise one that the caller has just taken serves.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub new_snapshot: bool,
+    /// Give the repository of the stack's schedule the passphrase of this file, in place of the deployed one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub change_passphrase: bool,
 }
 
 /// An `up` that follows the removal of a project that Docker Compose has made.

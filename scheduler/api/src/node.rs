@@ -484,6 +484,9 @@ pub struct ImageView {
     /// `name@sha256:…`, as registries know it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub digests: Vec<String>,
+    /// Those of `digests` that a pull or a push has confirmed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confirmed_digests: Vec<String>,
     /// Host names of the nodes that have it, where several nodes were queried.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,

@@ -6,6 +6,7 @@
 //! `target` says where each way back goes, and `plan::rollback` plans them all.
 
 pub(crate) mod answers;
+mod before_down;
 mod changes;
 mod former;
 mod occasion;

@@ -12,6 +12,7 @@ mod folder_trouble;
 mod folders;
 mod former;
 mod import_size;
+mod kept_secrets;
 mod latest;
 mod lineage;
 mod ownership;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 
 pub use binds::writable_binds;
 pub use folder_survey::FolderChange;
+pub use kept_secrets::missing_secrets;
 use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;
@@ -321,13 +323,16 @@ impl State {
         self.check_not_restoring(stack)?;
         let mut snapshot = self.snapshot_of(Some(record), stack, naming.map(|it| it.cause), now_ms);
         snapshot.parts = self.parts_of(record);
+        let may_be_partial = self.skip_lost_parts(&mut snapshot, naming);
         for part in &snapshot.parts {
             self.check_reachable(part)?;
             if let Some(volume) = self.volumes.get(&part.name) {
                 self.check_at_rest(volume)?;
             }
         }
-        self.check_has_data(record)?;
+        if !may_be_partial {
+            self.check_has_data(record)?;
+        }
         snapshot.nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
         if let Some(Naming { name: Some(name), force, .. }) = naming {
             orch_spec::snapshot::check_name(name).map_err(SpecFault::Options)?;
@@ -341,7 +346,8 @@ impl State {
     pub fn is_as_recorded(&self, snapshot: &StackSnapshot) -> bool {
         let is_same =
             |now: StackSnapshot| now.content.is_same_version(&snapshot.content) && now.parts == snapshot.parts;
-        let naming = Naming { cause: snapshot.cause, ..Naming::default() };
+        let name = snapshot.is_of_down().then(|| snapshot.name.clone());
+        let naming = Naming { name, cause: snapshot.cause, force: false };
         self.plan_snapshot(&snapshot.taker(), Some(&naming), 0).is_ok_and(is_same)
     }
 
@@ -368,12 +374,12 @@ impl State {
             repository: record.and_then(|record| record.data.repository.clone()),
             has_bound_repo: record.is_some_and(|record| record.data.has_bound_repo),
             named: self.index,
-            content: Arc::new(record.map(|record| self.snapshot_content(record)).unwrap_or_default()),
+            content: Arc::new(record.map(|record| self.snapshot_content(record, cause)).unwrap_or_default()),
             ..StackSnapshot::default()
         }
     }
 
-    fn free_name(&self, stack: &str, plain: &str) -> String {
+    pub(crate) fn free_name(&self, stack: &str, plain: &str) -> String {
         let mut names = (1..).map(|number| if number == 1 { plain.to_owned() } else { format!("{plain}-{number}") });
         names.find(|name| !self.snapshots.values().any(|it| it.stack == stack && it.name == *name)).unwrap_or_default()
     }

@@ -22,6 +22,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) source: &'a dyn Source,
     pub(crate) environment: &'a Environment,
     pub(crate) read_contents: bool,
+    /// Takes the errors of secrets without a file or variable, in place of `report`.
+    pub(crate) missing_secrets: Option<&'a mut Vec<Problem>>,
 }
 
 impl Binder<'_> {
@@ -74,20 +76,25 @@ impl Binder<'_> {
 
     /// The content of a file that a value names.
     pub(super) fn content(&mut self, path: &str, node: &Node, what: &str) -> Option<Vec<u8>> {
-        match self.source.read(path, MAX_CONTENT) {
-            Ok(bytes) if bytes.len() <= MAX_CONTENT => Some(bytes),
-            outcome => {
-                let (code, why) = match outcome {
-                    Ok(_) | Err(ReadError::TooLarge(_)) => {
-                        (code::TOO_LARGE, format!("it is larger than {} KiB", MAX_CONTENT >> 10))
-                    }
-                    Err(error) => (code::UNREADABLE, error.to_string()),
-                };
-                self.report.add(Problem::error(code, format!("cannot read {what} {path}: {why}")).at(node.span, ""));
-                None
-            }
-        }
+        let read = self.source.read(path, MAX_CONTENT);
+        checked_content(read, path, node, what).map_err(|problem| self.report.add(*problem)).ok()
     }
+}
+
+fn checked_content(
+    read: Result<Vec<u8>, ReadError>,
+    path: &str,
+    node: &Node,
+    what: &str,
+) -> Result<Vec<u8>, Box<Problem>> {
+    let (code, why) = match read {
+        Ok(bytes) if bytes.len() <= MAX_CONTENT => return Ok(bytes),
+        Ok(_) | Err(ReadError::TooLarge(_)) => {
+            (code::TOO_LARGE, format!("it is larger than {} KiB", MAX_CONTENT >> 10))
+        }
+        Err(error) => (code::UNREADABLE, error.to_string()),
+    };
+    Err(Problem::error(code, format!("cannot read {what} {path}: {why}")).at(node.span, "").into())
 }
 
 /// Gives ports without an address the one that a network of their service names for that. They then stay out of the routing mesh, which

@@ -76,6 +76,8 @@ pub struct LoadRequest {
     pub all_resources: bool,
     /// Whether the content of secrets, configs and profiles is read; not needed for only inspecting a file.
     pub read_contents: bool,
+    /// Whether a secret may lack its file or variable. See [`Loaded::missing_secrets`].
+    pub allows_missing_secrets: bool,
     /// The process environment.
     pub environment: BTreeMap<String, String>,
     /// Stages to leave out, for inspecting an incomplete file.
@@ -117,6 +119,7 @@ impl Default for LoadRequest {
             with_dependencies: true,
             all_resources: false,
             read_contents: true,
+            allows_missing_secrets: false,
             environment: BTreeMap::new(),
             skip: Skip::default(),
         }
@@ -132,6 +135,8 @@ pub struct Loaded {
     pub bases: BTreeMap<String, ServiceSpec>,
     /// Errors and warnings, in the order of files and lines.
     pub problems: Vec<Problem>,
+    /// The errors that [`LoadRequest::allows_missing_secrets`] has left out of `problems`. Their secrets have no content.
+    pub missing_secrets: Vec<Problem>,
     /// The merged tree in canonical form, for `config`. Present as far as the files could be read at all.
     pub tree: Option<Node>,
     /// The files that were read.
@@ -165,7 +170,7 @@ impl Loaded {
 pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
     let mut loader = Loader::new(request, source);
     let outcome = loader.run();
-    let Loader { files, mut report, bases, .. } = loader;
+    let Loader { files, mut report, bases, missing_secrets, .. } = loader;
     report.problems.sort_by_key(|problem| problem.labels.first().map(|label| (label.span.file, label.span.start)));
     let failed = report.has_errors();
     let (spec, tree, project) = match outcome {
@@ -176,6 +181,7 @@ pub fn load(request: &LoadRequest, source: &dyn Source) -> Loaded {
         spec,
         bases,
         problems: report.problems,
+        missing_secrets,
         tree,
         files,
         name: project.name,
@@ -214,6 +220,8 @@ struct Loader<'a> {
     extended_nodes: usize,
     /// Bytes that variables expanded to so far.
     expanded: usize,
+    /// See [`Loaded::missing_secrets`].
+    missing_secrets: Vec<Problem>,
     /// See [`Loaded::bases`].
     bases: BTreeMap<String, ServiceSpec>,
 }
@@ -242,6 +250,7 @@ impl<'a> Loader<'a> {
             extended_nodes: 0,
             expanded: 0,
             unread_copy: None,
+            missing_secrets: Vec::new(),
             bases: BTreeMap::new(),
         }
     }
@@ -351,6 +360,7 @@ impl<'a> Loader<'a> {
             source: self.source,
             environment: &project.environment,
             read_contents: self.request.read_contents,
+            missing_secrets: self.request.allows_missing_secrets.then_some(&mut self.missing_secrets),
         };
         let mut spec = binder.stack(tree, &project.name, is_selected, self.request.all_resources);
         for name in inactive.keys() {

@@ -1,12 +1,13 @@
-//! Tries the repositories of the schedules that a `secret update` gives another passphrase or other credentials.
+//! New keys to the repository of a schedule: by `secret update`, and by `up --change-passphrase`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_core::{ChangeObject, ScheduleHold, StackData, StackPart, State};
+use orch_core::{ApplyStack, ChangeObject, ScheduleHold, StackData, StackPart, State};
 
-use crate::stack_snapshots::Data;
+use crate::request;
+use crate::stack_snapshots::{Data, refused};
 
 /// A bucket that does not answer must not hold a new password back for long.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,7 +29,8 @@ pub(super) async fn check(data: &Data, change: &ChangeObject) -> Result<Vec<Stri
         let [present_passphrase, _] = present.keys();
         if passphrase != present_passphrase && try_keys(data, &stack, &present).await.is_ok() {
             let text = format!("secret {} is the passphrase of backups, and with this content {why}", change.name);
-            let hint = "give the repository the new passphrase first, with `restic key add`; or name another secret and repository in `x-snapshots`";
+            let hint = "create another secret, name it in `x-snapshots.passphrase`, and run `orch up --change-passphrase`; \
+                        or give the repository the new passphrase first, with `restic key add`";
             return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
         }
         warnings.push(why);
@@ -56,5 +58,38 @@ async fn try_keys(data: &Data, stack: &str, settings: &StackData) -> Result<(), 
     match tokio::time::timeout(REPOSITORY_TIMEOUT, data.try_repository(stack, settings, &BTreeSet::new())).await {
         Ok(tried) => tried.map(drop).map_err(|error| error.message),
         Err(_) => Err(format!("the repository of stack {stack} does not answer")),
+    }
+}
+
+/// A repository that both the deployed and the new passphrase open.
+pub(super) struct PassphraseChange<'d> {
+    data: &'d Data,
+    stack: String,
+    former: StackData,
+    planned: StackData,
+}
+
+impl<'d> PassphraseChange<'d> {
+    /// The step before the `up`.
+    pub(super) async fn begin(data: &'d Data, up: &ApplyStack) -> Result<Self, ErrorDetail> {
+        let planned = data.control().read(|state| state.plan_passphrase_change(request::initiator().as_ref(), up));
+        let Some((former, planned)) = planned.map_err(refused)? else {
+            let text =
+                "--change-passphrase needs a deployed schedule with the same repository, which this client may use";
+            let hint = "for a repository without a schedule, use `restic key passwd`; a new repository needs no option";
+            return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
+        };
+        data.add_passphrase(&former, &planned).await?;
+        Ok(Self { data, stack: up.spec.name.clone(), former, planned })
+    }
+
+    /// The step after the `up`. Returns a warning if the former passphrase stays.
+    pub(super) async fn finish(self) -> Option<String> {
+        self.data.remove_former_passphrase(&self.stack, &self.former, &self.planned).await.unwrap_or_else(|error| {
+            Some(format!(
+                "the former passphrase still opens the repository: {}; run `orch up --change-passphrase` again",
+                error.message
+            ))
+        })
     }
 }

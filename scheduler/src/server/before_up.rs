@@ -8,7 +8,7 @@ use orch_core::{Answer, ApplyStack, Command, Initiator, ObjectKind, PutService, 
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::role::Role;
 
-use super::{Server, folders};
+use super::{Server, before_down, folders};
 use crate::request;
 use crate::stack_snapshots::job::Job;
 use crate::stack_snapshots::{Creation, Data};
@@ -141,6 +141,9 @@ pub(super) async fn take_snapshots(
     let Some(data) = &server.data else { return Ok((Vec::new(), Vec::new())) };
     if let Command::ChangeObject(change) = command {
         return snapshots_before_content(data, command, change.kind).await;
+    }
+    if let Some(stack) = server.control.read(|state| state.protected_stack(command)) {
+        return before_down::take_snapshot(data, stack, command).await;
     }
     let is_rollback = matches!(
         command,

@@ -15,7 +15,7 @@ use orch_core::{Answer, Command, RestoreTarget, State};
 use orch_spec::id::NodeId;
 use orch_spec::request::Effect;
 
-use super::{Refused, Server, backup_keys, before_up, folders, response, volume};
+use super::{Refused, Server, backup_keys, before_down, before_up, folders, response, volume};
 use crate::control::Control;
 use crate::error::ProposeError;
 use crate::stack_snapshots::job::Job;
@@ -110,8 +110,8 @@ impl<'s> Plannable<'s> {
     /// Changes nothing.
     pub(super) async fn check(self, command: Command) -> Result<Checked<'s>, Refused> {
         let existing_volumes = checks::run(self.server, &command).await?;
-        let image_warnings = borrowed_images::check(self.server, &command).await?;
-        Ok(Checked { server: self.server, command, existing_volumes, image_warnings, new_snapshot: false })
+        let warnings = borrowed_images::check(self.server, &command).await?;
+        Ok(Checked { server: self.server, command, existing_volumes, warnings, new_snapshot: false })
     }
 }
 
@@ -122,8 +122,8 @@ pub(super) struct Checked<'s> {
     command: Command,
     /// The volumes that nodes have without a record, and that the command takes over.
     existing_volumes: Vec<String>,
-    /// Of the images that bound clients of other stacks may have built.
-    image_warnings: Vec<String>,
+    /// Of kept secrets, and of the images that bound clients of other stacks may have built.
+    pub(super) warnings: Vec<String>,
     /// See [`ApplyRequest::new_snapshot`](orch_api::control::ApplyRequest::new_snapshot).
     pub(super) new_snapshot: bool,
 }
@@ -175,11 +175,15 @@ impl Checked<'_> {
             Impact::Deploys(stack) => stack.to_owned(),
             Impact::Removes(_) | Impact::Other => String::new(),
         };
+        let is_down = matches!(impact(&self.command), Impact::Removes(_));
         let split_folders = || self.server.control.read(|state| state.split_folders(&deployed));
         let split_before = split_folders();
         let (index, mut answer) = self.server.log.0.propose_with(self.command, goal).await?;
         answer.warnings.extend(split_folders().difference(&split_before).cloned());
         answer.warnings.append(&mut preparation.warnings);
+        if is_down {
+            answer.notes.extend(preparation.snapshots.iter().map(before_down::note));
+        }
         if starts_containers && let Some(targets) = &answer.targets {
             let now_ms = orch_api::clock::now_ms();
             let is_target = |service: &String| targets.services.contains(service);
@@ -226,7 +230,7 @@ impl Checked<'_> {
             before_up::take_snapshots(self.server, &self.command, self.new_snapshot, job).await?;
         warnings.extend(of_keys);
         warnings.extend(folders::survey(self.server, &self.command).await);
-        warnings.extend_from_slice(&self.image_warnings);
+        warnings.extend_from_slice(&self.warnings);
         Ok(Preparation { existing_volumes: self.existing_volumes.clone(), repository, snapshots, warnings })
     }
 }

@@ -252,7 +252,13 @@ impl Snapshots {
                     named => self.find(&named).map(|_| Source::Named(named.0, named.1))?,
                 };
                 let goal = request.goal.clone();
-                let up = Up::check(&self.server, stack, *request).await.map_err(refused)?;
+                let snapshot = match &source {
+                    Source::Named(stack, name) => Some(self.find(&(stack.clone(), name.clone()))?),
+                    Source::Running(stack) => data.control().read(|state| state.plan_snapshot(stack, None, 0)).ok(),
+                    Source::Undo(_) => None,
+                };
+                let up =
+                    Up::check_with_data(&self.server, stack, *request, snapshot.as_ref()).await.map_err(refused)?;
                 if !dry_run {
                     image::refuse_missing(&up.missing).map_err(refused)?;
                 }

@@ -1,13 +1,17 @@
 //! The routes that take a stack file: `plan`, `up` and `run`.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::{Path, State as Inject};
 use orch_api::change::ServiceEdits;
 use orch_api::control::{ApplyRequest, ApplyResponse, RunRequest, RunResponse, TakeoverRequest};
-use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_core::{ApplyStack, Command, Edits, RunOneOff, State};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_core::stack_data::missing_secrets;
+use orch_core::{ApplyStack, Command, Edits, RunOneOff, StackSnapshot, State};
 use orch_spec::model::{ServiceSpec, StackSpec};
 
+use super::backup_keys::PassphraseChange;
 use super::image::{self, MissingImage, Resolved};
 use super::preflight::{Checked, Plannable};
 use super::{Body, Injected, Refused, Reply, Server, response};
@@ -20,13 +24,26 @@ pub(super) struct Up<'s> {
     pub(super) command: ApplyStack,
     /// The images that no node has. The `up` can be planned without them, but not applied.
     pub(super) missing: Vec<MissingImage>,
+    /// A warning for each secret that keeps its content.
+    kept: Vec<String>,
 }
 
 impl<'s> Up<'s> {
     pub(super) async fn check(server: &'s Server, name: &str, request: ApplyRequest) -> Result<Self, Refused> {
-        let ApplyRequest { spec, files, options, new_snapshot, .. } = request;
+        Self::check_with_data(server, name, request, None).await
+    }
+
+    /// `source`: the snapshot that fills the new volumes.
+    pub(super) async fn check_with_data(
+        server: &'s Server,
+        name: &str,
+        request: ApplyRequest,
+        source: Option<&StackSnapshot>,
+    ) -> Result<Self, Refused> {
+        let ApplyRequest { mut spec, files, options, new_snapshot, .. } = request;
         check_name(name, &spec)?;
         let plannable = Plannable::wait(server, name).await;
+        let kept = server.control.read(|state| keep_secrets(state, &mut spec, source))?;
         let mut services = affected_services(server, &spec, &options.services, options.no_deps)?;
         services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
         let Resolved { mut images, missing } = image::resolve(server, services.into_iter()).await;
@@ -35,18 +52,45 @@ impl<'s> Up<'s> {
         let command = ApplyStack { spec, files, options, images };
         let mut checked = plannable.check(Command::ApplyStack(command.clone())).await?;
         checked.new_snapshot = new_snapshot;
-        Ok(Self { checked, command, missing })
+        checked.warnings.extend_from_slice(&kept);
+        Ok(Self { checked, command, missing, kept })
     }
 
     fn plan(&self, state: &State) -> Result<ApplyResponse, Refused> {
         let answer = state.plan_up(request::initiator().as_ref(), &self.command)?;
         let mut response = response(state.index, answer);
         image::plan_pulls(&mut response.plan, &self.missing);
+        response.warnings.extend_from_slice(&self.kept);
         if state.judges_consequences() {
             response.has_consequences = Some(!response.plan.consequences.is_empty());
         }
         Ok(response)
     }
+}
+
+/// Gives the secrets that the client lacks their deployed contents, or else those of `source`. Returns a warning for each.
+fn keep_secrets(
+    state: &State,
+    spec: &mut Arc<StackSpec>,
+    source: Option<&StackSnapshot>,
+) -> Result<Vec<String>, ErrorDetail> {
+    let initiator = request::initiator();
+    let mut warnings = Vec::new();
+    for (key, why) in missing_secrets(spec) {
+        let deployed = state.deployed_secret(initiator.as_ref(), &spec.name, &key);
+        let which = if deployed.is_some() { "keeps its deployed content" } else { "has the content of the snapshot" };
+        let Some(content) = deployed.or_else(|| state.secret_in(initiator.as_ref(), source?, &key)) else {
+            let text = format!("cannot read secret `{key}`: {why}");
+            let hint =
+                "a secret can be left out only if all its deployed users have one content, which this client may read";
+            return Err(ErrorDetail::new(ErrorCode::Invalid, text).with_hint(hint).with_reason(Reason::InvalidFile));
+        };
+        warnings.push(format!("secret `{key}` {which}: {why}"));
+        if let Some(secret) = Arc::make_mut(spec).secrets.get_mut(&key) {
+            secret.content = Some(content);
+        }
+    }
+    Ok(warnings)
 }
 
 fn check_name(name: &str, spec: &StackSpec) -> Result<(), ErrorDetail> {
@@ -125,10 +169,18 @@ pub(super) async fn apply(
 ) -> Reply<ApplyResponse> {
     let Json(request) = body?;
     let goal = request.goal.clone();
+    let changes_passphrase = request.change_passphrase;
     let up = Up::check(&server, &name, request).await?;
     image::refuse_missing(&up.missing)?;
     let shared = crate::shared_binds::shared_path(&server.control, &up.command.spec);
+    let passphrase = match &server.data {
+        Some(data) if changes_passphrase => Some(PassphraseChange::begin(data, &up.command).await?),
+        _ => None,
+    };
     let mut response = up.checked.propose(goal).await?.into_response();
+    if let Some(passphrase) = passphrase {
+        response.warnings.extend(passphrase.finish().await);
+    }
     if !up.command.options.share_binds
         && let Some((path, other)) = shared
     {
@@ -143,8 +195,12 @@ pub(super) async fn run(
     Path(name): Path<String>,
     body: Body<RunRequest>,
 ) -> Reply<RunResponse> {
-    let Json(request) = body?;
+    let Json(mut request) = body?;
     let plannable = Plannable::wait(&server, &name).await;
+    let mut warnings = Vec::new();
+    if let Some(spec) = request.stack.as_mut().filter(|spec| spec.name == name) {
+        warnings = server.control.read(|state| keep_secrets(state, spec, None))?;
+    }
     let mut services = vec![(request.service.as_str(), &*request.spec)];
     if let Some(spec) = &request.stack {
         let others = affected_services(&server, spec, std::slice::from_ref(&request.service), request.no_deps)?;
@@ -177,7 +233,7 @@ pub(super) async fn run(
         task: task.to_string(),
         container_name: container_name.unwrap_or_default(),
         plan: crate::plan_view::plan(&answer.plan),
-        warnings: answer.warnings,
+        warnings: [answer.warnings, warnings].concat(),
         request: answer.tracked,
     }))
 }

@@ -15,12 +15,13 @@ use orch_spec::id::NodeId;
 use orch_spec::snapshot::{Cause, LATEST, same_repo};
 use tokio::sync::RwLock;
 
+use super::document::Extras;
 use super::job::{Job, shared_lock};
 use super::{Data, document, refused};
 use crate::snapshot_view;
 
 /// How long freeing space waits for this cluster's other work in the repository. After that, the repository's locks decide.
-const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often volumes are sent when another cluster or restic frees their blocks before the backup is written.
 const MAX_PUSH_ATTEMPTS: usize = 3;
 /// A pull imports a snapshot by one entry of the log. The rest of that entry is for its header, and the names of other nodes.
@@ -34,13 +35,13 @@ pub(crate) struct Repository<'r> {
     /// Its id, once known: all nodes must reach the same one.
     pub(super) id: Option<String>,
     /// A client that is bound to stacks can read it.
-    is_bound: bool,
+    pub(super) is_bound: bool,
     /// The job has created it.
     is_new: bool,
     /// Why the last listing lacks backups.
     pub(super) damage: Vec<String>,
-    /// The images of sent files in the backup that was found last.
-    pub(super) sent_files: Vec<String>,
+    /// Those of the backup that was found last.
+    pub(super) extras: Extras,
 }
 
 /// What an answer says of a repository that was created. Its name may have a typing error.
@@ -86,7 +87,7 @@ impl Data {
             is_bound,
             is_new: false,
             damage: Vec::new(),
-            sent_files: Vec::new(),
+            extras: Extras::default(),
         }
     }
 
@@ -150,7 +151,11 @@ impl Repository<'_> {
         self.data.step(self.job, node, &Step::Repository { job: Box::new(job), id: id.to_owned(), sizes }).await
     }
 
-    async fn here(&mut self, step: &str, action: RepositoryAction) -> Result<Vec<StoredBackup>, ErrorDetail> {
+    pub(super) async fn here(
+        &mut self,
+        step: &str,
+        action: RepositoryAction,
+    ) -> Result<Vec<StoredBackup>, ErrorDetail> {
         self.job.begin(step);
         let answer = self.on(self.data.own_node(), action, "", Sizes::new()).await?;
         (self.id, self.damage) = (Some(answer.id), answer.damage);
@@ -263,7 +268,7 @@ impl Repository<'_> {
             latest.map(|it| it.created_at)
         };
         let backup = all.iter().rfind(|it| Some(it.time) == time).ok_or_else(|| self.unknown(stack, name))?;
-        self.sent_files = document::sent_files(backup);
+        self.extras = document::extras(backup);
         let is_foreign = backup.cluster != own && self.data.read(orch_core::State::records_backups);
         Ok((backup.id.clone(), StackSnapshot { id: self.job.id.clone(), is_foreign, ..document::decode(backup)? }))
     }
@@ -421,12 +426,17 @@ impl Repository<'_> {
         check_size(&snapshot, too_large)?;
         let (sent, lacking) = self.gather_sent_files(&snapshot).await?;
         warnings.extend(lacking);
+        let (images, lacking) = self.gather_images(&snapshot.content).await?;
+        warnings.extend(lacking);
+        let sent_files = sent.iter().map(|it| it.name.clone()).collect();
+        let extras = Extras { sent_files, stored_images: Some(images.clone()) };
         for attempt in 1.. {
             self.job.begin("sending volumes");
             let mut stored = self.on_nodes(&snapshot, RepositoryAction::Store { stack: stack.clone() }).await?;
             stored.push(self.store_sent_files(&stack, &sent).await?);
+            stored.push(self.store_images(&stack, &images).await?);
             let commit = RepositoryAction::Commit {
-                backup: document::encode(&snapshot, cluster.clone(), sent.iter().map(|it| it.name.clone()).collect()),
+                backup: document::encode(&snapshot, cluster.clone(), extras.clone()),
                 volumes: stored.into_iter().flat_map(|it| it.volumes).collect(),
                 replaces: present.iter().map(|it| it.id.clone()).collect(),
             };
@@ -459,7 +469,11 @@ impl Repository<'_> {
             }
         };
         // `latest` may stand for an older backup than the user expects.
-        let warnings = if name == LATEST { self.damage.clone() } else { Vec::new() };
+        let mut warnings = if name == LATEST { self.damage.clone() } else { Vec::new() };
+        // The data is worth more than the images: another build can stand in for them.
+        if !dry_run && let Err(error) = self.fetch_images(&backup, &snapshot.content, false).await {
+            warnings.push(self.note_damage(stack, error).await.message);
+        }
         let result = |snapshot: &StackSnapshot, is_unchanged| WorkResult {
             warnings: warnings.clone(),
             ..result(snapshot, is_unchanged)

@@ -25,11 +25,29 @@ struct Document {
     /// The first IDs of the volumes' data, by key. Backups of 0.2.0 have none.
     #[serde(default)]
     data_ids: BTreeMap<String, String>,
-    /// The images of sent files that the backup has.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    sent_files: Vec<String>,
+    #[serde(flatten)]
+    extras: Extras,
     #[serde(flatten)]
     content: SnapshotContent,
+}
+
+/// What a backup has beside the volumes of its snapshot.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Extras {
+    /// The images of sent files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) sent_files: Vec<String>,
+    /// The other images. `None` in backups of 0.3.0, whose `digests` need not be those of a registry.
+    #[serde(default)]
+    pub(super) stored_images: Option<Vec<StoredImage>>,
+}
+
+/// An image in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct StoredImage {
+    pub(super) id: String,
+    /// As the stack names it.
+    pub(super) name: String,
 }
 
 #[derive(Deserialize)]
@@ -37,13 +55,12 @@ struct Format {
     format: u32,
 }
 
-/// The images of sent files that a backup has.
-pub(super) fn sent_files(backup: &StoredBackup) -> Vec<String> {
-    serde_json::from_str::<Document>(&backup.document).map(|it| it.sent_files).unwrap_or_default()
+pub(super) fn extras(backup: &StoredBackup) -> Extras {
+    serde_json::from_str(&backup.document).unwrap_or_default()
 }
 
 /// The backup of a snapshot.
-pub(super) fn encode(snapshot: &StackSnapshot, cluster: String, sent_files: Vec<String>) -> StoredBackup {
+pub(super) fn encode(snapshot: &StackSnapshot, cluster: String, extras: Extras) -> StoredBackup {
     let StackSnapshot { name, stack, copy, cause, created_at, paused_ms, content, .. } = snapshot.clone();
     let volumes = snapshot_view::snapshot(snapshot).volumes;
     let data_ids =
@@ -55,7 +72,7 @@ pub(super) fn encode(snapshot: &StackSnapshot, cluster: String, sent_files: Vec<
         paused_ms,
         volumes,
         data_ids,
-        sent_files,
+        extras,
         content: Arc::unwrap_or_clone(content),
     };
     let document = serde_json::to_string_pretty(&document).expect("types with text keys and finite numbers serialise");

@@ -50,7 +50,7 @@ fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64
         let expires_at = stack.data.expires_at.filter(|_| stack.removing.is_none());
         let expiry = expires_at.map(|at| (at.max(expiry_from), Work::Expire(stack.name.clone(), at)));
         let retry = state.next_retry(stack);
-        let run = state.next_snapshot(stack).into_iter().chain(retry).min();
+        let run = state.next_scheduled_run(stack).into_iter().chain(retry).min();
         let run = run.map(|at| (at, Work::Schedule(stack.name.clone(), (stack.data.scheduled_until, retry))));
         let verification = state.next_verification(stack).map(|at| (at, Work::Verify(stack.name.clone(), at)));
         for (at, timed) in [expiry, run, verification].into_iter().flatten() {

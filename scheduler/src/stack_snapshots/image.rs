@@ -1,13 +1,14 @@
-//! Finds the images of a snapshot. Except for sent files, a backup has only the means to recognise them.
+//! Finds the images of a snapshot, on the nodes and in registries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use axum::body::to_bytes;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ImageView;
 use orch_api::query::{ImageListQuery, ImageQuery};
 use orch_api::routes;
-use orch_core::{NodeState, SnapshotContent};
+use orch_core::{NodeState, SnapshotContent, State};
 use serde_json::Value;
 
 use super::Data;
@@ -15,6 +16,22 @@ use crate::refused::MAX_JSON_BYTES;
 
 /// The fields of `image inspect` that decide what a container does. An id also covers times and history.
 const ESSENTIAL_FIELDS: [&str; 4] = ["RootFS", "Config", "Os", "Architecture"];
+
+/// Whether the registry of a reference runs on a node, and so is lost with the cluster.
+fn is_on_a_node(state: &State, reference: &str) -> bool {
+    let Some((registry, _)) = reference.split_once('/') else { return false };
+    let host = host_of(registry);
+    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    is_loopback
+        || state.nodes.values().any(|node| node.facts.hostname == host)
+        || state.security.members.values().any(|member| host_of(&member.address) == host)
+}
+
+/// An address without its port.
+fn host_of(address: &str) -> &str {
+    let with_port = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    with_port.map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
 
 impl Data {
     /// The images of all nodes.
@@ -26,7 +43,7 @@ impl Data {
     }
 
     /// The id and the essential fields of an image, from the first node that has it.
-    async fn essentials(&self, image: &str) -> Option<(String, String)> {
+    pub(super) async fn essentials(&self, image: &str) -> Option<(String, String)> {
         let nodes: Vec<_> = self.read(|state| {
             state.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).map(|(id, _)| id.clone()).collect()
         });
@@ -45,7 +62,9 @@ impl Data {
         for image in self.images().await?.into_iter().filter(|image| content.images.values().any(|id| *id == image.id))
         {
             content.essentials.extend(self.essentials(&image.id).await);
-            content.digests.extend(image.digests.into_iter().next().map(|digest| (image.id, digest)));
+            let mut confirmed = image.confirmed_digests.into_iter();
+            let lasting = confirmed.find(|digest| !self.read(|state| is_on_a_node(state, digest)));
+            content.digests.extend(lasting.map(|digest| (image.id, digest)));
         }
         Ok(())
     }
@@ -75,7 +94,8 @@ impl Data {
             }
         }
         let is_present = |name: &String| present.iter().any(|image| image.references.contains(name));
-        names.extend(content.sent_files().filter(|name| !needed.is_empty() && !is_present(name)).cloned());
+        let lost_files = content.sent_files().filter(|name| !needed.is_empty() && !is_present(name));
+        names.extend(BTreeSet::from_iter(lost_files.cloned()));
         if names.is_empty() {
             return Ok(equal);
         }

@@ -17,6 +17,7 @@ use orch_core::{
 use orch_spec::id::NodeId;
 
 use super::job::{Job, interrupted};
+use super::verify::bare_server;
 use super::{Data, refused};
 use crate::request;
 use crate::snapshot_view;
@@ -208,10 +209,10 @@ impl Data {
         Ok(result)
     }
 
-    /// Warns of the writable bind mounts that neither a snapshot nor a node has. On a new host that is no reason to refuse.
+    /// Warns of the bind mounts that neither a snapshot nor a node has. On a new host that is no reason to refuse.
     async fn lost_folders(&self, source: &StackSnapshot) -> Vec<String> {
         let binds = source.content.skipped.iter().filter(|(_, why)| **why == orch_core::SkipReason::Bind);
-        let paths = Vec::from_iter(binds.map(|(path, _)| path.clone()));
+        let paths = Vec::from_iter(binds.map(|(path, _)| path).chain(bare_server::host_paths(source)).cloned());
         let missing = self.missing_paths(paths).await.paths;
         missing.iter().map(|path| format!("{path} no longer exists: its service gets an empty folder")).collect()
     }

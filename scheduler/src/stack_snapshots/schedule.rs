@@ -42,8 +42,18 @@ impl Data {
         max_pause_ms: Option<u64>,
         parent: Option<&Job>,
     ) -> Result<Vec<SnapshotView>, ErrorDetail> {
+        self.snapshot_as(stack, Naming { cause: Cause::Up, ..Naming::default() }, max_pause_ms, parent).await
+    }
+
+    /// The same with a given name.
+    pub(crate) async fn snapshot_as(
+        &self,
+        stack: &str,
+        naming: Naming,
+        max_pause_ms: Option<u64>,
+        parent: Option<&Job>,
+    ) -> Result<Vec<SnapshotView>, ErrorDetail> {
         let filling = self.fill_before_change(stack, parent);
-        let naming = Naming { cause: Cause::Up, ..Naming::default() };
         let creation = self.create(&filling.job, stack, naming, max_pause_ms, false);
         // The snapshot's entries are not those of the request: a repeated request takes another snapshot, or none.
         Ok(request::within(request::Number::new(), request::initiator(), creation).await?.snapshots)
@@ -54,7 +64,7 @@ impl Data {
         let now = orch_api::clock::now_ms();
         let due = self.read(|state| {
             let record = state.stacks.get(stack)?;
-            let is_new = state.next_snapshot(record).is_some_and(|at| at <= now);
+            let is_new = state.next_scheduled_run(record).is_some_and(|at| at <= now);
             // A repetition leaves the clock alone.
             let at = if is_new { now } else { record.data.scheduled_until };
             (is_new || state.next_retry(record)? <= now).then(|| (record.data.clone(), at))

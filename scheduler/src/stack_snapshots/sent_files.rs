@@ -62,11 +62,6 @@ impl Repository<'_> {
         self.with_images(RepositoryAction::Store { stack: stack.to_owned() }, images.to_vec()).await
     }
 
-    /// Whether the backup that was found last lacks sent files which its snapshot needs, as those of 0.3.0 do.
-    pub(super) fn lacks_sent_files(&self, snapshot: &StackSnapshot) -> bool {
-        snapshot.content.sent_files().any(|name| !self.sent_files.contains(name))
-    }
-
     /// Makes the images that no node has from the sent files of the backup that was found last.
     ///
     /// `reads_all`: the files are read in any case.
@@ -77,7 +72,7 @@ impl Repository<'_> {
         reads_all: bool,
     ) -> Result<(), ErrorDetail> {
         let mut names = own_images(snapshot);
-        names.retain(|name| self.sent_files.contains(name));
+        names.retain(|name| self.extras.sent_files.contains(name));
         if names.is_empty() {
             return Ok(());
         }

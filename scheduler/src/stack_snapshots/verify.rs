@@ -2,6 +2,9 @@
 //!
 //! The copy has a short time to live, which this work renews. So it goes even if the agent or the command is killed.
 
+pub(super) mod bare_server;
+mod last_lines;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,21 +102,18 @@ impl Data {
         let copy = CopyOf { original: stack.to_owned(), name: format!("{NAME_PREFIX}{:.8}", job.id) };
         let mut result = WorkResult { snapshots: vec![snapshot_view::snapshot(&snapshot)], ..WorkResult::default() };
         result.warnings.clone_from(&repository.damage);
-        if !how.dry_run
-            && let Err(error) = repository.fetch_sent_files(&backup, &snapshot, true).await
-        {
-            return Err(fail(error).await);
+        result.warnings.extend(bare_server::needs(&snapshot, &repository.extras));
+        if !how.dry_run {
+            match repository.check_images(&backup, &snapshot).await {
+                Ok(warnings) => result.warnings.extend(warnings),
+                Err(error) => return Err(fail(error).await),
+            }
         }
         let target = self.sealed_copy(job, &mut snapshot, &copy, &mut result.warnings).await?;
         let plan = self.read(|state| state.plan_restore(request::initiator().as_ref(), &snapshot, &target));
         let copied: BTreeSet<String> = plan.map_err(refused)?.exchanges.into_iter().map(|it| it.key).collect();
         let unused = snapshot.parts.iter().filter(|part| !copied.contains(&part.key));
         result.warnings.extend(unused.map(|part| format!("volume {} is read, but no service starts on it", part.key)));
-        if repository.lacks_sent_files(&snapshot) {
-            let text = "the files that were sent from the project are not in the backup: on new hosts, run `orch snapshot pull NAME` \
-                        and then `orch up --from NAME` in the project's folder";
-            result.warnings.push(text.to_owned());
-        }
         if how.dry_run {
             return Ok(result);
         }
@@ -138,11 +138,12 @@ impl Data {
         if started.is_ok() && how.keep {
             return Ok(WorkResult { copy: Some(copy), ..result });
         }
+        let details = if started.is_err() { self.last_lines(&copy).await } else { Vec::new() };
         let removed = self.remove_copy(job, (stack, &copy)).await?;
         if let Err(error) = started {
             let message = format!("the stack does not get ready on backup {name}: {}", error.message);
-            let hint = "the copy reaches nothing outside; `orch snapshot pull` and `orch up --copy NAME --from` make one that stays";
-            return Err(fail(ErrorDetail { message, ..error.with_hint(hint) }).await);
+            let hint = "the copy reaches nothing outside; `orch up --copy NAME --from BACKUP` makes one that stays";
+            return Err(fail(ErrorDetail { message, details: details.into(), ..error.with_hint(hint) }).await);
         }
         self.record_verdict(stack, (&repository.access.repo, chosen), None).await?;
         result.warnings.extend(removed.warnings);

@@ -165,6 +165,7 @@ fn request(images: [&str; 2]) -> ApplyRequest {
         options: UpOptions::default(),
         goal: None,
         new_snapshot: false,
+        change_passphrase: false,
     }
 }
 

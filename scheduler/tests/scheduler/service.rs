@@ -106,8 +106,14 @@ impl Cluster {
         let app = ServiceSpec { image, network_mode, deploy, ..ServiceSpec::default() };
         let services = [("app".to_owned(), app)].into();
         let spec = Arc::new(StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() });
-        let request =
-            ApplyRequest { spec, files: Vec::new(), options: Default::default(), goal: None, new_snapshot: false };
+        let request = ApplyRequest {
+            spec,
+            files: Vec::new(),
+            options: Default::default(),
+            goal: None,
+            new_snapshot: false,
+            change_passphrase: false,
+        };
         let _: ApplyResponse = self.post("/v1/stacks/shop/apply", &request).await;
     }
 

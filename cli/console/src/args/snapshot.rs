@@ -121,6 +121,9 @@ pub struct Undo {
 
 #[derive(Debug, Args)]
 pub struct Reset {
+    /// Do not ask before discarding data through a context
+    #[arg(short = 'y', long)]
+    pub yes: bool,
     /// Seconds until a container is killed that also writes to data outside the snapshot; all others are killed at once
     #[arg(short = 't', long, value_name = "SECONDS", allow_negative_numbers = true)]
     pub timeout: Option<i64>,
@@ -136,7 +139,7 @@ pub struct UpData {
     /// Take a snapshot first if anything changes, so that `orch undo` can return to it
     #[arg(long)]
     pub snapshot: bool,
-    /// Fill the volumes that are created from this snapshot; `now` = from the running original of a copy
+    /// Fill the volumes that are created from this snapshot or backup; `latest` = the newest backup, `now` = from the running original of a copy
     #[arg(long, value_name = "SNAPSHOT")]
     pub from: Option<String>,
     /// Remove the stack with its volumes after this time, such as 30m
@@ -148,7 +151,7 @@ pub struct UpData {
 pub struct Ci {
     #[command(flatten)]
     pub common: UpCommon,
-    /// Fill the volumes from this snapshot; `now` = from the running original of a copy
+    /// Fill the volumes from this snapshot or backup; `latest` = the newest backup, `now` = from the running original of a copy
     #[arg(long, value_name = "SNAPSHOT")]
     pub from: Option<String>,
     /// Seconds to wait until all services are running and healthy (exit code 124)

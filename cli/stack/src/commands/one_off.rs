@@ -205,6 +205,7 @@ async fn start_dependencies(
         options,
         goal: None,
         new_snapshot: false,
+        change_passphrase: false,
     };
     let apply = async || super::stack::data::apply(settings, client, &request, &Default::default()).await;
     let applied = images.provide(settings, client, apply).await?;

@@ -1,6 +1,5 @@
 //! `snapshot`, `undo` and `reset`.
 
-mod repository;
 pub mod reset;
 mod stopped;
 mod verify;
@@ -9,12 +8,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use orch_api::client::{Client, ClientError};
+use orch_api::client::ClientError;
 use orch_api::control::Goal;
-use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::error::ErrorCode;
 use orch_api::registry::{PullImage, PullWhen};
-use orch_api::routes;
-use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
+use orch_api::snapshot::{SnapshotAction, SnapshotView, WorkResult};
 use orch_console::args::{Building, RepositoryOptions, SnapshotCommand, Undo};
 use orch_console::cells::ago;
 use orch_console::connect::connect;
@@ -22,102 +20,23 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 use orch_console::units::size;
-use orch_spec::snapshot::LATEST;
 
 use super::build::StackBuilds;
 use super::image_upload::send_missing;
-use super::snapshot_work::{self, amount, explain_old_agent, show};
+use super::snapshot_work::selected::{Selected, Wanted, local};
+use super::snapshot_work::{self, repository, show};
 use super::stack::follow::{Follow, follow};
 use super::stack::way_back;
 use super::transfer::pull::pull;
 use crate::stack_file;
 
-/// The snapshot of a restore.
-pub struct Wanted {
-    name: String,
-    /// The command has found the snapshot in a repository.
-    is_backup: bool,
-    /// The restore spares no volume.
-    is_all: bool,
-}
-
-/// The stack of a command.
-struct Selected<'s> {
-    settings: &'s Settings,
-    client: Client,
-    stack: String,
-    /// The stack that owns the snapshots, as far as this command knows.
-    original: String,
-}
-
-impl<'s> Selected<'s> {
-    /// `named`: the first snapshot of the command. With a stack in its name, it needs no stack file.
-    fn new(settings: &'s Settings, named: Option<&str>) -> Result<Self> {
-        let (stack, copy) = match named.and_then(|name| name.split_once('/')) {
-            Some((stack, _)) if stack_file::name_if_any(settings)?.is_none() => (stack.to_owned(), None),
-            _ => stack_file::name_and_copy(settings)?,
-        };
-        let original = copy.map_or(stack.clone(), |copy| copy.original);
-        Ok(Self { settings, client: connect(settings)?, stack, original })
-    }
-
-    fn reference(&self, name: &str) -> String {
-        if name.contains('/') { name.to_owned() } else { format!("{}/{name}", self.original) }
-    }
-
-    async fn run(&self, action: SnapshotAction) -> Result<WorkResult, ClientError> {
-        snapshot_work::run(self.settings, &self.client, &self.stack, action).await
-    }
-
+impl Selected<'_> {
     async fn create(&self, action: SnapshotAction) -> Result<()> {
         for snapshot in self.run(action).await?.snapshots {
             snapshot_work::show_created(self.settings, &snapshot);
             printer::line(&snapshot.name);
         }
         Ok(())
-    }
-
-    /// Runs an action in the repository of the options or of the stack file, else in that of the deployed stack. The outer error says why
-    /// there is none.
-    async fn run_in(
-        &self,
-        options: &RepositoryOptions,
-        may_be_new: bool,
-        action: impl Fn(RepositoryAccess) -> SnapshotAction,
-    ) -> Result<Result<WorkResult, ClientError>> {
-        let error = match repository::access(self.settings, options, may_be_new) {
-            Ok(access) => return Ok(self.run(action(access)).await),
-            Err(error) if options.repo.is_some() || options.passphrase_file.is_some() => return Err(error),
-            Err(error) => error,
-        };
-        match self.run(action(RepositoryAccess::default())).await {
-            Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::NoRepository) => Err(error),
-            result => Ok(result),
-        }
-    }
-
-    /// Pulls what a restore needs. `None` = a dry run cannot go on without the pull.
-    async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<Wanted>> {
-        let local = || Ok(Some(Wanted { name: name.clone(), is_backup: false, is_all: false }));
-        let is_named = options.repo.is_some() || options.passphrase_file.is_some();
-        if !is_named && self.find(&name).await.is_ok_and(|found| !found.out_of_reach) {
-            return local();
-        }
-        let pull = |repository| SnapshotAction::Pull { name: self.reference(&name), repository, strict: true };
-        let result = match self.run_in(options, false, pull).await {
-            // The restore says why it lacks this snapshot.
-            Err(_) if !is_named && name.rsplit('/').next() != Some(LATEST) => return local(),
-            result => result??,
-        };
-        let Some(pulled) = result.snapshots.first() else { return local() };
-        let age = ago(orch_console::cells::milliseconds(&pulled.created_at));
-        printer::message(&format!("backup {} of stack {} was taken {age}", pulled.name, pulled.stack));
-        self.report(&result, "Pulled", true);
-        if self.settings.dry_run && !result.is_unchanged {
-            self.report(&result, "Restored", true);
-            return Ok(None);
-        }
-        Ok(Some(Wanted { name: format!("{}/{}", pulled.stack, pulled.name), is_backup: true, is_all: false }))
     }
 
     /// Runs work, and once more after it has provided the images that the work lacks. With `may_build` those of the stack file are built
@@ -168,32 +87,6 @@ impl<'s> Selected<'s> {
         }
         Ok(images)
     }
-
-    async fn find(&self, name: &str) -> Result<SnapshotView, ClientError> {
-        let (stack, name) = name.split_once('/').unwrap_or((&self.original, name));
-        let missing = || {
-            ErrorDetail::new(ErrorCode::NotFound, format!("stack {stack} has no snapshot {name}"))
-                .with_hint("`orch snapshot ls` lists the snapshots")
-        };
-        let snapshots = local(&self.client, Some(stack.to_owned())).await?;
-        Ok(snapshots.into_iter().find(|snapshot| snapshot.name == name).ok_or_else(missing)?)
-    }
-
-    /// Says what was done with each snapshot of a result.
-    fn report(&self, result: &WorkResult, done: &str, with_amount: bool) {
-        for snapshot in &result.snapshots {
-            let word = if result.is_unchanged {
-                "Exists".to_owned()
-            } else if self.settings.dry_run {
-                format!("Would be {}", done.to_lowercase())
-            } else if with_amount {
-                format!("{done} ({})", amount(snapshot))
-            } else {
-                done.to_owned()
-            };
-            show(self.settings, &format!("snapshot {}", snapshot.name), &word);
-        }
-    }
 }
 
 /// The images for whose lack work was refused. A dry run provides none.
@@ -212,10 +105,6 @@ fn is_version_of(reference: &str, name: &str) -> bool {
         _ => name,
     };
     reference == name || reference.split_once('@').is_some_and(|(repository, _)| repository == untagged)
-}
-
-async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotView>, ClientError> {
-    client.call(&routes::SNAPSHOTS, [], &SnapshotQuery { stack }).await.map_err(explain_old_agent)
 }
 
 /// `snapshot`.

@@ -1,5 +1,8 @@
 //! Runs work on snapshots at the leader, and shows its progress.
 
+pub(crate) mod repository;
+pub(crate) mod selected;
+
 use std::time::{Duration, Instant};
 
 use orch_api::client::{Client, ClientError};

@@ -35,6 +35,7 @@ pub(super) fn view(shared: &Shared, image: &Image) -> ImageView {
         containers: u32::try_from(containers).unwrap_or(u32::MAX),
         needed: false,
         digests: image.digests.clone(),
+        confirmed_digests: shared.engine.images().registry_digests(image.id),
         nodes: Vec::new(),
     }
 }
@@ -79,7 +80,11 @@ fn merged(nodes: impl Iterator<Item = (String, Vec<ImageView>)>) -> Vec<ImageVie
             known.nodes.push(hostname.clone());
             known.containers += image.containers;
             known.needed |= image.needed;
-            for (all, more) in [(&mut known.references, image.references), (&mut known.digests, image.digests)] {
+            for (all, more) in [
+                (&mut known.references, image.references),
+                (&mut known.digests, image.digests),
+                (&mut known.confirmed_digests, image.confirmed_digests),
+            ] {
                 all.extend(more);
                 all.sort();
                 all.dedup();

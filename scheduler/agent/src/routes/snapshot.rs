@@ -26,7 +26,7 @@ use super::{Answer, blocking};
 use crate::body::{body_reader, written_body};
 use crate::lower::label;
 use crate::refusal::snapshot_detail;
-use crate::{Shared, copies, host_path, repository, sent_files, volume_removal};
+use crate::{Shared, backup_images, copies, host_path, repository, sent_files, volume_removal};
 
 /// How often a step reports its progress. The leader takes a longer silence for a lost node.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -171,6 +171,12 @@ impl Steps {
             }
             Step::SentFiles { job, images } => {
                 return sent_files::run(&self.shared, *job, &images, progress).map(|answer| json!(answer));
+            }
+            Step::Images { job, images } => {
+                return backup_images::run(&self.shared, *job, &images, progress).map(|answer| json!(answer));
+            }
+            Step::FindInRegistry { reference } => {
+                return backup_images::find_in_registry(&self.shared, &reference).map(|()| Value::Null);
             }
             Step::Repository { job, id, sizes } => {
                 return repository::run(&self.shared, *job, &id, &sizes, progress).map(|answer| json!(answer));

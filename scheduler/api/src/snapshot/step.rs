@@ -74,6 +74,22 @@ pub enum Step {
     Repository { job: Box<RepositoryJob>, id: String, sizes: Sizes },
     /// Store or fetch these images of sent files. The answer is a [`RepositoryAnswer`]. Only the leader's own node gets this step.
     SentFiles { job: Box<RepositoryJob>, images: Vec<SentImage> },
+    /// Store or fetch these images. The answer is a [`RepositoryAnswer`]. Only the leader's own node gets this step.
+    Images { job: Box<RepositoryJob>, images: Vec<BackupImage> },
+    /// Fail unless a registry gives this image to a client without a login. Only the leader's own node gets this step.
+    FindInRegistry { reference: String },
+}
+
+/// An image that no registry has, in a backup.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct BackupImage {
+    pub id: String,
+    /// The name that a fetch gives it.
+    pub name: Option<String>,
+    /// A node has it, so a fetch only checks the backup.
+    pub is_present: bool,
+    /// The stack asks for a platform, which need not be that of the node.
+    pub any_platform: bool,
 }
 
 /// An image with files that a client has sent for a stack.
@@ -160,6 +176,10 @@ pub enum RepositoryAction {
     Commit { backup: StoredBackup, volumes: Vec<Value>, replaces: Vec<String> },
     /// Fill the folders from the backup with this id.
     Fetch { backup: String },
+    /// Let the passphrase of `new` open the repository, too.
+    AddPassphrase { new: RepositoryAccess },
+    /// Remove the passphrase of `former`, and all others that orch has added, except that of the job.
+    RemoveOtherPassphrases { former: RepositoryAccess },
     /// Read all blocks, and remove the damaged ones.
     Repair,
     /// Remove backups by id. The space of expired ones is freed only if no other process uses the repository.

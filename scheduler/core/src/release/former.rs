@@ -58,3 +58,13 @@ pub(super) fn lets_releases_push_out_restores(state: &State) -> bool {
 pub(super) fn ignores_answers(state: &State) -> bool {
     !state.follows(rules::ANSWERS)
 }
+
+/// A snapshot during a release recorded the new version of every service.
+pub(super) fn records_unproved_versions(state: &State) -> bool {
+    !state.follows(rules::PROVED_VERSIONS)
+}
+
+/// `down -v` took no snapshot.
+pub(super) fn has_no_snapshots_of_down(state: &State) -> bool {
+    !state.follows(rules::DOWN_SNAPSHOTS)
+}

@@ -13,7 +13,7 @@ use crate::state::{Release, ReleaseOrigin, Releases, Stack, StackData, StackSnap
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
 /// Snapshots that releases and restores have taken of one stack: those that a way back needs, and then the newest. Older ones of restores
-/// stay beside them, until there are as many of that cause.
+/// and of `down -v` stay beside them, until there are as many of that cause.
 const KEPT_FOR_UNDO: usize = 5;
 
 impl Releases {
@@ -37,14 +37,17 @@ fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack
     !occasion.changes_settings && !renews_volumes && before.content.replicas.iter().all(has_same_replicas)
 }
 
-/// Takes the snapshots of restores out of the surplus, unless there are too many of them: each has the only copy of what was written since
-/// the snapshot that was restored. `all`: the first to go first.
-fn spare_replaced_data(all: &mut Vec<&StackSnapshot>) {
+/// Takes the snapshots that `is_spared` selects out of the surplus, unless there are too many of one cause: each has the only copy of the
+/// data that a restore has replaced, or that `down -v` has removed. `all`: the first to go first.
+fn spare_only_copies(all: &mut Vec<&StackSnapshot>, is_spared: impl Fn(&StackSnapshot) -> bool) {
     let kept = all.split_off(all.len().saturating_sub(KEPT_FOR_UNDO));
-    let restores = all.iter().chain(&kept).filter(|it| it.cause == Cause::Restore).count();
-    let surplus = all.iter().filter(|it| it.cause == Cause::Restore).take(restores.saturating_sub(KEPT_FOR_UNDO));
-    let surplus = BTreeSet::from_iter(surplus.map(|it| it.id.clone()));
-    all.retain(|it| it.cause != Cause::Restore || surplus.contains(&it.id));
+    let mut surplus = BTreeSet::new();
+    for cause in [Cause::Restore, Cause::Up] {
+        let is_counted = |it: &&&StackSnapshot| it.cause == cause && is_spared(it);
+        let count = all.iter().chain(&kept).filter(is_counted).count();
+        surplus.extend(all.iter().filter(is_counted).take(count.saturating_sub(KEPT_FOR_UNDO)).map(|it| it.id.clone()));
+    }
+    all.retain(|it| !is_spared(it) || surplus.contains(&it.id));
     all.extend(kept);
 }
 
@@ -157,7 +160,13 @@ impl State {
         if !is_release && occasion.options.is_none() && occasion.restore.is_none() {
             return None;
         }
-        let fresh = releases.fresh_snapshot.take().filter(|(_, end)| self.is_fresh(*end));
+        // Nothing can have written to the data since `down -v`, so its snapshot does not age.
+        let is_last_data = |id: &String| {
+            releases.is_reset
+                && !former::has_no_snapshots_of_down(self)
+                && self.snapshots.get(id).is_some_and(StackSnapshot::is_of_down)
+        };
+        let fresh = releases.fresh_snapshot.take().filter(|(id, end)| self.is_fresh(*end) || is_last_data(id));
         occasion.restore.map(|restore| restore.id.clone()).or(fresh.map(|(id, _)| id))
     }
 
@@ -204,7 +213,8 @@ impl State {
             all.sort_by_key(|it| needed.contains(&it.id));
         }
         if !former::lets_releases_push_out_restores(self) {
-            spare_replaced_data(&mut all);
+            let spares_downs = !former::has_no_snapshots_of_down(self);
+            spare_only_copies(&mut all, |it| it.cause == Cause::Restore || spares_downs && it.is_of_down());
         }
         all.into_iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.id.clone()).collect()
     }

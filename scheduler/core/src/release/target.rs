@@ -225,10 +225,11 @@ impl State {
     /// # Errors
     /// When that step has no snapshot, or the last change was a removal or a new password.
     pub fn undo(&self, stack: &str) -> Result<Undo<'_>, Refusal> {
-        if !former::undo_ignores_removals(self) {
+        let releases = self.releases.get(stack);
+        let is_removal_saved = matches!(self.step_before_down(stack, releases), Some((_, 0)));
+        if !former::undo_ignores_removals(self) && !is_removal_saved {
             self.check_not_removed(stack)?;
         }
-        let releases = self.releases.get(stack);
         let step = self.last_step(stack, releases)?;
         // The user may mean the password, or the release before it, whose data can be much older.
         if let Some(present) = releases.and_then(Releases::present)
@@ -249,7 +250,7 @@ impl State {
         listed.into_iter().rfind(|it| it.taker() == stack && !matches!(it.cause, Cause::Restore | Cause::Failover))
     }
 
-    /// A removal takes no snapshot, so `undo` cannot take it back. The step before it has older data than its user expects.
+    /// `undo` cannot take back a removal without a snapshot. The step before it has older data than its user expects.
     fn check_not_removed(&self, stack: &str) -> Result<(), ReleaseFault> {
         let deployed = self.stacks.get(stack).filter(|it| it.removing.is_none());
         let releases = self.releases.get(stack);
@@ -281,6 +282,9 @@ impl State {
 
     /// The last step of a stack that `undo` can take back. Reads no deployed service, so a restore can ask after its own plan.
     pub(super) fn last_step(&self, stack: &str, releases: Option<&Releases>) -> Result<Undo<'_>, ReleaseFault> {
+        if let Some((snapshot, _)) = self.step_before_down(stack, releases) {
+            return Ok(Undo { snapshot, release: None });
+        }
         let newest = self.undo_snapshots(stack).pop();
         let nothing = || ReleaseFault::NothingToUndo { stack: stack.to_owned() };
         let Some((releases, present)) = releases.and_then(|it| Some((it, it.present()?))) else {

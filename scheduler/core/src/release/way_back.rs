@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_spec::task::TaskState;
+
 use super::former;
 use crate::error::{Refusal, ReleaseFault};
 use crate::guards::admit::{Admitted, Origin, admit};
@@ -79,6 +81,47 @@ impl State {
         let mut content = self.content_of(&serving);
         content.completed_jobs.extend(completed);
         content
+    }
+
+    /// The last ready release, and the one that is replacing it. A way back has no release before it that is any better.
+    pub(crate) fn release_in_progress(&self, stack: &str) -> Option<(&Release, &Release)> {
+        let releases = self.releases.get(stack)?;
+        let deploying = releases.present().filter(|it| it.is_deploying() && !it.origin.is_way_back())?;
+        Some((releases.last_ready()?.0, deploying))
+    }
+
+    /// What a snapshot that may become a backup records. During a release, a service has its new version only once its update is over.
+    pub(crate) fn proved_content(&self, stack: &Stack) -> SnapshotContent {
+        let in_progress = self.release_in_progress(&stack.name);
+        let Some((ready, deploying)) = in_progress.filter(|_| !former::records_unproved_versions(self)) else {
+            return self.serving_content(stack);
+        };
+        let mut proved = stack.clone();
+        let mut completed = Vec::new();
+        for (name, service) in stack.services.iter().filter(|(name, _)| deploying.unproved.contains(*name)) {
+            let tasks = Vec::from_iter(self.service_tasks(&stack.name, name).filter(|task| !task.one_off));
+            let is_updated =
+                tasks.iter().all(|task| task.generation >= service.generation && self.has_proved_itself(task))
+                    && !service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
+            match ready.services.get(name) {
+                Some(version) if !is_updated || tasks.is_empty() => {
+                    let Former { revision, image_id } = version.clone();
+                    proved.services.insert(name.clone(), Service { revision, image_id, ..service.clone() });
+                    completed.extend(ready.completed.get(name).cloned());
+                }
+                None if !is_updated => drop(proved.services.remove(name)),
+                _ => {}
+            }
+        }
+        let mut content = self.content_of(&proved);
+        content.completed_jobs.extend(completed);
+        content
+    }
+
+    /// A migration or a job counts as ready while it runs, and may still fail.
+    fn has_proved_itself(&self, task: &Task) -> bool {
+        let must_complete = self.is_awaited(task) || self.revision(task.revision).spec.deploy.mode.is_job();
+        task.is_ready() && (!must_complete || task.status.state == TaskState::Exited)
     }
 
     /// While the migration of a release has failed: a job's version in the last ready release, and the services that it need not wait for.

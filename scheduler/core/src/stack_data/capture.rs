@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use orch_spec::id::NodeId;
 use orch_spec::model::{Data, FileObjectSpec, IpamSpec, NetworkSpec, StackSpec, VolumeSpec};
+use orch_spec::snapshot::Cause;
 use orch_spec::task::anonymous_volume;
 use orch_spec::{replicate, snapshot, swarm};
 use orch_stamp::Claim;
@@ -183,8 +184,11 @@ impl State {
     }
 
     /// What a snapshot records of a stack.
-    pub(super) fn snapshot_content(&self, stack: &Stack) -> SnapshotContent {
-        let mut content = self.serving_content(stack);
+    pub(super) fn snapshot_content(&self, stack: &Stack, cause: Option<Cause>) -> SnapshotContent {
+        let mut content = match cause {
+            Some(Cause::Manual | Cause::Schedule) => self.proved_content(stack),
+            _ => self.serving_content(stack),
+        };
         if !former::forgets_completed_services(self) {
             let completed = self.completed_services(&stack.name);
             content.completed_services =

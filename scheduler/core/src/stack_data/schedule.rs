@@ -9,16 +9,20 @@ use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::folders::is_within;
 use super::former;
+use crate::error::Refusal;
 use crate::log::command::ApplyStack;
 use crate::operation::Moment;
 use crate::plan;
 use crate::state::{
-    Availability, Node, NodeRole, NodeState, PausedSchedule, ScheduleHold, Stack, StackData, StackSnapshot, State, Task,
+    Availability, Initiator, Node, NodeRole, NodeState, PausedSchedule, ScheduleHold, Stack, StackData, StackSnapshot,
+    State, Task,
 };
 use crate::task::place::holds;
 
 /// How long a snapshot that is due waits for a stack that starts, milliseconds. Most databases create their files in this time.
 const START_LIMIT_MS: u64 = 60_000;
+/// How long a snapshot that is due waits for the result of a release, milliseconds: longer than the deadline of an update.
+const RELEASE_LIMIT_MS: u64 = 15 * 60_000;
 /// When a failed run is repeated, milliseconds. The delay doubles with each failure in a row.
 const FIRST_RETRY_DELAY_MS: u64 = 60_000;
 /// So a repository that is back gets its backup within a quarter of an hour.
@@ -67,6 +71,15 @@ impl State {
             return Some(when.after(since)?.min(since.saturating_add(START_LIMIT_MS)));
         }
         Some(due)
+    }
+
+    /// When the leader takes that snapshot. In the middle of a release, the data may fit neither version.
+    pub fn next_scheduled_run(&self, stack: &Stack) -> Option<u64> {
+        let due = self.next_snapshot(stack)?;
+        let Some((_, deploying)) = self.release_in_progress(&stack.name) else { return Some(due) };
+        // A series of releases must not hold it back for longer.
+        let waits_since = deploying.created_at.min(due.max(stack.scheduled_since()));
+        Some(due.max(waits_since.saturating_add(RELEASE_LIMIT_MS)))
     }
 
     /// When the last run of a stack's schedule is repeated, if it has failed; milliseconds since the epoch.
@@ -243,6 +256,25 @@ impl State {
         };
         let nodes = self.nodes.iter().filter(|(id, node)| node.state == NodeState::Ready && needs(id, node));
         Some((data, nodes.map(|(id, _)| id.clone()).collect()))
+    }
+
+    /// The settings of a stack before and after an `up` that changes the passphrase of its repository. `None` = the stack has no
+    /// schedule with that repository, or the repository is not that of this bound client.
+    ///
+    /// # Errors
+    /// Why the `up` is refused.
+    pub fn plan_passphrase_change(
+        &self,
+        initiator: Option<&Initiator>,
+        request: &ApplyStack,
+    ) -> Result<Option<(StackData, StackData)>, Refusal> {
+        self.plan_up(initiator, request)?;
+        let planned = plan::plan_up(self, request, Moment::default())?.records.stack.map(|stack| stack.data);
+        let (Some(present), Some(planned)) = (self.settings_of(&request.spec.name), planned) else { return Ok(None) };
+        let repo = |data: &StackData| data.scheduled()?.repo;
+        let is_same = repo(&present).is_some() && repo(&present) == repo(&planned);
+        let may_use = present.has_bound_repo || !self.is_bound(initiator)?;
+        Ok((is_same && may_use).then_some((present, planned)))
     }
 
     /// Whether a node has data of a service, or may get it. `include`: the included folders of the stack, by key.

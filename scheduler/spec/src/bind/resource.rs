@@ -1,6 +1,9 @@
 //! Networks, volumes, secrets and configs.
 
-use super::{Binder, CONTENT_KEY, extensions, flag, items, parsed, section, text, text_map};
+use super::{
+    Binder, CONTENT_KEY, MAX_CONTENT, ReadError, checked_content, extensions, flag, items, parsed, section, text,
+    text_map,
+};
 use crate::code;
 use crate::model::{ContentBytes, FileObjectOrigin, FileObjectSpec, IpamPool, IpamSpec, NetworkSpec, VolumeSpec};
 use crate::node::Node;
@@ -67,17 +70,36 @@ impl Binder<'_> {
         }
     }
 
+    fn object_content(&mut self, what: &str, key: &str, path: &str, node: &Node) -> Option<Vec<u8>> {
+        let read = self.source.read(path, MAX_CONTENT);
+        let is_missing = matches!(read, Err(ReadError::Missing));
+        match checked_content(read, path, node, &format!("{what} `{key}`")) {
+            Ok(content) => return Some(content),
+            Err(problem) if is_missing => self.report_missing(what, *problem),
+            Err(problem) => self.report.add(*problem),
+        }
+        None
+    }
+
+    fn report_missing(&mut self, what: &str, problem: Problem) {
+        match &mut self.missing_secrets {
+            Some(missing) if what == "secret" => missing.push(problem),
+            _ => self.report.add(problem),
+        }
+    }
+
     fn origin(&mut self, what: &str, key: &str, node: &Node) -> (FileObjectOrigin, Option<ContentBytes>) {
         if let Some(path) = node.some("file") {
             let name = path.scalar_text().unwrap_or_default();
-            let content = if self.read_contents { self.content(&name, path, &format!("{what} `{key}`")) } else { None };
+            let content = if self.read_contents { self.object_content(what, key, &name, path) } else { None };
             return (FileObjectOrigin::File(name), content.map(ContentBytes));
         }
         if let Some(variable) = node.some("environment") {
             let name = variable.scalar_text().unwrap_or_default();
             let value = text(node, CONTENT_KEY).or_else(|| self.environment.get(&name).map(str::to_owned));
             if value.is_none() && self.read_contents {
-                self.report.add(
+                self.report_missing(
+                    what,
                     Problem::error(code::REQUIRED_VARIABLE, format!("{what} `{key}`: variable `{name}` is not set"))
                         .at(variable.span, "its value is the content")
                         .hint(format!("set `{name}` in the environment or in `.env`")),

@@ -221,6 +221,7 @@ pub async fn wait(settings: &Settings, args: Wait) -> Result<Exit> {
     }
     if args.down_project {
         let down = orch_console::args::Down {
+            yes: false,
             volumes: false,
             rmi: None,
             remove_orphans: None,

@@ -77,6 +77,7 @@ pub(crate) fn apply_request(loaded: &Loaded, options: UpOptions, goal: Goal) -> 
         options,
         goal: Some(goal),
         new_snapshot: false,
+        change_passphrase: false,
     })
 }
 
@@ -116,6 +117,8 @@ pub(crate) async fn apply_with_data(
 ) -> Result<ApplyResponse> {
     compose_project::check_beside(client, &request.spec).await?;
     record_external_volumes(client, &request.spec).await;
+    let fetched = super::data::fetch(settings, client, request, data).await?;
+    let data = fetched.as_ref().unwrap_or(data);
     let send = async || {
         client.check_volumes_for_released_agent(&request.spec, &request.options).await?;
         client.check_paths_for_released_agent(request).await?;

@@ -61,7 +61,7 @@ impl Signals {
 pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let settings = &settings.reporting_to_github();
     args.common.building.is_ci = true;
-    let (loaded, client) = super::local_files::load(settings, &args.services).await?;
+    let (loaded, client) = super::local_files::load_with_data(settings, &args.services, args.from.is_some()).await?;
     let stack = &loaded.spec.name;
     let options = UpOptions { ttl_ms: Some(TTL_MS), ..options(&loaded, &args.common, &args.services)? };
     let request = apply_request(&loaded, options, Goal::Ready)?;
@@ -72,7 +72,7 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
     let data = UpData { from: args.from.clone(), ..UpData::default() };
     if settings.dry_run {
         if data.from.is_some() {
-            drop(super::data::apply(settings, &client, &request, &data).await?);
+            return plan::print_with_data(settings, &client, &request, &images, &data).await;
         }
         plan::print_plan(&plan::planned(&client, &request, &images).await?, false)?;
         return Ok(Exit::Done);

@@ -14,8 +14,9 @@ use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_console::units::size;
 use orch_spec::model::{MountSource, StackSpec};
+use orch_spec::snapshot::NOW;
 
-use crate::commands::snapshot_work::{self, show};
+use crate::commands::snapshot_work::{self, selected, show};
 
 /// A stack; `None` = there is none.
 pub async fn find(client: &Client, stack: &str) -> Result<Option<StackView>, ClientError> {
@@ -23,6 +24,27 @@ pub async fn find(client: &Client, stack: &str) -> Result<Option<StackView>, Cli
         Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound => Ok(None),
         view => view.map(Some),
     }
+}
+
+/// Finds the snapshot of `--from`, and fetches it if it is a backup. `None` = a dry run cannot go on without that pull.
+pub(super) async fn fetch(
+    settings: &Settings,
+    client: &Client,
+    request: &ApplyRequest,
+    data: &UpData,
+) -> anyhow::Result<Option<UpData>> {
+    let with = |from| UpData { from, ..*data };
+    let Some(mut from) = data.from.clone() else { return Ok(Some(with(None))) };
+    if !from.contains('/')
+        && let Some(main) = of_main_checkout(client, request).await
+    {
+        from = format!("{main}/{from}");
+    }
+    if from.rsplit('/').next() == Some(NOW) {
+        return Ok(Some(with(Some(from))));
+    }
+    let fetched = selected::fetch_source(settings, client, &request.spec, from).await?;
+    Ok(fetched.map(|name| with(Some(name))))
 }
 
 /// Sends the request of an `up`.
@@ -68,17 +90,11 @@ async fn apply_from(
     request: &ApplyRequest,
     from: &str,
 ) -> Result<ApplyResponse, ClientError> {
-    let mut from = from.to_owned();
-    if !from.contains('/')
-        && let Some(main) = of_main_checkout(client, request).await
-    {
-        from = format!("{main}/{from}");
-    }
-    let action = SnapshotAction::Up { from: from.clone(), request: Box::new(request.clone()) };
+    let action = SnapshotAction::Up { from: from.to_owned(), request: Box::new(request.clone()) };
     let mut result = snapshot_work::run(settings, client, &request.spec.name, action).await?;
     let response = result.applied.take().unwrap_or_default();
     show_snapshots(settings, request, &response.snapshots);
-    show_filled(settings, &from, &result);
+    show_filled(settings, from, &result);
     Ok(response)
 }
 

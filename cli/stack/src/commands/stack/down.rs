@@ -13,7 +13,7 @@ use orch_spec::request::{Change, DownOptions, Effect, Goal, Images, Orphans, Sel
 
 use super::change;
 use super::follow::follow;
-use crate::commands::compose_project;
+use crate::commands::{compose_project, snapshot_work};
 use crate::stack_file::outline;
 
 /// Removes a stack and waits until it is gone.
@@ -29,7 +29,8 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         print_plan(&client, &stack, &response, args.volumes).await;
         return Ok(Exit::Done);
     }
-    let (what, images) = change::make(&client, &stack, change, Goal::Removed).await?;
+    let removal = change::make(&client, &stack, change, Goal::Removed);
+    let (what, images) = snapshot_work::show_snapshot_during(settings, &client, &stack, removal).await?;
     if let Some(what) = what {
         follow(&client, settings, &what).await?;
     } else {

@@ -23,6 +23,7 @@ pub(super) async fn warn(settings: &Settings, client: &Client, stack: &str, serv
         options: UpOptions { services: services.to_vec(), ..UpOptions::default() },
         goal: None,
         new_snapshot: false,
+        change_passphrase: false,
     };
     for edits in client.call(&routes::PLAN_EDITS, [stack], &request).await.unwrap_or_default() {
         let parts = describe(&edits, &loaded);

@@ -16,7 +16,7 @@ use orch_api::error::{ErrorCode, Reason};
 use orch_api::host_paths::LocalBind;
 use orch_api::query::{ImageImportQuery, ImagesQuery};
 use orch_api::routes;
-use orch_console::connect::connect;
+use orch_console::connect::{connect, connect_existing};
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
@@ -32,7 +32,23 @@ use crate::stack_file::{self, Loaded};
 /// # Errors
 /// When the file is invalid, the agent cannot be reached, or files cannot be sent.
 pub(crate) async fn load(settings: &Settings, services: &[String]) -> Result<(Loaded, Client)> {
-    let mut loaded = stack_file::load(settings, services)?;
+    load_with_data(settings, services, false).await
+}
+
+/// As [`load`]. `has_source`: a snapshot fills the stack, and may have the secrets that this machine lacks.
+///
+/// # Errors
+/// As [`load`].
+pub(crate) async fn load_with_data(
+    settings: &Settings,
+    services: &[String],
+    has_source: bool,
+) -> Result<(Loaded, Client)> {
+    let mut loaded = stack_file::load_to_deploy(settings, services)?;
+    if !loaded.missing_secrets().is_empty() && !has_source && !was_deployed(settings, &loaded.spec.name).await {
+        loaded.print_problems(settings, loaded.missing_secrets());
+        return Err(Failure::reported(Exit::Usage).into());
+    }
     let client = connect(settings)?;
     let mut binds = Vec::new();
     for (name, service) in &loaded.spec.services {
@@ -45,6 +61,14 @@ pub(crate) async fn load(settings: &Settings, services: &[String]) -> Result<(Lo
         }
     }
     Ok((loaded, client))
+}
+
+/// Whether the leader may have the secrets of a stack. If it cannot be asked, the next request says why.
+async fn was_deployed(settings: &Settings, stack: &str) -> bool {
+    let Ok(client) = connect_existing(settings) else { return true };
+    let Some(client) = client else { return false };
+    let releases = client.call(&routes::RELEASES, [stack], &()).await;
+    !matches!(releases, Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::NotFound)
 }
 
 /// The mounts of `run --volume` for a service, with their files sent like those of the stack file.

@@ -4,13 +4,13 @@ use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, Goal, PlanView};
 use orch_api::routes;
-use orch_console::args::Plan;
+use orch_console::args::{Plan, UpData};
 use orch_console::exit::Exit;
 use orch_console::printer;
 use orch_console::settings::Settings;
 
 use super::apply::{apply_request, images, options};
-use super::{host_check, local_files};
+use super::{data, host_check, local_files};
 use crate::commands::transfer::provision::Images;
 
 /// Gets the plan without changing anything.
@@ -31,6 +31,28 @@ pub(super) async fn planned(client: &Client, request: &ApplyRequest, images: &Im
     images.name_builds(&mut response.plan);
     printer::warnings(&response.warnings);
     Ok(response)
+}
+
+/// The dry run of a command with `--from`.
+pub(super) async fn print_with_data(
+    settings: &Settings,
+    client: &Client,
+    request: &ApplyRequest,
+    images: &Images<'_>,
+    options: &UpData,
+) -> Result<Exit> {
+    let lacks_secrets = request.spec.secrets.values().any(|secret| !secret.external && secret.content.is_none());
+    let filled = match data::fetch(settings, client, request, options).await? {
+        Some(options) => Some(data::apply(settings, client, request, &options).await?),
+        None => None,
+    };
+    let response = match (planned(client, request, images).await, filled) {
+        // Only the request that names the snapshot gets its secrets.
+        (Err(_), Some(filled)) if lacks_secrets => filled,
+        (response, _) => response?,
+    };
+    print_plan(&response, false)?;
+    Ok(Exit::Done)
 }
 
 /// `plan`.

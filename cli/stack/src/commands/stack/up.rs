@@ -30,7 +30,7 @@ pub async fn run(settings: &Settings, mut args: Up) -> Result<Exit> {
     args.wait |= args.rollback;
     check_flags(&args)?;
     let settings = &settings.reporting_to_github();
-    let (loaded, client) = local_files::load(settings, &args.services).await?;
+    let (loaded, client) = local_files::load_with_data(settings, &args.services, args.data.from.is_some()).await?;
     let up = Deployment::new(settings, &client, &loaded, &args)?;
 
     up.check_agent().await?;
@@ -114,7 +114,8 @@ impl<'a> Deployment<'a> {
         if args.rollback {
             options.ready_within_ms = args.wait_timeout.map(|seconds| seconds.saturating_mul(1000));
         }
-        let request = apply::apply_request(loaded, options, goal(settings, args))?;
+        let mut request = apply::apply_request(loaded, options, goal(settings, args))?;
+        request.change_passphrase = args.change_passphrase;
         let images = apply::images(loaded, &args.common, &args.services)?;
         let services = loaded.chosen(&args.services, !args.common.no_deps)?;
         Ok(Self { settings, client, loaded, args, services, request, images })
@@ -147,10 +148,12 @@ impl<'a> Deployment<'a> {
 
     /// `--dry-run`.
     async fn print_plan(&self) -> Result<Exit> {
-        let planned = plan::planned(self.client, &self.request, &self.images).await?;
         if self.args.data.from.is_some() {
-            drop(data::apply(self.settings, self.client, &self.request, &self.args.data).await?);
-        } else if self.args.data.snapshot || self.loaded.spec.snapshot_policy().before_up {
+            return plan::print_with_data(self.settings, self.client, &self.request, &self.images, &self.args.data)
+                .await;
+        }
+        let planned = plan::planned(self.client, &self.request, &self.images).await?;
+        if self.args.data.snapshot || self.loaded.spec.snapshot_policy().before_up {
             data::take_snapshot(self.settings, self.client, &self.request).await?;
         }
         plan::print_plan(&planned, false)?;
@@ -201,6 +204,9 @@ impl<'a> Deployment<'a> {
     /// Says what the progress of the containers will not show.
     async fn report_changes(&self, response: &ApplyResponse) {
         self.images.report_stale(self.settings, self.client).await;
+        if self.args.change_passphrase {
+            printer::message("the new passphrase opens all backups of the repository");
+        }
         let plan = &response.plan;
         if !plan.operations.is_empty() || response.lacks_plan {
             host_check::print_host_warnings(self.client).await;

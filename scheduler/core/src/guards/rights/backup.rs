@@ -82,7 +82,7 @@ impl State {
     }
 
     /// Whether the bound clients of a stack, or of the copy `taker`, may mount a secret from a file.
-    fn may_read_secret(&self, stack: &str, taker: &str, content: &ContentBytes) -> bool {
+    pub(crate) fn may_read_secret(&self, stack: &str, taker: &str, content: &ContentBytes) -> bool {
         let digest = sha256_hex(&content.0);
         let has_it = |stack: &str| {
             present_revisions(self, stack).flat_map(|it| &it.files).any(|it| it.digest == digest)

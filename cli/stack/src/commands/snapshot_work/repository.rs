@@ -21,7 +21,7 @@ const CREDENTIAL_VARIABLES: [&str; 5] =
 const CA_VARIABLE: &str = "AWS_CA_BUNDLE";
 
 /// The repository that `--repo` names, if any.
-pub(super) fn named(settings: &Settings, options: &RepositoryOptions) -> Result<Option<RepositoryAccess>> {
+pub(crate) fn named(settings: &Settings, options: &RepositoryOptions) -> Result<Option<RepositoryAccess>> {
     match (&options.repo, &options.passphrase_file) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(Failure::usage("--passphrase-file needs --repo").into()),
@@ -30,7 +30,7 @@ pub(super) fn named(settings: &Settings, options: &RepositoryOptions) -> Result<
 }
 
 /// The repository of `--repo` or of the stack file. `may_be_new`: a passphrase that is typed must be repeated.
-pub(super) fn access(settings: &Settings, options: &RepositoryOptions, may_be_new: bool) -> Result<RepositoryAccess> {
+pub(crate) fn access(settings: &Settings, options: &RepositoryOptions, may_be_new: bool) -> Result<RepositoryAccess> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let given = match &options.passphrase_file {
         Some(file) => Some(RepositoryAccess::passphrase_in(

@@ -1,0 +1,47 @@
+//! The question before a command deletes data through a context.
+//!
+//! The current context applies to every folder, so a user who means a local stack can reach production. Only a person at a terminal is
+//! asked: scripts go on.
+
+use std::io::IsTerminal;
+
+use crate::exit::{Exit, Failure};
+use crate::printer;
+use crate::settings::Settings;
+use crate::terminal::confirmed;
+
+/// How a command that deletes data is confirmed.
+#[derive(Debug)]
+pub enum Confirmation {
+    /// By this question, which lacks the context.
+    Question(String),
+    /// The command has its own question, or an option has answered.
+    Own,
+}
+
+/// Names the context of a command on another host, and asks. `confirmation` returns `None` if the command deletes no data.
+///
+/// # Errors
+/// When the user declines.
+pub fn confirm(settings: &Settings, confirmation: impl FnOnce() -> Option<Confirmation>) -> Result<(), Failure> {
+    let (Some(context), Some(host), Some(_)) = (&settings.context, &settings.host, &settings.remote) else {
+        return Ok(());
+    };
+    // A question that goes into a file would look like a hang.
+    if settings.dry_run || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(());
+    }
+    let target = format!("context {context} ({host})");
+    match confirmation() {
+        None => {}
+        Some(Confirmation::Own) => printer::message(&format!("note: this command acts on {target}")),
+        Some(Confirmation::Question(question)) => {
+            if !confirmed(settings.dialect, &format!("{question} in {target}?")) {
+                let hint =
+                    "answer y, or reach this machine with `--context default`; with `</dev/null`, orch does not ask";
+                return Err(Failure::new(Exit::Failed, "nothing removed").hint(hint));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! The stack of a command on snapshots: finds its snapshots, on the nodes and in its repository.
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::routes;
+use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, SnapshotView, WorkResult};
+use orch_console::args::RepositoryOptions;
+use orch_console::cells::ago;
+use orch_console::connect::connect;
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::model::StackSpec;
+use orch_spec::snapshot::LATEST;
+
+use super::{amount, explain_old_agent, repository, show};
+use crate::stack_file;
+
+/// The snapshot of a restore.
+pub struct Wanted {
+    pub(crate) name: String,
+    /// The command has found the snapshot in a repository.
+    pub(crate) is_backup: bool,
+    /// The restore spares no volume.
+    pub(crate) is_all: bool,
+}
+
+/// The stack of a command.
+pub(crate) struct Selected<'s> {
+    pub(crate) settings: &'s Settings,
+    pub(crate) client: Client,
+    pub(crate) stack: String,
+    /// The stack that owns the snapshots, as far as this command knows.
+    pub(crate) original: String,
+}
+
+impl<'s> Selected<'s> {
+    /// `named`: the first snapshot of the command. With a stack in its name, it needs no stack file.
+    pub(crate) fn new(settings: &'s Settings, named: Option<&str>) -> Result<Self> {
+        let (stack, copy) = match named.and_then(|name| name.split_once('/')) {
+            Some((stack, _)) if stack_file::name_if_any(settings)?.is_none() => (stack.to_owned(), None),
+            _ => stack_file::name_and_copy(settings)?,
+        };
+        let original = copy.map_or(stack.clone(), |copy| copy.original);
+        Ok(Self { settings, client: connect(settings)?, stack, original })
+    }
+
+    pub(crate) fn reference(&self, name: &str) -> String {
+        if name.contains('/') { name.to_owned() } else { format!("{}/{name}", self.original) }
+    }
+
+    pub(crate) async fn run(&self, action: SnapshotAction) -> Result<WorkResult, ClientError> {
+        super::run(self.settings, &self.client, &self.stack, action).await
+    }
+
+    /// Runs an action in the repository of the options or of the stack file, else in that of the deployed stack. The outer error says why
+    /// there is none.
+    pub(crate) async fn run_in(
+        &self,
+        options: &RepositoryOptions,
+        may_be_new: bool,
+        action: impl Fn(RepositoryAccess) -> SnapshotAction,
+    ) -> Result<Result<WorkResult, ClientError>> {
+        let error = match repository::access(self.settings, options, may_be_new) {
+            Ok(access) => return Ok(self.run(action(access)).await),
+            Err(error) if options.repo.is_some() || options.passphrase_file.is_some() => return Err(error),
+            Err(error) => error,
+        };
+        match self.run(action(RepositoryAccess::default())).await {
+            Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::NoRepository) => Err(error),
+            result => Ok(result),
+        }
+    }
+
+    /// Pulls what a restore needs. `None` = a dry run cannot go on without the pull.
+    pub(crate) async fn fetch(&self, name: String, options: &RepositoryOptions) -> Result<Option<Wanted>> {
+        let local = || Ok(Some(Wanted { name: name.clone(), is_backup: false, is_all: false }));
+        let is_named = options.repo.is_some() || options.passphrase_file.is_some();
+        if !is_named && self.find(&name).await.is_ok_and(|found| !found.out_of_reach) {
+            return local();
+        }
+        let pull = |repository| SnapshotAction::Pull { name: self.reference(&name), repository, strict: true };
+        let result = match self.run_in(options, false, pull).await {
+            // The restore says why it lacks this snapshot.
+            Err(_) if !is_named && name.rsplit('/').next() != Some(LATEST) => return local(),
+            result => result??,
+        };
+        let Some(pulled) = result.snapshots.first() else { return local() };
+        let age = ago(orch_console::cells::milliseconds(&pulled.created_at));
+        printer::message(&format!("backup {} of stack {} was taken {age}", pulled.name, pulled.stack));
+        self.report(&result, "Pulled", true);
+        if self.settings.dry_run && !result.is_unchanged {
+            self.report(&result, "Restored", true);
+            return Ok(None);
+        }
+        Ok(Some(Wanted { name: format!("{}/{}", pulled.stack, pulled.name), is_backup: true, is_all: false }))
+    }
+
+    pub(crate) async fn find(&self, name: &str) -> Result<SnapshotView, ClientError> {
+        let (stack, name) = name.split_once('/').unwrap_or((&self.original, name));
+        let missing = || {
+            ErrorDetail::new(ErrorCode::NotFound, format!("stack {stack} has no snapshot {name}"))
+                .with_hint("`orch snapshot ls` lists the snapshots")
+        };
+        let snapshots = local(&self.client, Some(stack.to_owned())).await?;
+        Ok(snapshots.into_iter().find(|snapshot| snapshot.name == name).ok_or_else(missing)?)
+    }
+
+    /// Says what was done with each snapshot of a result.
+    pub(crate) fn report(&self, result: &WorkResult, done: &str, with_amount: bool) {
+        for snapshot in &result.snapshots {
+            let word = if result.is_unchanged {
+                "Exists".to_owned()
+            } else if self.settings.dry_run {
+                format!("Would be {}", done.to_lowercase())
+            } else if with_amount {
+                format!("{done} ({})", amount(snapshot))
+            } else {
+                done.to_owned()
+            };
+            show(self.settings, &format!("snapshot {}", snapshot.name), &word);
+        }
+    }
+}
+
+/// The snapshot that fills a stack: one on the nodes, or else a backup, which is pulled. `None` = a dry run cannot go on without the pull.
+pub(crate) async fn fetch_source(
+    settings: &Settings,
+    client: &Client,
+    spec: &StackSpec,
+    name: String,
+) -> Result<Option<String>> {
+    let original = spec.copy.as_ref().map_or(&spec.name, |copy| &copy.original).clone();
+    let selected = Selected { settings, client: client.clone(), stack: spec.name.clone(), original };
+    let wanted = selected.fetch(name, &RepositoryOptions { repo: None, passphrase_file: None }).await?;
+    Ok(wanted.map(|wanted| wanted.name))
+}
+
+pub(crate) async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotView>, ClientError> {
+    client.call(&routes::SNAPSHOTS, [], &SnapshotQuery { stack }).await.map_err(explain_old_agent)
+}

@@ -1,0 +1,63 @@
+//! The contents that a stack keeps for the secrets whose files or variables its client lacks.
+
+use std::collections::BTreeSet;
+
+use orch_spec::model::{ContentBytes, FileObjectOrigin, StackSpec};
+
+use crate::state::{Initiator, Stack, StackSnapshot, State};
+
+/// The secrets that a stack file needs and has no content for: each key with the place where the client has looked.
+pub fn missing_secrets(spec: &StackSpec) -> Vec<(String, String)> {
+    let mut needed = BTreeSet::new();
+    for service in spec.services.values() {
+        needed.extend(service.secrets.iter().map(|grant| grant.source.clone()));
+        needed.extend(service.unmounted_secrets());
+    }
+    let policy = spec.snapshot_policy();
+    if policy.schedule.is_some() {
+        needed.extend(policy.secrets().map(str::to_owned));
+    }
+    let mut missing = Vec::new();
+    for (key, secret) in spec.secrets.iter().filter(|(key, it)| needed.contains(*key) && it.content.is_none()) {
+        match &secret.origin {
+            FileObjectOrigin::File(path) => missing.push((key.clone(), format!("there is no file {path}"))),
+            FileObjectOrigin::Environment(name) => missing.push((key.clone(), format!("variable {name} is not set"))),
+            FileObjectOrigin::Elsewhere | FileObjectOrigin::Inline => {}
+        }
+    }
+    missing
+}
+
+impl State {
+    /// The content that a stack has for a secret of its file, if this initiator may use it.
+    pub fn deployed_secret(&self, initiator: Option<&Initiator>, stack: &str, key: &str) -> Option<ContentBytes> {
+        let released = self.released_stack(stack);
+        let record = self.stacks.get(stack).or(released.as_ref())?;
+        let content = self.only_content(record, key)?;
+        let is_own_key = record.data.has_bound_repo
+            && record.data.secrets.get(key).is_some_and(|it| it.content.as_ref() == Some(content));
+        let may_use = !self.is_bound(initiator).ok()? || is_own_key || self.may_read_secret(stack, stack, content);
+        may_use.then(|| content.clone())
+    }
+
+    /// The same for the content in a snapshot.
+    pub fn secret_in(&self, initiator: Option<&Initiator>, source: &StackSnapshot, key: &str) -> Option<ContentBytes> {
+        let content = source.content.spec.secrets.get(key).filter(|it| !it.external)?.content.as_ref()?;
+        let may_use = !self.is_bound(initiator).ok()? || self.may_read_secret(&source.stack, &source.taker(), content);
+        may_use.then(|| content.clone())
+    }
+
+    /// `None` also if services differ in it, as after an `up` of some of them: only the user knows which content is right.
+    fn only_content<'s>(&'s self, stack: &'s Stack, key: &str) -> Option<&'s ContentBytes> {
+        let of_policy = stack.data.secrets.get(key).filter(|it| !it.external).and_then(|it| it.content.as_ref());
+        let mut contents = Vec::from_iter(of_policy);
+        for (.., revision) in self.file_services(stack).filter(|(_, service, _)| !service.orphan) {
+            // One file per grant, secrets first.
+            let granted = revision.spec.secrets.iter().map(|grant| &grant.source).zip(&revision.files);
+            let own = granted.chain(&revision.unmounted_secrets).filter(|(its, file)| *its == key && !file.external);
+            contents.extend(own.map(|(_, file)| &*file.content));
+        }
+        contents.dedup();
+        if let [only] = contents[..] { Some(only) } else { None }
+    }
+}

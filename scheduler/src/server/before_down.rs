@@ -1,0 +1,70 @@
+//! Takes the snapshot before a `down -v`, whichever client has sent it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use orch_api::clock::now_ms;
+use orch_api::error::ErrorDetail;
+use orch_api::snapshot::SnapshotView;
+use orch_core::{Command, SkipReason, State};
+
+use crate::stack_snapshots::Data;
+
+/// How long to wait for an earlier `down`: the usual grace period of containers, and some time for slow ones.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The containers of a stack that goes may pause for long. A busy database must not make the snapshot fail.
+const MAX_PAUSE_MS: u64 = 10 * 60_000;
+
+fn snapshots_of_downs(state: &State, stack: &str) -> BTreeSet<String> {
+    state.undo_snapshots(stack).into_iter().filter(|it| it.is_of_down()).map(|it| it.name.clone()).collect()
+}
+
+/// Returns the snapshot, and warnings.
+///
+/// # Errors
+/// When the nodes could not copy data that they have.
+pub(super) async fn take_snapshot(
+    data: &Data,
+    stack: &str,
+    command: &Command,
+) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
+    let control = data.control();
+    let keeps_volumes =
+        |state: &State| state.stacks.get(stack).and_then(|it| it.removing).is_some_and(|it| !it.volumes);
+    control.wait_until(REMOVAL_TIMEOUT, |state| !keeps_volumes(state)).await;
+    // The entry says why a request is refused.
+    let Some(plan) = control.try_out(command).filter(|plan| plan.repeated.is_none()) else {
+        return Ok(Default::default());
+    };
+    let Some(naming) = control.read(|state| state.naming_before_down(stack, &plan, now_ms())) else {
+        return Ok(Default::default());
+    };
+    let mut warnings = Vec::new();
+    // Otherwise the snapshot fails, and says why.
+    if let Ok(planned) = control.read(|state| state.plan_snapshot(stack, Some(&naming), now_ms())) {
+        let lost = planned.content.skipped.iter().filter(|(_, why)| **why == SkipReason::Unreachable);
+        warnings.extend(lost.map(|(name, _)| format!("{name} cannot be read, and so is in no new snapshot")));
+        if planned.parts.is_empty() {
+            return Ok((Vec::new(), warnings));
+        }
+    }
+    let earlier = control.read(|state| snapshots_of_downs(state, stack));
+    let is_whole = plan.targets.is_some_and(|targets| targets.removes_stack);
+    let snapshots = data.snapshot_as(stack, naming, is_whole.then_some(MAX_PAUSE_MS), None).await.map_err(|error| {
+        let message =
+            format!("nothing is removed, because the snapshot before `down -v` has failed: {}", error.message);
+        ErrorDetail {
+            message,
+            ..error.with_hint("`orch down` and then `orch volume rm` remove the data without a snapshot")
+        }
+    })?;
+    let warning = |name| format!("snapshot {name} is removed for newer ones; it had the data of an earlier `down -v`");
+    let left = control.read(|state| snapshots_of_downs(state, stack));
+    warnings.extend(earlier.difference(&left).map(warning));
+    Ok((snapshots, warnings))
+}
+
+/// Says where the data is.
+pub(super) fn note(SnapshotView { name, .. }: &SnapshotView) -> String {
+    format!("snapshot {name} keeps the data: `orch undo` brings it back, `orch snapshot rm {name}` frees its space")
+}
