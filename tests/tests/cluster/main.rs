@@ -15,6 +15,7 @@ mod images;
 mod ingress;
 mod laptop;
 mod leases;
+mod losses;
 mod membership;
 mod mesh;
 mod metrics;

@@ -6,7 +6,7 @@ use orch_tests::output::Output;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
 use serde_json::{Value, json};
 
-const SHOP: &str = "
+pub(crate) const SHOP: &str = "
 name: shop
 services:
   db: {image: busybox, init: true, command: [sleep, infinity], secrets: [password], volumes: ['data:/data', /var/anonymous]}
@@ -14,7 +14,7 @@ volumes: {data: {}}
 secrets: {password: {file: ./password}}
 ";
 
-fn snapshot(host: &Host, arguments: &[&str]) -> Output {
+pub(crate) fn snapshot(host: &Host, arguments: &[&str]) -> Output {
     host.invoke(&[&["-p", "shop", "snapshot"], arguments].concat()).env("ORCH_PASSPHRASE", "correct").run()
 }
 
@@ -160,31 +160,6 @@ fn schedule_removes_only_what_its_own_keep_gives_up() {
     host.stack(SHOP);
     host.orch(&["up", "-d", "db"]).ok().says(&["nothing to do"]);
     host.orch(&["up", "-d"]).ok().says(&["scheduled snapshots of stack shop end", "applied: change x-snapshots"]);
-    host.orch(&["down", "-v", "-t", "0"]).ok();
-}
-
-#[test]
-fn restore_takes_an_image_that_was_imported_again_but_no_other() {
-    let host = Host::with_busybox();
-    host.orch(&["container", "create", "--name", "files", "busybox", "true"]).ok();
-    host.orch(&["container", "export", "-o", "files.tar", "files"]).ok();
-    let import =
-        |mode: &str| host.orch(&["image", "import", "--change", &format!("ENV MODE={mode}"), "files.tar", "own"]).ok();
-    import("one");
-    host.write("password", "");
-    host.stack(&SHOP.replace("busybox", "own"));
-    host.up();
-    for step in [&["create", "one"][..], &["push", "one", "--repo", "repo"], &["rm", "one"]] {
-        snapshot(&host, step).ok();
-    }
-    host.orch(&["down", "-v", "-t", "0"]).ok();
-    host.orch(&["image", "rm", "own"]).ok();
-    snapshot(&host, &["pull", "one", "--repo", "repo"]).ok();
-    import("two");
-    snapshot(&host, &["restore", "one"]).code(1).says(&["no node has the images of the snapshot: own"]);
-    import("one");
-    snapshot(&host, &["restore", "one"]).ok();
-    assert_eq!(host.exec("db", "echo $MODE"), "one");
     host.orch(&["down", "-v", "-t", "0"]).ok();
 }
 
@@ -446,6 +421,7 @@ fn verify_starts_a_sealed_copy_on_the_backup_and_removes_it() {
     assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "shop_data");
     assert_eq!(snapshot(&host, &["ls", "-q"]).ok().text(), "");
     host.orch(&["down", "-v", "-t", "0"]).ok();
+    snapshot(&host, &["rm", snapshot(&host, &["ls", "-q"]).ok().text()]).ok();
     host.leaves_no_trace();
 }
 
@@ -468,25 +444,6 @@ fn schedule_verifies_the_newest_backup_and_reports_a_bad_one() {
     host.start_agent();
     host.orch(&["down", "-v", "-t", "0"]).ok();
     until(WAIT_TIMEOUT, "the copy is gone", || stacks(&host).is_empty());
-}
-
-#[test]
-fn restore_of_a_backup_builds_a_lost_image_again() {
-    let host = Host::with_busybox();
-    let version = |text: &str| host.write("app/Dockerfile", &format!("FROM busybox\nENV VERSION={text}\n"));
-    version("one");
-    host.write("password", "");
-    host.stack(&SHOP.replace("image: busybox", "build: app"));
-    host.up();
-    host.exec("db", "echo orders >/data/f");
-    for step in [&["create", "one"][..], &["push", "one", "--repo", "repo"], &["rm", "one"]] {
-        snapshot(&host, step).ok();
-    }
-    host.orch(&["down", "-v", "-t", "0", "--rmi", "local"]).ok();
-    version("two");
-    snapshot(&host, &["restore", "latest", "--repo", "repo"]).ok().says(&["the present sources stand in"]);
-    assert_eq!(host.exec("db", "cat /data/f; echo $VERSION"), "orders\ntwo");
-    host.orch(&["down", "-v", "-t", "0"]).ok();
 }
 
 /// A stack that includes `./photos`, with more of `x-snapshots`, and more services.

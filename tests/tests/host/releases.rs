@@ -53,7 +53,8 @@ fn undo_after_down_and_up_returns_to_the_version_and_the_data_before_the_down() 
     ]);
     assert_eq!(json!(brief), expected);
     host.orch(&["down", "-v"]).ok();
-    host.orch(&["undo"]).code(1).says(&["`down -v` has removed the data", "orch snapshot ls"]);
+    host.orch(&["undo"]).ok().says(&["snapshot down-"]);
+    assert_eq!(seen(&host), "3 migrated");
 }
 
 #[test]

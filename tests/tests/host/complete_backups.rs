@@ -1,0 +1,190 @@
+//! One host: a backup has all that a bare server needs, and `verify` proves that.
+
+use orch_tests::host::Host;
+use orch_tests::image::archive;
+use orch_tests::registry::Registry;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
+
+use crate::backups::{SHOP, snapshot};
+
+const NO_REGISTRIES: &str = "[registry.\"*\"]\nblocked = true\n";
+const IDLE: &str = "image: busybox, init: true, command: [sleep, infinity]";
+
+/// A stack whose schedule runs at these times.
+fn shop(schedule: &str, services: &str) -> String {
+    format!(
+        "name: shop
+x-snapshots: {{schedule: '{schedule}', keep: 100, repo: repo, passphrase: backup}}
+volumes: {{data: {{}}}}
+secrets: {{backup: {{file: ./passphrase}}}}
+services:
+{services}"
+    )
+}
+
+fn deployed(services: &str) -> Host {
+    let host = Host::with_busybox();
+    host.write("passphrase", "correct");
+    host.stack(&shop("@yearly", services));
+    host.up();
+    host
+}
+
+fn database() -> String {
+    format!("  db: {{{IDLE}, volumes: ['data:/data']}}")
+}
+
+/// Leaves the snapshot only in the repository.
+fn back_up(host: &Host, name: &str) {
+    for verb in ["create", "push", "rm"] {
+        host.orch(&["snapshot", verb, name]).ok();
+    }
+}
+
+#[test]
+fn copy_starts_from_a_backup_by_its_name_or_latest() {
+    let host = deployed(&database());
+    for name in ["monday", "tuesday"] {
+        host.exec("db", &format!("echo {name} >/data/f"));
+        back_up(&host, name);
+    }
+    host.orch(&["up", "-d", "--copy", "a", "--from", "latest", "--dry-run"]).ok().says(&["Would be pulled"]);
+    for (copy, from, data) in [("a", "latest", "tuesday"), ("b", "monday", "monday")] {
+        host.orch(&["up", "--wait", "--copy", copy, "--from", from]).ok();
+        host.orch(&["exec", "--copy", copy, "-T", "db", "cat", "/data/f"]).ok().prints(&[data]);
+    }
+    host.orch(&["up", "-d", "--copy", "c", "--from", "friday"]).code(1).says(&["no snapshot friday"]);
+}
+
+#[test]
+fn failed_verification_shows_the_log_and_names_what_a_new_server_needs() {
+    let db = "  db: {image: busybox, init: true, volumes: ['data:/data', './passphrase:/config:ro'],
+    command: [sh, -c, 'cat /data/panic && exit 1; exec sleep infinity']}";
+    let host = deployed(db);
+    host.exec("db", "echo bad checkpoint >/data/panic");
+    back_up(&host, "night");
+    host.orch(&["snapshot", "verify"]).code(1).says(&["last lines of shop-verify-", "| bad checkpoint"]);
+    host.orch(&["snapshot", "verify", "--dry-run"]).ok().says(&["a new server needs", "/passphrase"]);
+}
+
+#[test]
+fn verification_fails_for_an_image_that_only_this_host_has() {
+    let host = Host::new();
+    let registry = Registry::open(&host);
+    registry.push(&archive("busybox"), "library/busybox:latest");
+    registry.is_docker_hub();
+    host.write("passphrase", "correct");
+    host.stack(&shop("@yearly", &database()));
+    host.up();
+    back_up(&host, "night");
+    let stored = host.bash("du -sk repo | cut -f 1").run().ok();
+    assert!(stored.text().parse::<u32>().is_ok_and(|kib| kib < 300), "the registry has the image: {}", stored.text());
+    host.orch(&["snapshot", "verify"]).ok();
+    let pulled = registry.digest("library/busybox:latest");
+    host.registries(NO_REGISTRIES);
+    host.orch(&["snapshot", "verify"]).code(1).says(&["a new server cannot pull", &pulled]);
+}
+
+#[test]
+fn backup_during_a_release_has_the_version_that_serves() {
+    let file = |version: u32| {
+        let script = "until [ $$VERSION = 1 ] || [ -e /data/end ]; do sleep 0.1; done; [ $$VERSION = 1 ]";
+        let services = format!(
+            "  migrate: {{image: busybox, command: [sh, -c, '{script}'], environment: [VERSION={version}], volumes: ['data:/data']}}
+  web: {{{IDLE}, environment: [VERSION={version}], volumes: ['data:/data'], deploy: {{update_config: {{monitor: 0s}}}},
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+        );
+        shop("@yearly", &services)
+    };
+    let host = Host::with_busybox();
+    host.write("passphrase", "correct");
+    host.stack(&file(1));
+    host.up();
+    host.stack(&file(2));
+    let release = host.start(&["up", "--rollback"]);
+    until(WAIT_TIMEOUT, "the migration runs", || {
+        host.orch(&["exec", "-T", "migrate", "sh", "-c", "echo $VERSION"]).text() == "2"
+    });
+    back_up(&host, "night");
+    host.exec("migrate", "touch /data/end");
+    release.exits_within(WAIT_TIMEOUT).fails();
+    host.orch(&["snapshot", "restore", "night"]).ok();
+    assert_eq!(host.exec("web", "echo $VERSION"), "1");
+}
+
+#[test]
+fn passphrase_changes_once_no_other_stack_needs_the_former_one() {
+    orch_test_needs::program("restic");
+    let host = deployed(&database());
+    back_up(&host, "night");
+    host.orch(&["-p", "blog", "up", "--wait"]).ok();
+    let opens = |passphrase: &str| {
+        host.invoke(&["snapshot", "ls", "--repo", "repo"]).env("ORCH_PASSPHRASE", passphrase).run().code == 0
+    };
+    host.write("passphrase", "new");
+    host.orch(&["up", "-d"]).code(1).says(&["wrong passphrase", "--change-passphrase"]);
+    host.orch(&["up", "-d", "--change-passphrase", "--dry-run"]).ok();
+    assert!(!opens("new"));
+    host.orch(&["up", "-d", "--change-passphrase"]).ok().says(&["other stacks use that repository: blog"]);
+    assert!(opens("correct") && opens("new"));
+    host.orch(&["-p", "blog", "up", "-d", "--change-passphrase"]).ok();
+    assert!(!opens("correct") && opens("new"));
+    host.bash("RESTIC_PASSWORD=new restic --no-cache -r repo dump latest /snapshot.json").run().ok();
+    // The deployed passphrase is the new one.
+    host.bash("rm stack.yaml").run().ok();
+    host.orch(&["-p", "shop", "snapshot", "pull", "night"]).ok();
+}
+
+/// Keeps an image out of backups, and out of reach.
+fn push_to_lost_registry(host: &Host, image: &str) {
+    let registry = Registry::open(host);
+    registry.is_docker_hub();
+    host.orch(&["image", "push", image]).ok();
+    host.registries(NO_REGISTRIES);
+}
+
+#[test]
+fn restore_takes_an_image_that_was_imported_again_but_no_other() {
+    let host = Host::with_busybox();
+    host.orch(&["container", "create", "--name", "files", "busybox", "true"]).ok();
+    host.orch(&["container", "export", "-o", "files.tar", "files"]).ok();
+    let import =
+        |mode: &str| host.orch(&["image", "import", "--change", &format!("ENV MODE={mode}"), "files.tar", "own"]).ok();
+    import("one");
+    push_to_lost_registry(&host, "own");
+    host.write("password", "");
+    host.stack(&SHOP.replace("busybox", "own"));
+    host.up();
+    for step in [&["create", "one"][..], &["push", "one", "--repo", "repo"], &["rm", "one"]] {
+        snapshot(&host, step).ok();
+    }
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+    host.orch(&["image", "rm", "own"]).ok();
+    snapshot(&host, &["pull", "one", "--repo", "repo"]).ok();
+    import("two");
+    snapshot(&host, &["restore", "one"]).code(1).says(&["no node has the images of the snapshot: own"]);
+    import("one");
+    snapshot(&host, &["restore", "one"]).ok();
+    assert_eq!(host.exec("db", "echo $MODE"), "one");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}
+
+#[test]
+fn restore_of_a_backup_builds_a_lost_image_again() {
+    let host = Host::with_busybox();
+    let version = |text: &str| host.write("app/Dockerfile", &format!("FROM busybox\nENV VERSION={text}\n"));
+    version("one");
+    host.write("password", "");
+    host.stack(&SHOP.replace("image: busybox", "build: app"));
+    host.up();
+    host.exec("db", "echo orders >/data/f");
+    push_to_lost_registry(&host, "shop-db");
+    for step in [&["create", "one"][..], &["push", "one", "--repo", "repo"], &["rm", "one"]] {
+        snapshot(&host, step).ok();
+    }
+    host.orch(&["down", "-v", "-t", "0", "--rmi", "local"]).ok();
+    version("two");
+    snapshot(&host, &["restore", "latest", "--repo", "repo"]).ok().says(&["the present sources stand in"]);
+    assert_eq!(host.exec("db", "cat /data/f; echo $VERSION"), "orders\ntwo");
+    host.orch(&["down", "-v", "-t", "0"]).ok();
+}

@@ -1,0 +1,84 @@
+//! One host: `down -v` of a stack with `before_up` or a schedule leaves a snapshot that `undo` finds.
+
+use orch_tests::host::Host;
+
+fn deployed(policy: &str) -> Host {
+    let host = Host::with_busybox();
+    host.stack(&format!(
+        "name: shop
+x-snapshots: {{{policy}}}
+services:
+  db: {{image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data', /anonymous]}}
+  web: {{image: busybox, init: true, command: [sleep, infinity]}}
+volumes: {{data: {{}}}}"
+    ));
+    host.up();
+    host.exec("db", "echo orders | tee /data/f /anonymous/f");
+    host
+}
+
+#[track_caller]
+fn undo_brings_the_orders_back(host: &Host) {
+    host.orch(&["undo"]).ok().says(&["snapshot down-"]);
+    assert_eq!(host.exec("db", "cat /data/f /anonymous/f"), "orders\norders");
+}
+
+fn snapshots(host: &Host) -> usize {
+    host.orch(&["snapshot", "ls", "-q"]).ok().text().lines().filter(|name| name.starts_with("down-")).count()
+}
+
+#[test]
+fn undo_takes_back_down_v_also_after_the_next_up() {
+    let host = deployed("schedule: '@yearly'");
+    host.orch(&["down", "-v"]).ok().says(&["snapshot down-", "`orch undo`"]);
+    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "");
+    undo_brings_the_orders_back(&host);
+    host.orch(&["down", "-v"]).ok();
+    host.up();
+    undo_brings_the_orders_back(&host);
+}
+
+#[test]
+fn undo_takes_back_down_v_of_a_service_and_of_a_stack_that_is_down() {
+    let host = deployed("before_up: true");
+    host.orch(&["down", "-v", "db"]).ok();
+    undo_brings_the_orders_back(&host);
+    host.orch(&["down"]).ok();
+    host.orch(&["down", "-v"]).ok();
+    undo_brings_the_orders_back(&host);
+}
+
+#[test]
+fn down_takes_no_snapshot_of_a_copy_or_without_a_loss_and_releases_keep_it() {
+    let host = deployed("before_up: true");
+    host.orch(&["up", "--wait", "--copy", "a"]).ok();
+    for arguments in [&["--copy", "a"][..], &["web"], &["--dry-run"]] {
+        host.orch(&[&["down", "-v"], arguments].concat()).ok();
+    }
+    assert_eq!(snapshots(&host), 0);
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["down", "-v"]).ok();
+    for _ in 0..7 {
+        host.orch(&["up", "-d", "--force-recreate", "db"]).ok();
+    }
+    assert_eq!(snapshots(&host), 1);
+}
+
+#[test]
+fn down_v_removes_nothing_if_its_snapshot_fails() {
+    let host = Host::new();
+    host.move_to_small_disk();
+    host.load("busybox");
+    host.stack(
+        "name: shop
+x-snapshots: {before_up: true}
+services: {db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}}
+volumes: {data: {}}",
+    );
+    host.up();
+    host.exec("db", "yes | head -c $(df -k /data | awk 'END {printf \"%d\", $(NF-2) * 700}') >/data/f");
+    host.orch(&["down", "-v"]).code(1).says(&["nothing is removed", "`orch volume rm`"]);
+    host.exec("db", "test -s /data/f");
+    host.orch(&["down"]).ok();
+    host.orch(&["volume", "rm", "shop_data"]).ok();
+}
