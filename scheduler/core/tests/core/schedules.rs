@@ -117,22 +117,21 @@ fn first_snapshot_waits_at_most_a_minute_for_the_start() {
 
 #[test]
 fn due_snapshot_waits_at_most_a_quarter_of_an_hour_for_a_release() {
-    let stack = |image: &str| file(&format!("x-snapshots: {{schedule: 5s}}\nservices: {{db: {{image: {image}}}}}"));
+    let stack = |image: &str| format!("x-snapshots: {{schedule: 5s}}\nservices: {{db: {{image: {image}}}}}");
     let mut fleet = Fleet::new(1);
-    fleet.up(&stack("one")).expect("it can be brought up");
-    fleet.settle();
+    crate::releases::up(&mut fleet, &stack("one"));
     end_run(&mut fleet, None);
     let wait = |fleet: &Fleet| {
         let stack = &fleet.state.stacks["web"];
         Some((fleet.state.next_scheduled_run(stack)? - fleet.state.next_snapshot(stack)?).div_ceil(MINUTE_MS))
     };
     assert_eq!(wait(&fleet), Some(0));
-    fleet.up(&stack("two")).expect("it can be updated");
+    fleet.up(&file(&stack("two"))).expect("it can be updated");
     assert_eq!(wait(&fleet), Some(15));
     let naming = orch_core::Naming::default();
     let snapshot = fleet.state.plan_snapshot("web", Some(&naming), fleet.clock).expect("the stack exists");
     assert_eq!(snapshot.content.spec.services["db"].image, "one");
-    fleet.settle();
+    crate::releases::up(&mut fleet, &stack("two"));
     assert_eq!(wait(&fleet), Some(0));
 }
 
