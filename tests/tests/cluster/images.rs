@@ -387,3 +387,19 @@ fn image_without_a_registry_outlives_its_node_beside_three_managers() {
     let has_it = |number| hosts.host(number).orch(&["image", "ls", "-q"]).ok().lines().len() == 1;
     orch_tests::wait::until(WAIT_TIMEOUT, "all managers have it", || has_it(1) && has_it(2));
 }
+
+#[test]
+fn node_mounts_an_image_that_it_has_only_under_another_name() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.wait_for_nodes(1);
+    hosts.load("busybox");
+    let host = hosts.host(1);
+    host.orch(&["image", "tag", "busybox", "tools"]).ok();
+    host.stack(
+        "services:
+  web: {image: busybox, init: true, command: [sleep, infinity], volumes: [{type: image, source: tools, target: /tools}],
+    deploy: {placement: {constraints: [node.role == worker]}}}",
+    );
+    host.up();
+    host.exec("web", "test -d /tools/bin");
+}
