@@ -469,6 +469,7 @@ fn check_undo(snapshot: &Value, releases: &[Value]) -> Result<(), String> {
     let is_later = releases.iter().all(|it| it["snapshot"] != snapshot["name"])
         && text(snapshot, "created_at") > text(present, "created_at");
     let is_redo = snapshot["cause"] == "restore" && present["snapshot"] == snapshot["name"];
+    let is_of_down = text(snapshot, "name").starts_with("down-") && present["snapshot"] == snapshot["name"];
     // A way back has left those between it and its target.
     let is_taken_back =
         |place: usize| releases[..place].iter().any(|it| it["origin"] == "rollback" || it["origin"] == "restore");
@@ -482,6 +483,7 @@ fn check_undo(snapshot: &Value, releases: &[Value]) -> Result<(), String> {
         .unwrap_or(first.map_or(present, |place| &releases[place - 1]));
     if is_later
         || is_redo
+        || is_of_down
         || first.is_some_and(is_taken_back) && present["snapshot"] == snapshot["name"]
         || left["snapshot"] == snapshot["name"]
     {
