@@ -83,16 +83,18 @@ impl State {
         content
     }
 
-    /// The last ready release, and the one that is replacing it. A way back has no release before it that is any better.
-    pub(crate) fn release_in_progress(&self, stack: &str) -> Option<(&Release, &Release)> {
-        let releases = self.releases.get(stack)?;
-        let deploying = releases.present().filter(|it| it.is_deploying() && !it.origin.is_way_back())?;
-        Some((releases.last_ready()?.0, deploying))
+    /// The last ready release, and the one that is replacing it. `None` also if the stack was down: then no former version serves.
+    pub(crate) fn release_in_progress(&self, stack: &Stack) -> Option<(&Release, &Release)> {
+        let releases = self.releases.get(&stack.name)?;
+        let deploying = releases.present().filter(|it| it.is_deploying())?;
+        let (ready, next) = releases.last_ready()?;
+        (next.created_at > stack.created_at).then_some((ready, deploying))
     }
 
     /// What a snapshot that may become a backup records. During a release, a service has its new version only once its update is over.
     pub(crate) fn proved_content(&self, stack: &Stack) -> SnapshotContent {
-        let in_progress = self.release_in_progress(&stack.name);
+        // A way back returns to a version that has served.
+        let in_progress = self.release_in_progress(stack).filter(|(_, it)| !it.origin.is_way_back());
         let Some((ready, deploying)) = in_progress.filter(|_| !former::records_unproved_versions(self)) else {
             return self.serving_content(stack);
         };

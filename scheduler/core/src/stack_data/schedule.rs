@@ -76,7 +76,7 @@ impl State {
     /// When the leader takes that snapshot. In the middle of a release, the data may fit neither version.
     pub fn next_scheduled_run(&self, stack: &Stack) -> Option<u64> {
         let due = self.next_snapshot(stack)?;
-        let Some((_, deploying)) = self.release_in_progress(&stack.name) else { return Some(due) };
+        let Some((_, deploying)) = self.release_in_progress(stack) else { return Some(due) };
         // A series of releases must not hold it back for longer.
         let waits_since = deploying.created_at.min(due.max(stack.scheduled_since()));
         Some(due.max(waits_since.saturating_add(RELEASE_LIMIT_MS)))
