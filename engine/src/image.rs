@@ -43,8 +43,8 @@ mod error;
 mod eviction;
 mod filter;
 mod find;
-mod former_releases;
 mod folder;
+mod former_releases;
 #[cfg(test)]
 mod full_disk;
 mod growing;
