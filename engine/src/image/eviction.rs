@@ -89,7 +89,7 @@ impl ImageStore {
         let mut cleared =
             FreedSpace { images: Vec::new(), untagged: Vec::new(), parts: 0, bytes: 0, disk_space, is_short: false };
         // On a full disk, the removals below make room for the note.
-        if let Err(error) = self.note_deployed(needs) {
+        if let Err(error) = self.note_users(needs) {
             tracing::warn!(error = &error as &dyn std::error::Error, "failed to note the images of services");
         }
         self.remove_former_releases(needs, wanted, &mut cleared)?;

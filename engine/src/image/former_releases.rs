@@ -1,11 +1,11 @@
 //! Removes the images of former releases while the disk still has room for the next one.
 //!
-//! With a tag for each commit, every image keeps its name. So the store notes which images a service has needed. Such an image is a
-//! leftover once nothing holds it, and a later one of the same repository has been deployed.
+//! With a tag for each commit, every image keeps its name. So the store notes which services have had an image. It is a leftover once
+//! nothing holds it, and each of those services has another one. A stack that is down has no services, and so keeps its images.
 
 use std::collections::BTreeSet;
 
-use orch_oci::{Digest, Reference, chains};
+use orch_oci::{Digest, chains};
 
 use super::disk_space::DiskSpace;
 use super::eviction::FreedSpace;
@@ -20,39 +20,40 @@ fn lacks_room(disk: &DiskSpace, wanted: u64) -> bool {
     disk.free_bytes < wanted.saturating_add((disk.bytes / 4).min(MAX_ROOM_BYTES)) || disk.free_files < disk.files / 10
 }
 
-/// The repository of each name, with the time at which the image got that name.
-fn repositories(record: &Record) -> impl Iterator<Item = (String, u64)> {
-    record.names.keys().filter_map(|name| Some((Reference::parse(name).ok()?.repository(), record.since(name))))
+/// The services among the holders of an image. A worker knows only that a stack needs it, and its own containers.
+fn users(holders: &[Holder]) -> impl Iterator<Item = &String> {
+    holders.iter().filter_map(|holder| match holder {
+        Holder::Service(name) | Holder::Rollback(name) => Some(name),
+        Holder::Container(name) if holders.contains(&Holder::Stacks) => Some(name),
+        _ => None,
+    })
 }
 
-/// The deployed images that have a successor, the oldest first. A second name is a user's wish to keep one.
-fn superseded(refs: &Refs) -> Vec<Digest> {
-    let deployed = || refs.images.iter().filter(|(_, record)| record.was_deployed);
-    let names = Vec::from_iter(deployed().flat_map(|(_, record)| repositories(record)));
-    let has_successor = |record: &Record| match &Vec::from_iter(repositories(record))[..] {
-        [] => record.is_leftover || !record.digests.is_empty(),
-        [(repository, since)] => names.iter().any(|(other, later)| other == repository && later > since),
-        _ => false,
-    };
+/// The images whose services have all gone on to others, the oldest first. A second name is a user's wish to keep one.
+fn superseded(refs: &Refs, needs: &Needs) -> Vec<Digest> {
+    let present = BTreeSet::from_iter(needs.values().flat_map(|holders| users(holders)));
+    let is_left = |record: &Record| !record.users.is_empty() && record.users.iter().all(|it| present.contains(it));
     let variants = refs.kept_variants();
-    let mut found = Vec::from_iter(deployed().filter(|(id, record)| has_successor(record) && !variants.contains(id)));
+    let unneeded = refs.images.iter().filter(|(id, _)| !needs.contains_key(id) && !variants.contains(id));
+    let mut found = Vec::from_iter(unneeded.filter(|(_, record)| is_left(record) && record.names.len() <= 1));
     found.sort_by_key(|(_, record)| &record.added);
     found.into_iter().map(|(id, _)| *id).collect()
 }
 
 impl ImageStore {
-    /// Notes the images that services need now.
-    pub(super) fn note_deployed(&self, needs: &Needs) -> Result<(), ImageError> {
-        let is_of_service = |it: &Holder| matches!(it, Holder::Service(_) | Holder::Rollback(_) | Holder::Stacks);
-        let deployed = needs.iter().filter(|(_, holders)| holders.iter().any(is_of_service)).map(|(id, _)| id);
+    /// Notes the services that have each image now.
+    pub(super) fn note_users(&self, needs: &Needs) -> Result<(), ImageError> {
         let mut state = self.state();
-        let new = Vec::from_iter(deployed.filter(|id| state.refs.images.get(id).is_some_and(|it| !it.was_deployed)));
+        let is_new =
+            |(id, user): &(&Digest, &String)| state.refs.images.get(id).is_some_and(|it| !it.users.contains(*user));
+        let all = needs.iter().flat_map(|(id, holders)| users(holders).map(move |user| (id, user)));
+        let new = Vec::from_iter(all.filter(is_new));
         if new.is_empty() {
             return Ok(());
         }
         let mut refs = state.refs.clone();
-        for id in new {
-            refs.images.entry(*id).and_modify(|record| record.was_deployed = true);
+        for (id, user) in new {
+            refs.images.entry(*id).and_modify(|record| record.users.extend([user.clone()]));
         }
         self.write_refs(&mut state, refs)
     }
@@ -67,7 +68,7 @@ impl ImageStore {
         if !lacks_room(&freed.disk_space, wanted) {
             return Ok(());
         }
-        let images = superseded(&self.state().refs);
+        let images = superseded(&self.state().refs, needs);
         for id in images.into_iter().filter(|id| self.holders(*id, needs).is_empty()) {
             let keys = self.own_cache_entries(id);
             self.forget_cache_entries(&keys).map_err(|source| store("remove entries of the build cache", source))?;
@@ -104,28 +105,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_deployed_images_with_a_deployed_successor_are_leftovers() {
-        let images: [(&[&str], bool, bool); 7] = [
-            (&["shop:1"], true, true),
-            (&["shop:2", "shop:keep"], true, false),
-            (&["shop:never-deployed"], false, false),
-            (&["db:15"], true, false),
-            (&["shop:3"], true, false),
-            (&["shop:just-built"], false, false),
-            (&[], true, false),
+    fn image_is_a_leftover_once_all_its_services_have_another_one() {
+        let images: [(&[&str], &[&str], bool); 7] = [
+            (&["shop:1"], &["shop_web"], true),
+            (&[], &["shop_web"], true),
+            (&["shop:2", "shop:keep"], &["shop_web"], false),
+            (&["shop:never-deployed"], &[], false),
+            (&["shop:of-a-stack-that-is-down"], &["down_web"], false),
+            (&["shop:of-both"], &["down_web", "shop_web"], false),
+            (&["shop:present"], &["shop_web"], false),
         ];
+        let id = |place: usize| Digest::of(&place.to_be_bytes());
         let (mut refs, mut expected) = (Refs::default(), Vec::new());
-        for (since, (names, was_deployed, is_leftover)) in (0_u64..).zip(images) {
-            let id = Digest::of(&since.to_be_bytes());
-            let mut record = Record { was_deployed, ..Record::new(id, since.to_string()) };
-            for name in names {
-                let canonical = Reference::parse(name).unwrap().canonical();
-                record.since.insert(canonical.clone(), since);
-                record.names.insert(canonical, (*name).to_owned());
-            }
-            refs.images.insert(id, record);
-            expected.extend(is_leftover.then_some(id));
+        for (place, (names, users, is_leftover)) in images.into_iter().enumerate() {
+            let mut record = Record::new(id(place), place.to_string());
+            record.names.extend(names.iter().map(|name| ((*name).to_owned(), String::new())));
+            record.users.extend(users.iter().map(|name| (*name).to_owned()));
+            refs.images.insert(id(place), record);
+            expected.extend(is_leftover.then_some(id(place)));
         }
-        assert_eq!(superseded(&refs), expected);
+        let needs = [(id(6), vec![Holder::Service("shop_web".to_owned())])].into();
+        assert_eq!(superseded(&refs, &needs), expected);
     }
 }

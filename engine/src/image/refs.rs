@@ -73,9 +73,9 @@ pub(crate) struct Record {
     /// Its last name was assigned to another image or removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_leftover: bool,
-    /// A service has needed it since it last got a name.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) was_deployed: bool,
+    /// The services that have had it since it last got a name. A worker knows only their containers.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) users: BTreeSet<String>,
     /// Digest of a layer that is kept as a plain tar → its gzip form.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) gzip: BTreeMap<Digest, GzipForm>,
@@ -112,7 +112,7 @@ impl Record {
             digests: BTreeSet::new(),
             confirmed: BTreeMap::new(),
             is_leftover: false,
-            was_deployed: false,
+            users: BTreeSet::new(),
             gzip: BTreeMap::new(),
             variants: BTreeSet::new(),
         }
@@ -273,7 +273,7 @@ impl Refs {
         }
         if let Some(record) = self.images.get_mut(&id) {
             record.is_leftover = false;
-            record.was_deployed = false;
+            record.users.clear();
             record.names.insert(canonical.to_owned(), display.to_owned());
             record.since.insert(canonical.to_owned(), since);
         }

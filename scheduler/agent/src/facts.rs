@@ -90,7 +90,7 @@ pub(crate) fn mtu(Shared { config, netd, .. }: &Shared) -> Option<u32> {
 pub(crate) fn low_disk(shared: &Shared) -> Option<String> {
     let disk = shared.engine.images().disk_space().ok()?;
     let (free, all, of) = if disk.free_bytes < (disk.bytes / LOW_DISK_SHARE).min(AMPLE_DISK_BYTES) {
-        (disk.free_bytes, disk.bytes, crate::image::fetch::format_bytes(disk.bytes))
+        (disk.free_bytes, disk.bytes, crate::units::format_bytes(disk.bytes))
     } else if disk.free_files < disk.files / LOW_DISK_SHARE / 2 {
         (disk.free_files, disk.files, format!("{} inodes", disk.files))
     } else {

@@ -649,6 +649,9 @@ pub struct DiskUse {
     /// Snapshots of stacks.
     #[serde(default)]
     pub snapshots: u64,
+    /// The part of the images that only snapshots need. A worker does not know it.
+    #[serde(default)]
+    pub snapshot_images: u64,
     /// Samples, and the logs of removed containers, which a prune removes.
     #[serde(default)]
     pub history: (u64, u64),

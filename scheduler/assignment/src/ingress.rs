@@ -70,10 +70,12 @@ pub struct RouteRelease {
     pub index: u64,
     /// The [`RouteBackend::version`] of the containers that belong to it. Others answer for the former release.
     pub version: u64,
-    /// It changes other services, too. Clients of those need time to connect again.
-    pub changes_others: bool,
-    /// One of those has no ready container yet, so errors say nothing about the release.
+    /// It brings an earlier version back.
+    pub is_way_back: bool,
+    /// It is being deployed, and another service has no ready container. So errors say nothing about the release.
     pub is_incomplete: bool,
+    /// While it is being deployed: the last start of another service's container, seconds since the epoch.
+    pub others_started_at: u64,
 }
 
 /// The part of a route whose service believes the identity that `forward_auth` has found.
@@ -158,6 +160,8 @@ pub struct RouteAnswers {
     pub error_percent: Option<u8>,
     /// When it became high or the release worse, milliseconds since the epoch.
     pub since: Option<u64>,
+    /// The [`RouteRelease::index`] of the release that has brought these errors, if one has.
+    pub culprit: Option<u64>,
 }
 
 /// How the answers of a release compare with those of the former one.

@@ -36,8 +36,9 @@ impl State {
     pub fn problems(&self, now: Now) -> Vec<Problem> {
         let mut problems = node::problems(self, now);
         for stack in self.stacks.values().filter(|stack| stack.removing.is_none()) {
-            let of_services = service::problems(self, stack, now).into_iter().chain(route::problems(self, stack));
-            problems.extend(of_services.map(|problem| release::name_recent(self, problem)));
+            problems
+                .extend(service::problems(self, stack, now).into_iter().map(|it| release::name_recent(self, it, None)));
+            problems.extend(route::problems(self, stack));
             problems.extend(release::problems(self, stack, now));
             problems.extend(object::problems(self, stack));
             problems.extend(self.backup_problem(stack, now));

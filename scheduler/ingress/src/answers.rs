@@ -25,8 +25,8 @@ const MIN_WINDOW_ANSWERS: u64 = 20;
 const MEMORY: Duration = Duration::from_secs(600);
 /// How long the errors of a release must go on: a program that starts may fail a burst of requests.
 const MIN_ERROR_SPAN: Duration = Duration::from_secs(1);
-/// The same if the release changes other services, too.
-const MIN_ERROR_SPAN_WITH_OTHERS: Duration = Duration::from_secs(3);
+/// How long errors prove nothing after another service has started: a database without a health check counts as ready at once.
+const GRACE: Duration = Duration::from_secs(10);
 /// Kinds of requests that are remembered for each of the two releases: about 200 KB.
 const MAX_KINDS: usize = 512;
 
@@ -47,6 +47,8 @@ pub(crate) struct Answers {
     service: String,
     release: Option<RouteRelease>,
     released_at: Duration,
+    /// Errors before this time may be those of another service.
+    calm_from: Duration,
     /// By kind of request.
     former: HashMap<u64, Tally>,
     present: HashMap<u64, Tally>,
@@ -55,6 +57,8 @@ pub(crate) struct Answers {
     error_percent: Option<u8>,
     /// When the present trouble began.
     since: Option<Duration>,
+    /// The release that has brought the errors. It outlasts an attempt at a fix that changes nothing.
+    culprit: Option<u64>,
 }
 
 /// The latest answers.
@@ -87,23 +91,30 @@ impl Answers {
     pub(crate) fn follow(&mut self, route: &RouteAssignment, now: Duration) {
         self.stack.clone_from(&route.stack);
         self.service.clone_from(&route.service);
-        let index = |release: Option<RouteRelease>| release.map(|it| it.index);
-        if index(self.release) != index(route.release) {
-            self.retire_present();
-            self.released_at = now;
-            self.window = Window { began: now, ..Window::default() };
-            self.error_percent = None;
-            self.since = None;
+        let former = std::mem::replace(&mut self.release, route.release).unwrap_or_default();
+        let Some(release) = route.release else { return };
+        if former.index != release.index {
+            self.begin_release(release, now);
         }
-        self.release = route.release;
+        if former.is_incomplete || release.is_incomplete {
+            self.calm_from = now + GRACE;
+        }
+        self.calm_from = self.calm_from.max(Duration::from_secs(release.others_started_at) + GRACE);
     }
 
-    /// Makes the present release the former one. What it has broken must not excuse the next release.
-    fn retire_present(&mut self) {
+    /// Makes the present release the former one. If it is taken back, what it has broken must not excuse the next one.
+    fn begin_release(&mut self, release: RouteRelease, now: Duration) {
         for (kind, tally) in std::mem::take(&mut self.present) {
-            if self.former.get(&kind).is_none_or(|former| !tally.is_worse_than(former)) {
+            let is_broken = self.former.get(&kind).is_some_and(|former| tally.is_worse_than(former));
+            if !(release.is_way_back && is_broken) {
                 *entry(&mut self.former, kind) = tally;
             }
+        }
+        self.released_at = now;
+        self.window = Window { began: now, ..Window::default() };
+        self.error_percent = None;
+        if release.is_way_back {
+            self.culprit = None;
         }
     }
 
@@ -127,7 +138,7 @@ impl Answers {
                 entry(&mut self.former, kind).add_success(answer.visit);
             }
         } else if is_error {
-            entry(&mut self.present, kind).add_error(answer.visit, answer.time);
+            entry(&mut self.present, kind).add_error(answer.visit, answer.time, self.calm_from);
         } else {
             entry(&mut self.present, kind).add_success(answer.visit);
         }
@@ -153,9 +164,9 @@ impl Answers {
     pub(crate) fn report(&mut self, host: &str, now: Duration) -> Option<RouteAnswers> {
         let release = self.release?;
         self.end_window(now);
-        let comparison = self.compare(release, now);
+        let comparison = self.compare(now);
         let has_trouble = comparison == Comparison::Worse || self.error_percent.is_some();
-        self.since = has_trouble.then(|| self.since.unwrap_or(now));
+        self.note_trouble(release, comparison, has_trouble, now);
         (has_trouble || comparison != Comparison::Unknown).then(|| RouteAnswers {
             stack: self.stack.clone(),
             service: self.service.clone(),
@@ -163,23 +174,35 @@ impl Answers {
             release: release.index,
             comparison,
             error_percent: self.error_percent,
-            since: self.since.and_then(|since| u64::try_from(since.as_millis()).ok()),
+            since: self.since.filter(|_| has_trouble).and_then(|since| u64::try_from(since.as_millis()).ok()),
+            culprit: self.culprit.filter(|_| has_trouble),
         })
     }
 
-    fn compare(&self, release: RouteRelease, now: Duration) -> Comparison {
+    fn note_trouble(&mut self, release: RouteRelease, comparison: Comparison, has_trouble: bool, now: Duration) {
+        if has_trouble {
+            self.since.get_or_insert(now);
+            if comparison == Comparison::Worse || self.former.is_empty() {
+                self.culprit.get_or_insert(release.index);
+            }
+        } else if self.window.began > self.released_at || self.window.errors == 0 && self.window.answers > 0 {
+            // Until then, a new release has not shown that the trouble is over.
+            (self.since, self.culprit) = (None, None);
+        }
+    }
+
+    fn compare(&self, now: Duration) -> Comparison {
         let is_worse = |(kind, tally): &(&u64, &Tally)| self.former.get(kind).is_some_and(|it| tally.is_worse_than(it));
         let series = self.present.iter().filter(is_worse).map(|(_, tally)| tally.series);
         let series = Vec::from_iter(series.filter(|it| now.abs_diff(it.last) < MEMORY));
-        let errors: u64 = series.iter().map(|it| it.errors).sum();
-        let (first, last) = (series.iter().map(|it| it.first).min(), series.iter().map(|it| it.last).max());
+        let calm = || series.iter().filter(|it| it.first >= self.calm_from);
+        let (first, last) = (calm().map(|it| it.first).min(), calm().map(|it| it.last).max());
         let span = last.zip(first).map(|(last, first)| last.abs_diff(first)).unwrap_or_default();
-        let min_span = if release.changes_others { MIN_ERROR_SPAN_WITH_OTHERS } else { MIN_ERROR_SPAN };
-        if errors >= MIN_ERRORS && span >= min_span {
+        if calm().map(|it| it.errors).sum::<u64>() >= MIN_ERRORS && span >= MIN_ERROR_SPAN {
             Comparison::Worse
         } else if now.abs_diff(self.released_at) >= MEMORY || self.former.is_empty() {
             Comparison::Unknown
-        } else if errors > 0 {
+        } else if !series.is_empty() {
             Comparison::Doubtful
         } else {
             Comparison::Equal

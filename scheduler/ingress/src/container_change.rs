@@ -33,10 +33,10 @@ fn settings(ingress: &IngressAssignment) -> impl Eq {
 }
 
 fn route_settings(
-    RouteAssignment { route, stack, service, users, login, release, waits: _, backends: _ }: &RouteAssignment,
+    RouteAssignment { route, stack, service, users, login, release: _, waits: _, backends: _ }: &RouteAssignment,
 ) -> impl Eq {
     let login = login.as_ref().map(|LoginAssignment { allow, headers, waits: _, backends: _ }| (allow, headers));
-    (route, stack, service, users, login, release)
+    (route, stack, service, users, login)
 }
 
 impl ContainerChange {

@@ -148,6 +148,7 @@ impl Table {
             let mut entries =
                 self.hosts.get_mut(&changed.route.host).into_iter().flat_map(|it| &mut Arc::make_mut(it).entries);
             if let Some(entry) = entries.find(|entry| entry.position == *position) {
+                entry.counter.answers.lock().follow(changed, history::now());
                 std::mem::swap(&mut entry.containers, containers);
                 std::mem::swap(&mut entry.login, login);
             }

@@ -328,7 +328,7 @@ fn images_of_former_releases_go_before_the_disk_is_full() {
     for version in 0..14 {
         let web = format!("image: 'shop:{version}', build: {{args: [V={version}]}}, init: true, command: sleep 600");
         host.write("stack.yaml", &format!("name: shop\nservices: {{web: {{{web}}}}}"));
-        host.orch(&["up", "-d", "--build"]).ok();
+        host.orch(&["up", "--wait", "--build"]).ok();
         if version == 1 {
             host.orch(&["image", "tag", "shop:1", "shop:kept"]).ok();
         }
@@ -351,5 +351,8 @@ fn disk_usage_shows_snapshots_and_advises_only_what_frees_space() {
     let shown = host.orch(&["system", "df"]).ok().stdout;
     let row = |name| Vec::from_iter(shown.lines().find(|it| it.starts_with(name)).unwrap().split_whitespace());
     assert_eq!((row("snapshots")[1], row("images")[2]), ("2.0MB", "0B"), "{shown}");
-    assert!(shown.contains("are free") && shown.contains("snapshot rm") && !shown.contains("prune"), "{shown}");
+    assert!(
+        shown.contains("are free") && shown.contains("snapshot rm") && !shown.contains("orch system prune"),
+        "{shown}"
+    );
 }

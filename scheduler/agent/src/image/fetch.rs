@@ -23,6 +23,7 @@ use super::rate::RateMeter;
 use crate::body::{MAX_QUEUED_LAYER_CHUNKS, reader};
 use crate::plan::Resource;
 use crate::retry_delay::retry_delay;
+use crate::units::format_bytes;
 use crate::{Shared, chain, now_ms};
 
 /// A source node that sends nothing for this time is given up. A disk under load needs less for the next chunk.
@@ -484,17 +485,4 @@ async fn receive(
     }
     drop(sender);
     writing.await.map_err(|error| FetchError::transient(format!("writing a layer panicked: {error}")))
-}
-
-/// Formats a number of bytes, as in `1.5 MB`.
-pub(crate) fn format_bytes(bytes: u64) -> String {
-    let units = [(30, "GB"), (20, "MB"), (10, "KB")];
-    let unit = units.iter().find(|(shift, _)| bytes >> shift > 0);
-    unit.map_or_else(
-        || format!("{bytes} B"),
-        |(shift, unit)| {
-            let tenths = (bytes >> (shift - 10)) * 10 / 1024;
-            format!("{}.{} {unit}", tenths / 10, tenths % 10)
-        },
-    )
 }

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{DiskUse, Info};
 use orch_api::{routes, unenforced};
+use orch_engine::holds::Holder;
 use orch_engine::privilege::Privilege;
 use orch_spec::id::NodeId;
 
@@ -151,6 +152,9 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
     blocking(move || {
         let usage = shared.engine.disk_usage(&needs)?;
         let disk = shared.engine.images().disk_space()?;
+        let mut other_needs = needs;
+        other_needs.retain(|_, holders| !holders.iter().all(|holder| matches!(holder, Holder::Snapshots(_))));
+        let without_snapshots = shared.engine.images().disk_usage(&other_needs)?;
         let stopped = usage.containers.iter().filter(|c| !c.running);
         Ok(Json(DiskUse {
             images: (usage.images.blobs + usage.images.layers, usage.images.reclaimable),
@@ -168,6 +172,7 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
                 usage.volumes.iter().filter(|(_, _, users)| users.is_empty()).map(|(_, bytes, _)| bytes).sum(),
             ),
             snapshots: usage.snapshots,
+            snapshot_images: without_snapshots.reclaimable.saturating_sub(usage.images.reclaimable),
             history: shared.history.disk_bytes(),
             disk: Some((disk.bytes, disk.free_bytes)),
             container_sizes: usage.containers.iter().map(|c| (c.id.0.clone(), c.layer)).collect(),

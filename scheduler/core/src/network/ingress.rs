@@ -16,7 +16,6 @@ use orch_spec::task::TaskState;
 
 use crate::error::{Clash, Missing, Refusal};
 use crate::operation::{Changes, Moment};
-use crate::release::answers::version_mark;
 use crate::state::{
     IngressCommand, IngressSettings, IssuedCertificate, Network, Node, NodeState, Revision, RevisionId, RolloutState,
     Serving, Stack, State, Task,
@@ -130,7 +129,8 @@ pub(crate) fn add_stack<'s>(
     };
     let running = state.stack_tasks(stack).filter(|task| task.serving() != Serving::No && state.is_routed(task));
     rows.extend(running.filter_map(container));
-    let routes = with_logins(state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect());
+    let mut routes = with_logins(state.stack_routes(stack).map(|served| state.route_assignment(&served)).collect());
+    state.add_release_to_routes(&state.stacks[stack], &mut routes);
     let certificates = state.stack_routes(stack).filter_map(|it| Some((it.route.host.clone(), it.own_certificate()?)));
     let mut part = Part {
         is_served: !rows.is_empty() || !routes.is_empty(),
@@ -354,7 +354,7 @@ impl State {
             waits,
             backends,
             login: None,
-            release: self.route_release(stack, service),
+            release: None,
         }
     }
 
@@ -395,7 +395,7 @@ impl State {
                 https: own.https,
                 sleeps: revision.idle_ms.is_some(),
                 is_on_host: revision.is_on_host(),
-                version: version_mark(revision, &task.image_id),
+                version: self.version_mark(task),
             })
         };
         let is_expected = |task: &Task| {

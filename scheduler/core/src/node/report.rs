@@ -5,7 +5,7 @@ mod former;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_assignment::{Comparison, NodeReport};
+use orch_assignment::NodeReport;
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::task::{DesiredTask, Health, TaskState, TaskStatus};
 
@@ -24,8 +24,8 @@ struct Marks {
     removed: Vec<TaskId>,
     /// Stacks with a task that has failed too often.
     failing: BTreeSet<String>,
-    /// Stacks whose answers are worse than before.
-    worse_releases: BTreeSet<String>,
+    /// Stacks with news of their answers.
+    answered: BTreeSet<String>,
     frees_resources: bool,
     /// A node may have taken a task out of load balancing.
     confirms_drains: bool,
@@ -74,10 +74,13 @@ impl State {
                     }
                 }
                 NodeReport::Ingress(report) => {
-                    let worse = report.answers.iter().filter(|it| it.comparison == Comparison::Worse);
-                    marks.worse_releases.extend(worse.map(|it| it.stack.clone()));
                     if let Some(node) = self.nodes.get_mut(node) {
-                        node.ingress = Some(report.clone());
+                        let former = node.ingress.replace(report.clone()).unwrap_or_default();
+                        if former.answers != report.answers {
+                            marks
+                                .answered
+                                .extend(former.answers.iter().chain(&report.answers).map(|it| it.stack.clone()));
+                        }
                     }
                     marks.confirms_drains = true;
                 }
@@ -107,7 +110,7 @@ impl State {
         for stack in &marks.failing {
             settling.mark_relocation(stack);
         }
-        for stack in &marks.worse_releases {
+        for stack in &marks.answered {
             settling.mark_rollouts(stack);
         }
         for id in &marks.removed {

@@ -17,25 +17,30 @@ const RECENT_RELEASE_MS: u64 = 1_800_000;
 /// By so much a problem may seem older than the release that has caused it, milliseconds: nodes have their own clocks.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
-/// Adds to a problem of a service that it began soon after the present release. A release that has failed is a problem of its own.
-pub(super) fn name_recent(state: &State, mut problem: Problem) -> Problem {
-    let releases = state.releases.get(&problem.stack).filter(|it| it.last_ready().is_some());
-    let Some(release) = releases.and_then(|it| it.present()) else { return problem };
-    let delay = problem.since.and_then(|since| (since + CLOCK_TOLERANCE_MS).checked_sub(release.created_at));
-    let is_suspect = !release.origin.is_way_back() && !matches!(release.result, ReleaseResult::Failed(_));
-    let Some(delay) = delay.filter(|delay| *delay <= RECENT_RELEASE_MS && is_suspect && problem.lost_node.is_none())
-    else {
-        return problem;
-    };
+/// Adds to a problem of a service that it began soon after a release, and the way back. `index`: that of the release; `None` = the
+/// present one. A release that has failed is a problem of its own.
+pub(super) fn name_recent(state: &State, mut problem: Problem, index: Option<u64>) -> Problem {
+    let addition = recent_release(state, &problem, index).filter(|_| problem.lost_node.is_none());
+    problem.message += &addition.unwrap_or_default();
+    problem
+}
+
+fn recent_release(state: &State, problem: &Problem, index: Option<u64>) -> Option<String> {
+    let releases = state.releases.get(&problem.stack)?;
+    let present = releases.present()?;
+    let release = releases.kept.iter().find(|it| it.index == index.unwrap_or(present.index))?;
+    let delay = (problem.since? + CLOCK_TOLERANCE_MS).checked_sub(release.created_at)?;
+    if delay > RECENT_RELEASE_MS || release.origin.is_way_back() || matches!(release.result, ReleaseResult::Failed(_)) {
+        return None;
+    }
+    let (target, _) = releases.ready_steps().find(|(ready, _)| ready.number < release.number)?;
+    let target = if release.number == present.number { String::new() } else { format!(" {}", target.number) };
     let when = match delay / 60_000 {
         0 | 1 => "right".to_owned(),
         minutes => format!("{minutes} minutes"),
     };
-    problem.message += &format!(
-        "; this began {when} after release {}, which `orch -p {} rollback` takes back",
-        release.number, problem.stack
-    );
-    problem
+    let (number, stack) = (release.number, &problem.stack);
+    Some(format!("; this began {when} after release {number}, which `orch -p {stack} rollback{target}` takes back"))
 }
 
 pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use orch_assignment::{Comparison, RouteAnswers};
 
-use super::{Problem, ProblemKind};
+use super::{Problem, ProblemKind, release};
 use crate::release::answers::describe_worse;
 use crate::state::{Stack, State};
 
@@ -13,11 +13,11 @@ pub(super) fn problems(state: &State, stack: &Stack) -> Vec<Problem> {
     for answers in state.present_answers(&stack.name).filter(|it| stack.services.contains_key(&it.service)) {
         by_service.entry(&answers.service).or_default().push(answers);
     }
-    by_service.values().filter_map(|answers| problem(answers)).collect()
+    by_service.values().filter_map(|answers| problem(state, answers)).collect()
 }
 
 /// `all`: what each node reports for each host of one service.
-fn problem(all: &[&RouteAnswers]) -> Option<Problem> {
+fn problem(state: &State, all: &[&RouteAnswers]) -> Option<Problem> {
     let worst = all.iter().max_by_key(|it| (it.error_percent, it.comparison))?;
     let what = match worst.error_percent {
         Some(percent) => format!("answers {percent} % of the requests for {} with server errors (5xx)", worst.host),
@@ -25,5 +25,9 @@ fn problem(all: &[&RouteAnswers]) -> Option<Problem> {
         None => return None,
     };
     let problem = Problem::of_service(ProblemKind::ServerErrors, &worst.stack, &worst.service, &what);
-    Some(Problem { since: all.iter().filter_map(|it| it.since).min(), ..problem })
+    let problem = Problem { since: all.iter().filter_map(|it| it.since).min(), ..problem };
+    match all.iter().filter_map(|it| it.culprit).min() {
+        Some(index) => Some(release::name_recent(state, problem, Some(index))),
+        None => Some(problem),
+    }
 }

@@ -1,20 +1,22 @@
 //! Releases are judged by their answers: what the proxies get to know of a release, and what their reports mean for it.
 
-use orch_assignment::{Comparison, RouteAnswers, RouteRelease};
+use std::collections::BTreeSet;
+
+use orch_assignment::{Comparison, RouteAnswers, RouteAssignment, RouteRelease};
 use orch_spec::request::Fault;
+use orch_spec::task::TaskState;
 use sha2::{Digest, Sha256};
 
 use super::former;
-use crate::state::{DEFAULT_MONITOR_MS, NodeState, Release, Releases, Revision, State, Task};
+use crate::state::{DEFAULT_MONITOR_MS, DOUBTFUL_MONITOR_MS, NodeState, Release, Releases, Stack, State, Task};
 
-/// How long `up --rollback` waits for more requests once some have failed, milliseconds.
-const DOUBTFUL_TRIAL_MS: u64 = 30_000;
-
-/// Stands for the containers of one specification and image. A rollback keeps containers, and so must keep this.
-pub(crate) fn version_mark(revision: &Revision, image_id: &str) -> u64 {
-    let digest = Sha256::new().chain_update(&revision.hash).chain_update(image_id).finalize();
-    // JSON has exact numbers up to 53 bits.
-    digest.iter().take(6).fold(0, |mark, byte| mark << 8 | u64::from(*byte))
+/// What a release's other services may be to blame for.
+#[derive(Default)]
+struct Unrest<'s> {
+    /// The services without a ready replica.
+    missing: Vec<&'s str>,
+    /// The last start of each service, seconds since the epoch; the latest first.
+    starts: Vec<(u64, &'s str)>,
 }
 
 impl State {
@@ -22,32 +24,51 @@ impl State {
         self.releases.get(stack).and_then(Releases::present)
     }
 
-    /// The release for which the answers of a service count.
-    pub(crate) fn route_release(&self, stack: &str, service: &str) -> Option<RouteRelease> {
-        if former::ignores_answers(self) {
-            return None;
-        }
-        let release = self.present_release(stack)?;
-        let record = self.stacks.get(stack)?.services.get(service)?;
-        let replicas = self.service_tasks(stack, service).filter(|task| task.is_replica());
-        // A container stays if a new specification means no change for it.
-        let newest = replicas.filter(|task| task.generation >= record.generation).max_by_key(|task| task.sequence);
-        let (revision, image_id) = newest.map_or((record.revision, &record.image_id), |it| (it.revision, &it.image_id));
-        let mut others = release.unproved.iter().filter(|name| *name != service).peekable();
-        Some(RouteRelease {
-            index: release.index,
-            version: version_mark(self.revision(revision), image_id),
-            changes_others: others.peek().is_some(),
-            is_incomplete: release.is_deploying() && others.any(|name| self.awaits_first_replica(stack, name)),
-        })
+    /// Stands for the containers of a task's specification and image. A rollback keeps containers, and so must keep this.
+    pub(crate) fn version_mark(&self, task: &Task) -> u64 {
+        let digest = Sha256::new().chain_update(&self.revision(task.revision).hash).chain_update(&task.image_id);
+        // JSON has exact numbers up to 53 bits.
+        digest.finalize().iter().take(6).fold(0, |mark, byte| mark << 8 | u64::from(*byte))
     }
 
-    /// Whether a service is to get replicas of its present version, and none of them is ready.
-    fn awaits_first_replica(&self, stack: &str, name: &str) -> bool {
-        let Some(service) = self.stacks.get(stack).and_then(|it| it.services.get(name)) else { return false };
-        let wanted = || self.service_tasks(stack, name).filter(|task| task.is_replica() && task.is_wanted());
-        let is_new_and_ready = |task: &Task| task.generation >= service.generation && task.is_ready();
-        wanted().next().is_some() && !wanted().any(is_new_and_ready)
+    /// Gives the routes of a stack the release for which their answers count.
+    pub(crate) fn add_release_to_routes(&self, stack: &Stack, routes: &mut [RouteAssignment]) {
+        let Some(release) = self.present_release(&stack.name).filter(|_| !former::ignores_answers(self)) else {
+            return;
+        };
+        let is_judged = release.is_deploying() && release.number > 1 && !routes.is_empty();
+        let unrest = if is_judged { self.unrest(stack) } else { Unrest::default() };
+        for route in routes {
+            let generation = stack.services.get(&route.service).map_or(0, |service| service.generation);
+            let replicas = self.service_tasks(&stack.name, &route.service).filter(|task| task.is_replica());
+            let newest = replicas.filter(|task| task.generation >= generation).max_by_key(|task| task.sequence);
+            route.release = Some(RouteRelease {
+                index: release.index,
+                version: newest.map_or(0, |task| self.version_mark(task)),
+                is_way_back: release.origin.is_way_back(),
+                is_incomplete: unrest.missing.iter().any(|name| *name != route.service),
+                others_started_at: unrest.starts.iter().find(|(_, name)| *name != route.service).map_or(0, |it| it.0),
+            });
+        }
+    }
+
+    fn unrest<'s>(&'s self, stack: &'s Stack) -> Unrest<'s> {
+        let specs = || stack.services.iter().map(|(name, it)| (name, it, &self.revision(it.revision).spec));
+        let needed = BTreeSet::from_iter(specs().flat_map(|(.., spec)| spec.depends_on.keys()));
+        let mut unrest = Unrest::default();
+        for (name, service, _) in specs().filter(|(.., spec)| !spec.deploy.mode.is_job()) {
+            let replicas = || self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
+            let is_expected = replicas().any(|task| task.is_wanted() || needed.contains(name));
+            let is_up = |task: &Task| task.is_wanted() && task.generation >= service.generation && task.is_ready();
+            if is_expected && !replicas().any(is_up) {
+                unrest.missing.push(name);
+            }
+            let running = replicas().filter(|task| task.status.state == TaskState::Running);
+            let last_start = running.filter_map(|task| task.status.started_at).max();
+            unrest.starts.extend(last_start.map(|ms| (ms / 1000, name.as_str())));
+        }
+        unrest.starts.sort_by(|one, other| other.cmp(one));
+        unrest
     }
 
     /// What the proxies report of the release with this log index.
@@ -74,12 +95,18 @@ impl State {
         self.answers_fault(stack, release.index)
     }
 
+    /// Whether some requests fail in the present release, and more are needed to judge it.
+    pub(crate) fn has_doubtful_answers(&self, stack: &str) -> bool {
+        let is_judged = self.present_release(stack).is_some_and(|release| !release.origin.is_way_back());
+        is_judged && self.present_answers(stack).any(|it| it.comparison == Comparison::Doubtful)
+    }
+
     /// How long a release must be ready until its answers count as good, milliseconds.
     pub(crate) fn trial_ms(&self, stack: &str, release: u64) -> u64 {
         match self.answers(stack, release).map(|it| it.comparison).max().unwrap_or_default() {
             Comparison::Unknown => 0,
             Comparison::Equal => DEFAULT_MONITOR_MS,
-            Comparison::Doubtful | Comparison::Worse => DOUBTFUL_TRIAL_MS,
+            Comparison::Doubtful | Comparison::Worse => DOUBTFUL_MONITOR_MS,
         }
     }
 }

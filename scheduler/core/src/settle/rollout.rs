@@ -20,7 +20,9 @@ use crate::guards::admit::{Admitted, Origin, admit, admit_continuation};
 use crate::guards::rights::Bound;
 use crate::operation::{Changes, Moment};
 use crate::plan::{self, WayBack};
-use crate::state::{Departure, Former, Rollout, RolloutState, SlotReplacement, State, Task, Timer};
+use crate::state::{
+    DOUBTFUL_MONITOR_MS, Departure, Former, Rollout, RolloutState, SlotReplacement, State, Task, Timer,
+};
 
 /// One step of the update of a service.
 struct Step<'s> {
@@ -201,7 +203,10 @@ impl Step<'_> {
     fn set_timer(&mut self) {
         let rollout = &self.rollout;
         let deadlines = rollout.replacements.values().map(|replacement| replacement.deadline);
-        let ends = rollout.pauses.iter().chain(rollout.monitored.values()).copied();
+        // A task is monitored beyond its time only while the answers of its release are doubtful.
+        let is_extended = |until: u64| until <= self.state.time && self.state.has_doubtful_answers(self.stack);
+        let end = |until: &u64| if is_extended(*until) { until.saturating_add(DOUBTFUL_MONITOR_MS) } else { *until };
+        let ends = rollout.pauses.iter().copied().chain(rollout.monitored.values().map(end));
         if rollout.state.is_active()
             && let Some(at) = deadlines.chain(ends).chain(self.check_at).min()
         {

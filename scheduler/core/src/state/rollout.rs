@@ -13,6 +13,8 @@ use super::revision::RevisionId;
 pub(crate) const PROGRESS_DEADLINE_MS: u64 = 600_000;
 /// How long a new task is monitored by default, milliseconds: as in Swarm.
 pub(crate) const DEFAULT_MONITOR_MS: u64 = 5_000;
+/// How long a release is watched for more requests once some have failed, milliseconds.
+pub(crate) const DOUBTFUL_MONITOR_MS: u64 = 30_000;
 /// Number of former specifications that are kept.
 pub(crate) const MAX_FORMER_REVISIONS: usize = 10;
 

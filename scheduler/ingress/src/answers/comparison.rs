@@ -8,6 +8,10 @@ const MIN_RISE: u64 = 20;
 /// The same if the former release has fewer than [`MIN_FORMER_ANSWERS`], so that its share is unknown.
 const MIN_RISE_AFTER_FEW: u64 = 90;
 const MIN_FORMER_ANSWERS: u64 = 20;
+/// From this share of errors on, one client's errors are nothing new.
+const KNOWN_ERROR_PERCENT: u64 = 5;
+/// So many errors at the end of the former release show that it was failing.
+const MIN_LAST_ERRORS: u64 = 3;
 /// Errors of so many clients are not those of one stranger.
 const MANY_CLIENTS: usize = 3;
 /// So many successes in a row end a series of errors.
@@ -76,6 +80,10 @@ impl Sample {
         self.members().iter().filter(|member| !other.members().contains(member)).count()
     }
 
+    fn is_full(&self) -> bool {
+        self.added >= SAMPLE_SIZE
+    }
+
     fn overlaps(&self, other: &Self) -> bool {
         self.count_missing_in(other) < self.members().len()
     }
@@ -107,6 +115,12 @@ pub(super) struct Series {
     successes_in_a_row: u64,
 }
 
+impl Series {
+    fn error_percent(&self) -> u64 {
+        (self.errors * 100).checked_div(self.errors + self.successes).unwrap_or(0)
+    }
+}
+
 /// The answers of one release to one kind of request.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Tally {
@@ -125,7 +139,11 @@ impl Tally {
         }
     }
 
-    pub(super) fn add_error(&mut self, visit: Visit, now: Duration) {
+    /// A series begins again at `calm_from`.
+    pub(super) fn add_error(&mut self, visit: Visit, now: Duration, calm_from: Duration) {
+        if self.series.first < calm_from && calm_from <= now {
+            self.series = Series::default();
+        }
         self.failed.add(visit);
         let first = if self.series.errors == 0 { now } else { self.series.first };
         self.series = Series { errors: self.series.errors + 1, first, last: now, successes_in_a_row: 0, ..self.series };
@@ -140,8 +158,9 @@ impl Tally {
         if self.series.errors == 0 || former.served.count == 0 {
             return false;
         }
-        let percent = self.series.errors * 100 / (self.series.errors + self.series.successes);
-        let former_percent = former.failed.count * 100 / former.answers();
+        let percent = self.series.error_percent();
+        let last_percent = if former.series.errors >= MIN_LAST_ERRORS { former.series.error_percent() } else { 0 };
+        let former_percent = last_percent.max(former.failed.count * 100 / former.answers());
         let rise = if former.answers() < MIN_FORMER_ANSWERS { MIN_RISE_AFTER_FEW } else { MIN_RISE };
         if percent < former_percent + rise {
             return false;
@@ -150,13 +169,17 @@ impl Tally {
             return true;
         }
         // One or two clients may be a stranger, who can also make the former release fail, or fails where others are served.
-        let has_failed_before = former_percent > 0 || self.failed.exact.overlaps(&former.failed.exact);
+        let has_failed_alike = self.failed.exact.overlaps(&former.failed.exact);
+        let has_failed_before =
+            former_percent >= KNOWN_ERROR_PERCENT || has_failed_alike && percent < MIN_RISE_AFTER_FEW;
         let serves_others = self.served.clients.count_missing_in(&self.failed.clients) > 0;
         if has_failed_before || serves_others {
             return false;
         }
         // They may also be all that the proxy sees, as behind a load balancer. Then they must have been served before.
-        let was_served_alike = self.served.count == 0 && self.failed.clients.overlaps(&former.served.clients);
+        let has_many_urls = self.failed.exact.is_full() && former.served.exact.is_full();
+        let was_served_alike =
+            has_many_urls && self.served.count == 0 && self.failed.clients.overlaps(&former.served.clients);
         was_served_alike || self.failed.exact.overlaps(&former.served.exact)
     }
 }

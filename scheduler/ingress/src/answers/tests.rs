@@ -17,7 +17,11 @@ impl Site {
     }
 
     fn release(&mut self) {
-        self.assign(RouteRelease { index: self.release.index + 1, version: self.release.version + 1, ..self.release });
+        self.assign(RouteRelease {
+            index: self.release.index + 1,
+            version: self.release.version + 1,
+            ..RouteRelease::default()
+        });
     }
 
     fn assign(&mut self, release: RouteRelease) {
@@ -63,6 +67,7 @@ fn release_is_worse_only_where_the_former_one_has_answered() {
         ("a customer's ID", customers, &[(1, "/item/999", 500), (2, "/item/*", 200)], Equal),
         ("an ID behind a balancer", &[(1, "/item/1", 200)], &[(1, "/item/1", 200), (1, "/item/999", 500)], Equal),
         ("a stranger's body", &[(1, "/buy", 200), (1, "/buy", 500)], &[(1, "/buy", 500)], Equal),
+        ("a stranger's other ID", &[(9, "/item?1", 200)], &[(9, "/item?99999", 500)], Equal),
         ("an unknown method", &[(1, "/buy", 200)], &[(1, "/buy", 501)], Equal),
     ];
     for &(name, former, present, expected) in cases {
@@ -88,21 +93,37 @@ fn few_or_passing_errors_prove_nothing() {
 }
 
 #[test]
-fn errors_count_once_the_other_services_are_ready() {
+fn former_release_counts_as_it_was_at_its_end() {
+    for (old_errors, last_errors, expected) in [(1, 0, Comparison::Worse), (0, 5, Comparison::Equal)] {
+        let mut site = Site::new();
+        site.get(old_errors, &[(1, "/buy", 500)]);
+        site.get(1000, &[(1, "/buy", 200)]);
+        site.get(last_errors, &[(1, "/buy", 500)]);
+        site.release();
+        site.get(30, &[(1, "/buy", 500)]);
+        let report = site.report();
+        assert_eq!((report.comparison, report.culprit.is_some()), (expected, expected == Comparison::Worse));
+    }
+}
+
+#[test]
+fn errors_count_a_while_after_the_other_services_are_ready() {
     let mut site = Site::new();
     site.get(30, &[(1, "/buy", 200)]);
-    site.assign(RouteRelease { index: 2, changes_others: true, is_incomplete: true, ..site.release });
-    site.get(100, &[(1, "/buy", 500)]);
+    site.assign(RouteRelease { index: 2, is_incomplete: true, ..site.release });
+    site.get(200, &[(1, "/buy", 500)]);
     assert_eq!((site.report().comparison, site.report().error_percent), (Comparison::Equal, None));
     site.assign(RouteRelease { is_incomplete: false, ..site.release });
-    site.get(20, &[(1, "/buy", 500)]);
+    site.get(90, &[(1, "/buy", 500)]);
+    site.assign(RouteRelease { others_started_at: site.now.as_secs(), ..site.release });
+    site.get(90, &[(1, "/buy", 500)]);
     assert_eq!(site.report().comparison, Comparison::Doubtful);
-    site.get(20, &[(1, "/buy", 500)]);
+    site.get(30, &[(1, "/buy", 500)]);
     assert_eq!(site.report().comparison, Comparison::Worse);
 }
 
 #[test]
-fn bad_release_and_crawler_do_not_excuse_the_next_release() {
+fn release_that_was_taken_back_and_crawler_excuse_nothing() {
     let mut site = Site::new();
     site.get(30, &[(1, "/buy", 200)]);
     for number in 0..4 * MAX_KINDS {
@@ -114,7 +135,23 @@ fn bad_release_and_crawler_do_not_excuse_the_next_release() {
         site.release();
         site.get(30, &[(1, "/buy", 500)]);
         assert_eq!(site.report().comparison, Comparison::Worse);
+        site.assign(RouteRelease { index: site.release.index + 1, is_way_back: true, ..site.release });
     }
+}
+
+#[test]
+fn fix_that_changes_nothing_is_not_worse_and_leaves_the_blame() {
+    let mut site = Site::new();
+    site.get(30, &[(1, "/buy", 200)]);
+    let mut judge = |status| {
+        site.release();
+        site.report();
+        site.get(30, &[(1, "/buy", status)]);
+        let report = site.report();
+        (report.comparison, report.culprit)
+    };
+    let expected = [(Comparison::Worse, Some(2)), (Comparison::Equal, Some(2)), (Comparison::Equal, None)];
+    assert_eq!([500, 500, 200].map(&mut judge), expected);
 }
 
 #[test]

@@ -108,6 +108,7 @@ fn advice(nodes: &[&DiskUse], option: &str) -> Vec<Vec<String>> {
         (format!("orch system prune --all{option}"), sum(|it| it.images.1 + it.build_cache.1 + it.history.1)),
         ("orch volume ls, then orch volume rm NAME".to_owned(), sum(|it| it.volumes.1)),
         ("orch snapshot ls, then orch snapshot rm NAME".to_owned(), sum(|it| it.snapshots)),
+        ("the same, then prune the images of those snapshots".to_owned(), sum(|it| it.snapshot_images)),
     ];
     all.into_iter().filter(|(_, bytes)| *bytes > 0).map(|(command, bytes)| vec![command, size(bytes)]).collect()
 }

@@ -151,6 +151,10 @@ pub(super) fn next_step(explanation: &Explanation, view: &StackView, tasks: &[&T
     if let Some(disk) = problems.iter().find(|it| it.kind == "disk-low") {
         return Some(disk.hint.clone());
     }
+    // Its message says whether a rollback helps: the errors may be a stranger's, or those of another service.
+    if problems.iter().any(|it| it.kind == "server-errors") && failure.is_none() {
+        return Some(format!("orch -p {stack} logs --since 1h"));
+    }
     let is_broken = failure.is_some() || tasks.iter().any(|task| task.status.health == Health::Unhealthy);
     if is_broken && release.is_some_and(|it| it.is_suspect) {
         return Some(format!("orch -p {stack} rollback"));

@@ -5,7 +5,7 @@ use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use crate::plan::completes;
 use crate::settle::former;
-use crate::state::{NodeState, Rollout, SlotReplacement, State, Task};
+use crate::state::{DOUBTFUL_MONITOR_MS, NodeState, Rollout, SlotReplacement, State, Task};
 
 /// What a new task means for its update.
 enum Trial<'s> {
@@ -88,7 +88,8 @@ pub(super) fn check_monitored(state: &State, rollout: &mut Rollout) {
                 rollout.failed.insert(id);
             }
             Trial::Interrupted | Trial::LeftStopped | Trial::Open(_) => {
-                if until > state.time {
+                let is_doubtful = state.tasks.get(&id).is_some_and(|task| state.has_doubtful_answers(&task.stack));
+                if until > state.time || is_doubtful && until.saturating_add(DOUBTFUL_MONITOR_MS) > state.time {
                     rollout.monitored.insert(id, until);
                 }
             }
