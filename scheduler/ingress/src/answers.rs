@@ -182,8 +182,9 @@ impl Answers {
     fn note_trouble(&mut self, release: RouteRelease, comparison: Comparison, has_trouble: bool, now: Duration) {
         if has_trouble {
             self.since.get_or_insert(now);
-            if comparison == Comparison::Worse || self.former.is_empty() {
-                self.culprit.get_or_insert(release.index);
+            if self.culprit.is_none() && (comparison == Comparison::Worse || self.former.is_empty()) {
+                self.culprit = Some(release.index);
+                self.since = self.since.filter(|since| *since >= self.released_at).or(Some(now));
             }
         } else if self.window.began > self.released_at || self.window.errors == 0 && self.window.answers > 0 {
             // Until then, a new release has not shown that the trouble is over.
