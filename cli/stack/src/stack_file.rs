@@ -495,6 +495,16 @@ pub(crate) fn copy_of(settings: &Settings, original: &str) -> Result<Option<Copy
     orch_spec::load::selected_copy(&request, &Disk, original).map_err(Failure::usage)
 }
 
+/// Whether the command line, the environment or a stack file selects a stack or a copy.
+///
+/// # Errors
+/// As [`name`].
+pub(crate) fn selects_stack(settings: &Settings) -> Result<bool> {
+    let is_set = |variable| std::env::var(variable).is_ok_and(|value| !value.is_empty());
+    let has_variable = ["COMPOSE_PROJECT_NAME", orch_spec::copy::VARIABLE].into_iter().any(is_set);
+    Ok(has_variable || settings.copy.is_some() || name_if_any(settings)?.is_some())
+}
+
 fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Option<CopyOf>)> {
     let mut given = settings.project_name.clone();
     if given.is_none() && settings.files.is_empty() {

@@ -145,6 +145,7 @@ impl State {
         {
             releases.note_write(write, entry.now_ms, self.index);
         }
+        self.note_rm(&entry.command);
         let Some(targets) = &mut answer.targets else { return };
         if occasion.is_removal {
             self.note_removal(targets);

@@ -241,7 +241,7 @@ pub(crate) const PARTIAL_RESTORES: u32 = 28;
 pub(crate) const RESETS: u32 = 28;
 /// A manual or scheduled snapshot during a release records the former version of each service whose update is not over.
 pub(crate) const PROVED_VERSIONS: u32 = 28;
-/// `undo` returns to the snapshot from before a `down -v`, and no release pushes that snapshot out.
+/// `undo` returns to the snapshot from before a `down -v` or `rm -v`, and no release pushes that snapshot out.
 pub(crate) const DOWN_SNAPSHOTS: u32 = 28;
 /// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.
 pub(crate) const REPEATED_PLANS: u32 = 28;

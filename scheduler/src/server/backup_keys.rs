@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
+use orch_api::snapshot::RepositoryAccess;
+use orch_core::stack_data::missing_secrets;
 use orch_core::{ApplyStack, ChangeObject, ScheduleHold, StackData, StackPart, State};
+use orch_spec::model::StackSpec;
 
 use crate::request;
 use crate::stack_snapshots::{Data, refused};
@@ -61,6 +64,16 @@ async fn try_keys(data: &Data, stack: &str, settings: &StackData) -> Result<(), 
     }
 }
 
+/// Refuses a change of the passphrase if the client lacks the new one. The deployed content cannot stand in for it.
+pub(super) fn check_has_passphrase(spec: &StackSpec) -> Result<(), ErrorDetail> {
+    let passphrase = spec.snapshot_policy().passphrase;
+    let Some((key, why)) = missing_secrets(spec).into_iter().find(|(key, _)| passphrase.as_ref() == Some(key)) else {
+        return Ok(());
+    };
+    let text = format!("cannot read the new passphrase in secret `{key}`: {why}");
+    Err(ErrorDetail::new(ErrorCode::Invalid, text).with_reason(Reason::InvalidFile))
+}
+
 /// A repository that both the deployed and the new passphrase open.
 pub(super) struct PassphraseChange<'d> {
     data: &'d Data,
@@ -83,13 +96,19 @@ impl<'d> PassphraseChange<'d> {
         Ok(Self { data, stack: up.spec.name.clone(), former, planned })
     }
 
-    /// The step after the `up`. Returns a warning if the former passphrase stays.
-    pub(super) async fn finish(self) -> Option<String> {
-        self.data.remove_former_passphrase(&self.stack, &self.former, &self.planned).await.unwrap_or_else(|error| {
+    /// The step after the `up`. Warns if the passphrase is the deployed one, or if the former one stays.
+    pub(super) async fn finish(self) -> Vec<String> {
+        let passphrase = |settings: &StackData| settings.keys()[0].map(RepositoryAccess::passphrase_in);
+        let unchanged = (passphrase(&self.former) == passphrase(&self.planned))
+            .then(|| format!("the passphrase is unchanged: stack {} already had that of the stack file", self.stack));
+        // Also then, because an interrupted change may have left the former one.
+        let removed = self.data.remove_former_passphrase(&self.stack, &self.former, &self.planned).await;
+        let stays = removed.unwrap_or_else(|error| {
             Some(format!(
                 "the former passphrase still opens the repository: {}; run `orch up --change-passphrase` again",
                 error.message
             ))
-        })
+        });
+        unchanged.into_iter().chain(stays).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Takes the snapshot before a `down -v`, whichever client has sent it.
+//! Takes the snapshot before a `down -v` or `rm -v`, whichever client has sent it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,14 +51,14 @@ pub(super) async fn take_snapshot(
     let earlier = control.read(|state| snapshots_of_downs(state, stack));
     let is_whole = plan.targets.is_some_and(|targets| targets.removes_stack);
     let snapshots = data.snapshot_as(stack, naming, is_whole.then_some(MAX_PAUSE_MS), None).await.map_err(|error| {
-        let message =
-            format!("nothing is removed, because the snapshot before `down -v` has failed: {}", error.message);
+        let message = format!("nothing is removed, because the snapshot of the data has failed: {}", error.message);
         ErrorDetail {
             message,
             ..error.with_hint("`orch down` and then `orch volume rm` remove the data without a snapshot")
         }
     })?;
-    let warning = |name| format!("snapshot {name} is removed for newer ones; it had the data of an earlier `down -v`");
+    let warning =
+        |name| format!("snapshot {name} is removed for newer ones; it had the data of an earlier `down -v` or `rm -v`");
     let left = control.read(|state| snapshots_of_downs(state, stack));
     warnings.extend(earlier.difference(&left).map(warning));
     Ok((snapshots, warnings))

@@ -143,7 +143,7 @@ pub(super) async fn take_snapshots(
         return snapshots_before_content(data, command, change.kind).await;
     }
     if let Some(stack) = server.control.read(|state| state.protected_stack(command)) {
-        return before_down::take_snapshot(data, stack, command).await;
+        return before_down::take_snapshot(data, &stack, command).await;
     }
     let is_rollback = matches!(
         command,

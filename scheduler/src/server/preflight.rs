@@ -175,13 +175,13 @@ impl Checked<'_> {
             Impact::Deploys(stack) => stack.to_owned(),
             Impact::Removes(_) | Impact::Other => String::new(),
         };
-        let is_down = matches!(impact(&self.command), Impact::Removes(_));
+        let removes_data = self.server.control.read(|state| state.protected_stack(&self.command).is_some());
         let split_folders = || self.server.control.read(|state| state.split_folders(&deployed));
         let split_before = split_folders();
         let (index, mut answer) = self.server.log.0.propose_with(self.command, goal).await?;
         answer.warnings.extend(split_folders().difference(&split_before).cloned());
         answer.warnings.append(&mut preparation.warnings);
-        if is_down {
+        if removes_data {
             answer.notes.extend(preparation.snapshots.iter().map(before_down::note));
         }
         if starts_containers && let Some(targets) = &answer.targets {

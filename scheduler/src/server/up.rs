@@ -11,7 +11,7 @@ use orch_core::stack_data::missing_secrets;
 use orch_core::{ApplyStack, Command, Edits, RunOneOff, StackSnapshot, State};
 use orch_spec::model::{ServiceSpec, StackSpec};
 
-use super::backup_keys::PassphraseChange;
+use super::backup_keys::{self, PassphraseChange};
 use super::image::{self, MissingImage, Resolved};
 use super::preflight::{Checked, Plannable};
 use super::{Body, Injected, Refused, Reply, Server, response};
@@ -24,7 +24,7 @@ pub(super) struct Up<'s> {
     pub(super) command: ApplyStack,
     /// The images that no node has. The `up` can be planned without them, but not applied.
     pub(super) missing: Vec<MissingImage>,
-    /// A warning for each secret that keeps its content.
+    /// A warning for each secret that keeps or loses its content.
     kept: Vec<String>,
 }
 
@@ -40,8 +40,11 @@ impl<'s> Up<'s> {
         request: ApplyRequest,
         source: Option<&StackSnapshot>,
     ) -> Result<Self, Refused> {
-        let ApplyRequest { mut spec, files, options, new_snapshot, .. } = request;
+        let ApplyRequest { mut spec, files, options, new_snapshot, change_passphrase, .. } = request;
         check_name(name, &spec)?;
+        if change_passphrase {
+            backup_keys::check_has_passphrase(&spec)?;
+        }
         let plannable = Plannable::wait(server, name).await;
         let kept = server.control.read(|state| keep_secrets(state, &mut spec, source))?;
         let mut services = affected_services(server, &spec, &options.services, options.no_deps)?;
@@ -68,14 +71,17 @@ impl<'s> Up<'s> {
     }
 }
 
-/// Gives the secrets that the client lacks their deployed contents, or else those of `source`. Returns a warning for each.
+/// Gives the secrets that the client lacks their deployed contents, or else those of `source`. Returns a warning for each, and for each
+/// secret that becomes empty.
 fn keep_secrets(
     state: &State,
     spec: &mut Arc<StackSpec>,
     source: Option<&StackSnapshot>,
 ) -> Result<Vec<String>, ErrorDetail> {
     let initiator = request::initiator();
-    let mut warnings = Vec::new();
+    let emptied = state.emptied_secrets(initiator.as_ref(), spec);
+    let mut warnings =
+        Vec::from_iter(emptied.iter().map(|(key, why)| format!("secret `{key}` loses its content: {why}")));
     for (key, why) in missing_secrets(spec) {
         let deployed = state.deployed_secret(initiator.as_ref(), &spec.name, &key);
         let which = if deployed.is_some() { "keeps its deployed content" } else { "has the content of the snapshot" };

@@ -310,6 +310,7 @@ fn host_that_restores_a_backup_sends_none_before_an_up() {
     let sent = scheduled(&host, &["--repo", &repo]);
     for _ in 0..2 {
         drill.orch(&["snapshot", "restore", "latest"]).ok().says(&["makes no backups", "`orch up` confirms it"]);
+        drill.orch(&["status"]).code(1).prints(&["next: orch -p shop up -d"]);
         drill.orch(&["snapshot", "create"]).ok();
         drill.down();
     }
@@ -654,6 +655,7 @@ fn push_after_a_failed_verify_repairs_the_damaged_block() {
     host.orch(&["snapshot", "verify"]).code(1).says(&["is damaged", "`orch snapshot push NAME`"]);
     let error = status(&host)["error"].to_string();
     assert!(error.contains("verification of a backup of shop has failed: the repository is damaged"), "{error}");
+    host.orch(&["status"]).code(1).prints(&["next: orch -p shop snapshot verify"]);
     back_up(&host, "two");
     host.orch(&["snapshot", "verify"]).ok();
     assert_eq!(status(&host)["problems"], json!([]));

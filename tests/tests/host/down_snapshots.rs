@@ -82,3 +82,50 @@ volumes: {data: {}}",
     host.orch(&["down"]).ok();
     host.orch(&["volume", "rm", "shop_data"]).ok();
 }
+
+#[test]
+fn second_undo_after_down_v_keeps_the_new_orders() {
+    let host = deployed("before_up: true");
+    host.orch(&["down", "-v"]).ok();
+    undo_brings_the_orders_back(&host);
+    host.exec("db", "echo new >/data/f");
+    host.orch(&["undo"]).code(1).says(&["replaced no data", "`orch snapshot restore down-"]);
+    assert_eq!(host.exec("db", "cat /data/f"), "new");
+}
+
+#[test]
+fn repeated_up_and_down_v_keep_the_snapshot_with_the_orders() {
+    let host = deployed("before_up: true");
+    host.orch(&["down", "-v"]).ok();
+    let first = host.orch(&["snapshot", "ls", "-q"]).ok().text().to_owned();
+    for _ in 0..6 {
+        host.up();
+        host.orch(&["down", "-v"]).ok();
+    }
+    assert_eq!(snapshots(&host), 6);
+    host.orch(&["snapshot", "restore", &first]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "orders");
+}
+
+#[test]
+fn undo_brings_back_the_anonymous_volumes_of_rm_v_and_up_v() {
+    let host = deployed("schedule: '@yearly'");
+    host.orch(&["rm", "-sfv", "web"]).ok();
+    host.orch(&["run", "--rm", "-T", "db", "true"]).ok();
+    assert_eq!(snapshots(&host), 0);
+    host.orch(&["rm", "-sfv"]).ok().says(&["snapshot down-", "`orch undo`"]);
+    undo_brings_the_orders_back(&host);
+    host.orch(&["container", "rm", "-fv", "shop-db-1"]).ok();
+    host.up();
+    undo_brings_the_orders_back(&host);
+    host.orch(&["up", "--wait", "-V"]).ok();
+    host.orch(&["undo"]).ok().says(&["snapshot up-"]);
+    assert_eq!(host.exec("db", "cat /anonymous/f"), "orders");
+
+    // The snapshot is not that of a later release.
+    host.orch(&["rm", "-sfv"]).ok();
+    host.up();
+    host.bash("sed -i 's/init: true/init: true, environment: [VERSION=2]/' stack.yaml").run().ok();
+    host.up();
+    host.orch(&["undo"]).code(1);
+}

@@ -39,3 +39,50 @@ fn missing_secret_keeps_its_deployed_content_or_that_of_the_snapshot() {
     host.stack(&SHOP.replace("token", "other"));
     host.orch(&["up", "-d"]).code(2).says(&["cannot read secret `other`"]);
 }
+
+fn deployed() -> Host {
+    let host = Host::with_busybox();
+    host.stack(&SHOP.replace("environment: TOKEN", "file: ./password"));
+    host.write("password", "hunter2");
+    host.write("passphrase", "correct");
+    host.up();
+    host
+}
+
+#[test]
+fn up_warns_once_of_a_secret_that_becomes_empty() {
+    let host = deployed();
+    host.write("password", "");
+    host.orch(&["up", "--wait"]).ok().says(&["secret `password` loses its content", "/password is empty"]);
+    assert!(!host.orch(&["up", "--wait"]).ok().stderr.contains("loses its content"));
+}
+
+#[test]
+fn change_of_the_passphrase_needs_its_file_and_says_if_it_is_the_same() {
+    let host = deployed();
+    let change = ["up", "-d", "--change-passphrase"];
+    host.orch(&change).ok().says(&["the passphrase is unchanged"]);
+    host.bash("rm passphrase").run().ok();
+    host.orch(&change).code(2).says(&["cannot read the new passphrase", "/passphrase"]);
+    host.write("passphrase", "new");
+    assert!(!host.orch(&change).ok().stderr.contains("unchanged"));
+}
+
+#[test]
+fn repository_opens_with_the_deployed_passphrase_and_names_its_only_stack() {
+    let host = deployed();
+    host.exec("db", "echo orders >/data/f");
+    host.orch(&["snapshot", "create", "night"]).ok();
+    host.orch(&["snapshot", "push", "night"]).ok();
+    host.bash("mv passphrase key").run().ok();
+    host.orch(&["snapshot", "ls", "--repo", "repo"]).ok().prints(&["night"]);
+    host.orch(&["snapshot", "ls", "--repo", "other"]).code(1).says(&["set ORCH_PASSPHRASE"]);
+
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["snapshot", "rm", "night"]).ok();
+    host.bash("rm stack.yaml").run().ok();
+    let keys = ["--repo", "repo", "--passphrase-file", "key"];
+    host.orch(&[&["snapshot", "ls"], &keys[..]].concat()).ok().prints(&["shop/night"]);
+    host.orch(&[&["snapshot", "restore", "latest"], &keys[..]].concat()).ok();
+    host.orch(&["-p", "shop", "exec", "-T", "db", "cat", "/data/f"]).ok().prints(&["orders"]);
+}

@@ -105,6 +105,7 @@ fn failure_action_counts_server_errors() {
         let up = host.orch(&["up", "--wait"]);
         assert_eq!(up.code, 1, "{}", up.stderr);
         has(&up.stderr, &["rolled back", "with server errors"]);
+        assert!(!up.stderr.contains("`orch rollback`"), "{}", up.stderr);
     });
     assert!((0..6).all(|_| status(&host, CUSTOMER) == 200));
 }

@@ -23,7 +23,7 @@ use orch_console::units::size;
 
 use super::build::StackBuilds;
 use super::image_upload::send_missing;
-use super::snapshot_work::selected::{Selected, Wanted, local};
+use super::snapshot_work::selected::{Selected, Wanted, all_backups, local};
 use super::snapshot_work::{self, repository, show};
 use super::stack::follow::{Follow, follow};
 use super::stack::way_back;
@@ -131,11 +131,11 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
         SnapshotCommand::Rm { repository, names } => {
             let selected = Selected::new(settings, names.first().map(String::as_str))?;
             let names = names.iter().map(|name| selected.reference(name)).collect();
-            let repository = repository::named(settings, &repository)?;
+            let repository = selected.named_repository(&repository).await?;
             selected.report(&selected.run(SnapshotAction::Remove { names, repository }).await?, "Removed", false);
         }
         SnapshotCommand::Restore { data_only, all, wait, repository, name } => {
-            let selected = Selected::new(settings, Some(&name))?;
+            let selected = Selected::of_backup(settings, &name, &repository).await?;
             let began = tokio::time::Instant::now();
             let limit = wait.wait_timeout.map_or(Duration::MAX, Duration::from_secs);
             let fetched = tokio::time::timeout(limit, selected.fetch(name, &repository)).await.map_err(|_| {
@@ -158,22 +158,29 @@ pub async fn run(settings: &Settings, command: SnapshotCommand) -> Result<Exit> 
 
 async fn ls(settings: &Settings, options: &RepositoryOptions, format: &str, all: bool) -> Result<()> {
     let format = Format::parse(format)?;
-    let repository = repository::named(settings, options)?;
-    let stack = if all { None } else { Some(Selected::new(settings, None)?.original) };
-    let client = connect(settings)?;
-    let snapshots = match repository {
-        None => local(&client, stack).await?,
+    // Without a stack file, as on a bare server, all stacks of a repository are meant.
+    if all || options.repo.is_some() && !stack_file::selects_stack(settings)? {
+        let (repository, client) = (repository::named(settings, options)?, connect(settings)?);
+        let snapshots = match repository {
+            None => local(&client, None).await?,
+            Some(repository) => all_backups(settings, &client, repository).await?,
+        };
+        return print_list(settings, &format, &snapshots, true);
+    }
+    let selected = Selected::new(settings, None)?;
+    let stack = &selected.original;
+    let snapshots = match selected.named_repository(options).await? {
+        None => local(&selected.client, Some(stack.clone())).await?,
         Some(repository) => {
-            let path = stack.clone().unwrap_or_else(|| "all".to_owned());
-            let list = SnapshotAction::List { stack, repository };
-            snapshot_work::run(settings, &client, &path, list).await?.snapshots
+            let list = SnapshotAction::List { stack: Some(stack.clone()), repository };
+            snapshot_work::run(settings, &selected.client, stack, list).await?.snapshots
         }
     };
-    print_list(settings, &format, &snapshots, all)
+    print_list(settings, &format, &snapshots, false)
 }
 
 async fn pull_backup(settings: &Settings, options: &RepositoryOptions, name: &str) -> Result<()> {
-    let selected = Selected::new(settings, Some(name))?;
+    let selected = Selected::of_backup(settings, name, options).await?;
     let pull = |repository| SnapshotAction::Pull { name: selected.reference(name), repository, strict: false };
     let result = match selected.run_in(options, false, pull).await {
         Ok(result) => result?,

@@ -97,7 +97,9 @@ impl Hint for DataFault {
             }
             Self::Hidden { .. } => "remove the options to keep its data, or give the volume another `name`".to_owned(),
             Self::NoTarget { .. } => "give the volume its former key in the stack file".to_owned(),
-            Self::Lineages { .. } => "name one of them in place of `latest`".to_owned(),
+            Self::Lineages { .. } => {
+                "name one of them in place of `latest`; to give existing volumes its data, use `orch snapshot restore NAME`".to_owned()
+            }
             Self::Volume { .. } => return None,
             Self::NoSpecification { .. } => "`orch up --from NAME` starts the stack with that data".to_owned(),
             Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),

@@ -25,6 +25,9 @@ pub enum ReleaseFault {
     Password { own: Option<String>, earlier: String },
     #[error("release {number} is undone already; it had failed, so `undo` does not redo it")]
     FailedRedo { number: u64, snapshot: String },
+    /// `snapshot`: that of the `down -v`.
+    #[error("nothing to undo: stack {stack} is restored already after `down -v`, and that has replaced no data")]
+    NoRedo { stack: String, snapshot: String },
     #[error("snapshot {name} waits for a node that has some of its data")]
     Incomplete { name: String },
 }
@@ -79,6 +82,9 @@ impl Hint for ReleaseFault {
             }
             Self::FailedRedo { snapshot, .. } => {
                 format!("`orch snapshot restore {snapshot}` returns to it, with its data")
+            }
+            Self::NoRedo { snapshot, .. } => {
+                format!("`orch snapshot restore {snapshot}` returns to the data from before `down -v`")
             }
             Self::Incomplete { .. } => format!("`orch node ls` shows the nodes; {rollback}"),
         })

@@ -1,21 +1,22 @@
-//! The snapshot that `down -v` leaves of a stack whose file asks for snapshots.
+//! The snapshot that `down -v` and `rm -v` leave of a stack whose file asks for snapshots.
 //!
 //! Its cause is that of all snapshots for `undo`, which former versions can read. Its name sets it apart.
 
 use std::sync::Arc;
 
-use orch_spec::request::Effect;
+use orch_spec::request::{Action, Effect};
 use orch_spec::snapshot::Cause;
+use orch_spec::task::DesiredTask;
 
 use super::former;
 use crate::log::command::{Command, Naming};
-use crate::operation::Answer;
-use crate::state::{Releases, SkipReason, SnapshotPart, StackSnapshot, State};
+use crate::operation::{Answer, Verb};
+use crate::state::{Release, ReleaseOrigin, Releases, SkipReason, SnapshotPart, StackSnapshot, State, Task};
 
 const NAME_PREFIX: &str = "down-";
 
 impl StackSnapshot {
-    /// Whether `down -v` has taken it.
+    /// Whether `down -v` or `rm -v` has taken it.
     pub fn is_of_down(&self) -> bool {
         self.cause == Cause::Up && self.name.starts_with(NAME_PREFIX)
     }
@@ -42,46 +43,105 @@ impl State {
         true
     }
 
-    /// The stack of a `down -v`, if it has `before_up` or a schedule. The data of copies and of stacks with a time to live is disposable.
-    pub fn protected_stack<'c>(&self, command: &'c Command) -> Option<&'c str> {
+    /// Whether a stack has `before_up` or a schedule. The data of copies and of stacks with a time to live is disposable.
+    fn is_protected(&self, name: &str) -> bool {
+        let settings = self.settings_of(name).filter(|it| it.copy.is_none() && it.expires_at.is_none());
+        let wants_snapshots = settings.and_then(|it| it.policy).is_some_and(|it| it.before_up || it.schedule.is_some());
+        wants_snapshots && !former::has_no_snapshots_of_down(self)
+    }
+
+    /// The stack of a command that removes containers with their anonymous volumes, and keeps their services.
+    fn stack_of_rm<'s>(&'s self, command: &'s Command) -> Option<&'s String> {
+        match command {
+            Command::Act(act) if act.action == Action::Remove && act.remove_volumes => Some(&act.stack),
+            Command::Change { stack, change } => {
+                matches!(&change.effect, Effect::Act(Action::Remove, it) if it.remove_volumes).then_some(stack)
+            }
+            Command::SetTaskDesired(set) if set.desired == DesiredTask::Removed && set.remove_volumes => {
+                self.tasks.get(&set.task).map(|task| &task.stack)
+            }
+            _ => None,
+        }
+    }
+
+    /// The stack of a `down -v` or `rm -v`, if it has `before_up` or a schedule.
+    pub fn protected_stack(&self, command: &Command) -> Option<String> {
         let name = match command {
             Command::RemoveStack(down) if down.volumes => &down.stack,
             Command::Change { stack, change } if matches!(&change.effect, Effect::Down(it) if it.volumes) => stack,
-            _ => return None,
+            _ => self.stack_of_rm(command)?,
         };
-        let settings = self.settings_of(name).filter(|it| it.copy.is_none() && it.expires_at.is_none())?;
-        let wants_snapshots = settings.policy.as_ref().is_some_and(|it| it.before_up || it.schedule.is_some());
-        (wants_snapshots && !former::has_no_snapshots_of_down(self)).then_some(name)
+        self.is_protected(name).then(|| name.clone())
     }
 
-    /// The name of the snapshot before a `down -v` with this plan; `None` = it removes no data that a snapshot can have.
+    /// Whether an `up -V` with this plan empties an anonymous volume of a stack that has `before_up` or a schedule.
+    pub(super) fn renews_protected_data(&self, name: &str, plan: &Answer) -> bool {
+        let Some(stack) = self.stacks.get(name).filter(|_| self.is_protected(name)) else { return false };
+        let is_renewed = |service: &str| {
+            plan.plan.unordered().any(|it| it.service == service && matches!(it.verb, Verb::Create | Verb::Recreate))
+        };
+        self.parts_of(stack).iter().filter_map(SnapshotPart::anonymous).any(|(service, ..)| is_renewed(service))
+    }
+
+    /// Makes the snapshot before an `rm -v` the next step of `undo`. The command makes no release that could have it.
+    pub(super) fn note_rm(&mut self, command: &Command) {
+        let Some(name) = self.stack_of_rm(command).filter(|_| !former::has_no_snapshots_of_down(self)).cloned() else {
+            return;
+        };
+        let fresh = self.releases.get(&name).and_then(|it| it.fresh_snapshot.as_ref());
+        let is_own = fresh.is_some_and(|(id, end)| {
+            self.is_fresh(*end) && self.snapshots.get(id).is_some_and(StackSnapshot::is_of_down)
+        });
+        if is_own && let Some(releases) = self.releases.get_mut(&name).filter(|it| !it.is_reset) {
+            releases.later_snapshot = releases.fresh_snapshot.take().map(|(id, _)| id);
+        }
+    }
+
+    /// The name of the snapshot before a `down -v` or `rm -v` with this plan; `None` = it removes no data that a snapshot can have.
     pub fn naming_before_down(&self, name: &str, plan: &Answer, now_ms: u64) -> Option<Naming> {
-        let targets = plan.targets.as_ref()?;
         let down = self.stack_before_down(name);
         let stack = self.stacks.get(name).or(down.as_ref())?;
         // An earlier `down -v` has taken the snapshot.
         if stack.removing.is_some_and(|removing| removing.volumes) {
             return None;
         }
+        let removals = plan.plan.unordered().filter(|it| it.verb == Verb::Remove);
+        let removed = Vec::from_iter(removals.filter_map(|it| self.tasks.get(it.task.as_ref()?)));
+        let targets = plan.targets.as_ref();
         let loses_data = self.parts_of(stack).iter().any(|part| {
-            targets.volumes.contains(&part.name)
-                || part.anonymous().is_some_and(|(service, ..)| targets.services.contains(service))
+            targets.is_some_and(|it| it.volumes.contains(&part.name))
+                || part.anonymous().is_some_and(|(service, slot, _)| {
+                    let is_owner = |task: &&Task| !task.one_off && task.service == service && task.slot == slot;
+                    targets.is_some_and(|it| it.services.contains(service)) || removed.iter().any(is_owner)
+                })
         });
         let plain = Cause::Up.default_name(now_ms).replacen("up-", NAME_PREFIX, 1);
         loses_data.then(|| Naming { name: Some(self.free_name(name, &plain)), cause: Cause::Up, force: false })
     }
 
-    /// The newest snapshot for `undo`, if `down -v` has taken it, and the number of releases since. The first of them has begun on
+    /// The newest snapshot for `undo`, if `down -v` has taken it, and the releases since.
+    fn last_down<'r>(&self, stack: &str, releases: Option<&'r Releases>) -> Option<(&StackSnapshot, Vec<&'r Release>)> {
+        let snapshot = self.undo_snapshots(stack).pop().filter(|it| it.is_of_down())?;
+        let later = releases.into_iter().flat_map(|it| &it.kept).filter(|release| release.index > snapshot.named);
+        (!former::has_no_snapshots_of_down(self)).then(|| (snapshot, later.collect()))
+    }
+
+    /// The snapshot of a `down -v` that `undo` takes back, and the number of releases since. A release that has this snapshot has begun on
     /// empty volumes, so `undo` takes it back together with the removal.
     pub(super) fn step_before_down(&self, stack: &str, releases: Option<&Releases>) -> Option<(&StackSnapshot, usize)> {
-        let snapshot = self.undo_snapshots(stack).pop().filter(|it| it.is_of_down())?;
-        if former::has_no_snapshots_of_down(self) {
-            return None;
-        }
-        let Some(releases) = releases else { return Some((snapshot, 0)) };
-        let later = releases.kept.iter().filter(|release| release.index > snapshot.named).count();
-        // An interrupted command may have taken the snapshot, and removed nothing.
-        let is_removed = releases.is_reset || !releases.removed.is_empty() || !self.stacks.contains_key(stack);
-        (later == 1 || later == 0 && is_removed).then_some((snapshot, later))
+        let (snapshot, later) = self.last_down(stack, releases)?;
+        let is_step = match later[..] {
+            // An interrupted command may have taken the snapshot, and removed nothing.
+            [] => releases.is_none_or(|it| it.is_reset || !it.removed.is_empty() || !self.stacks.contains_key(stack)),
+            [first] => first.snapshot.as_ref() == Some(&snapshot.id),
+            _ => false,
+        };
+        is_step.then_some((snapshot, later.len()))
+    }
+
+    /// The snapshot of a `down -v`, if the only step since is a restore. That has replaced no data, so it has left nothing for a redo.
+    pub(super) fn down_before_restore(&self, stack: &str, releases: Option<&Releases>) -> Option<&StackSnapshot> {
+        let (snapshot, later) = self.last_down(stack, releases)?;
+        matches!(later[..], [only] if only.origin == ReleaseOrigin::Restore).then_some(snapshot)
     }
 }

@@ -1,5 +1,6 @@
 //! The snapshots of releases: which command needs one first, and which of them are kept.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use orch_spec::snapshot::Cause;
@@ -15,6 +16,8 @@ const FRESH_SNAPSHOT_MS: u64 = 30_000;
 /// Snapshots that releases and restores have taken of one stack: those that a way back needs, and then the newest. Older ones of restores
 /// and of `down -v` stay beside them, until there are as many of that cause.
 const KEPT_FOR_UNDO: usize = 5;
+/// How long no number of `down -v` pushes out the snapshots of [`likely_real_data`], milliseconds.
+const REAL_DATA_MS: u64 = 7 * 24 * 3_600_000;
 
 impl Releases {
     pub(super) fn drop_useless(&mut self) {
@@ -37,6 +40,16 @@ fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack
     !occasion.changes_settings && !renews_volumes && before.content.replicas.iter().all(has_same_replicas)
 }
 
+/// The oldest and the largest snapshot of `down -v` from the week before the newest. A script may repeat `up` and `down -v`, and only the
+/// first round has real data. The size alone does not show that, because a new database can be larger than one in use.
+fn likely_real_data<'s>(downs: &[&'s StackSnapshot]) -> impl Iterator<Item = &'s StackSnapshot> {
+    let newest = downs.iter().max_by_key(|it| it.named).map_or(0, |it| it.created_at);
+    let recent = || downs.iter().copied().filter(|it| newest.saturating_sub(it.created_at) < REAL_DATA_MS);
+    let bytes = |it: &StackSnapshot| it.parts.iter().filter_map(|part| part.size).map(|size| size.bytes).sum::<u64>();
+    let largest = recent().max_by_key(|it| (bytes(it), Reverse(it.named)));
+    recent().min_by_key(|it| it.named).into_iter().chain(largest)
+}
+
 /// Takes the snapshots that `is_spared` selects out of the surplus, unless there are too many of one cause: each has the only copy of the
 /// data that a restore has replaced, or that `down -v` has removed. `all`: the first to go first.
 fn spare_only_copies(all: &mut Vec<&StackSnapshot>, is_spared: impl Fn(&StackSnapshot) -> bool) {
@@ -46,6 +59,10 @@ fn spare_only_copies(all: &mut Vec<&StackSnapshot>, is_spared: impl Fn(&StackSna
         let is_counted = |it: &&&StackSnapshot| it.cause == cause && is_spared(it);
         let count = all.iter().chain(&kept).filter(is_counted).count();
         surplus.extend(all.iter().filter(is_counted).take(count.saturating_sub(KEPT_FOR_UNDO)).map(|it| it.id.clone()));
+    }
+    let downs = Vec::from_iter(all.iter().chain(&kept).copied().filter(|it| it.is_of_down() && is_spared(it)));
+    for snapshot in likely_real_data(&downs) {
+        surplus.remove(&snapshot.id);
     }
     all.retain(|it| !is_spared(it) || surplus.contains(&it.id));
     all.extend(kept);
@@ -70,7 +87,7 @@ impl State {
         (has_snapshot || has_backup) && is_restricted
     }
 
-    fn is_fresh(&self, snapshot_end: u64) -> bool {
+    pub(super) fn is_fresh(&self, snapshot_end: u64) -> bool {
         self.time < snapshot_end.saturating_add(FRESH_SNAPSHOT_MS)
     }
 
@@ -98,8 +115,9 @@ impl State {
     fn may_need_snapshot(&self, request: Option<&ApplyStack>) -> bool {
         let is_meant = |name: &String| request.is_none_or(|it| it.spec.name == *name);
         let may_repeat = |it: &Releases| it.kept.iter().any(|it| it.is_taken_back && it.snapshot.is_some());
-        request.is_some_and(|it| it.options.snapshot || it.spec.snapshot_policy().before_up)
-            || self.stacks.iter().any(|(name, it)| is_meant(name) && has_before_up(&it.data))
+        request.is_some_and(|it| {
+            it.options.snapshot || it.options.renew_anonymous_volumes || it.spec.snapshot_policy().before_up
+        }) || self.stacks.iter().any(|(name, it)| is_meant(name) && has_before_up(&it.data))
             || self.releases.iter().any(|(name, it)| is_meant(name) && (has_before_up(&it.data) || may_repeat(it)))
     }
 
@@ -119,7 +137,9 @@ impl State {
                 let plan = &answer.plan;
                 let changes_anything = is_release || !plan.is_empty() || !plan.settings.is_empty();
                 let touches_data = is_release || plan.unordered().any(|it| self.may_cost_data(it));
-                request.options.snapshot && changes_anything || has_before_up(&stack.data) && touches_data
+                request.options.snapshot && changes_anything
+                    || has_before_up(&stack.data) && touches_data
+                    || request.options.renew_anonymous_volumes && self.renews_protected_data(name, answer)
             }
             _ => {
                 // Only `up` gives a stack that was down its settings again.
@@ -246,5 +266,49 @@ impl State {
         releases.drop_useless();
         self.releases.retain(|_, releases| !releases.kept.is_empty() || releases.fresh_snapshot.is_some());
         self.drop_revisions();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{CopiedFiles, SnapshotPart};
+
+    /// The places of the snapshots that stay, after a `down -v` on each of these days with so many bytes.
+    fn left_after(downs: &[(u64, u64)]) -> Vec<u64> {
+        let mut listed = Vec::new();
+        for (named, &(day, bytes)) in (0..).zip(downs) {
+            let part = SnapshotPart {
+                key: "data".to_owned(),
+                name: "shop_data".to_owned(),
+                node: "node".into(),
+                hostname: "host".to_owned(),
+                data: None,
+                restored: None,
+                size: Some(CopiedFiles { files: 1, bytes }),
+            };
+            listed.push(StackSnapshot {
+                id: named.to_string(),
+                name: format!("down-{named}"),
+                cause: Cause::Up,
+                named,
+                created_at: day * 24 * 3_600_000,
+                parts: vec![part],
+                ..StackSnapshot::default()
+            });
+            let mut all = Vec::from_iter(&listed);
+            spare_only_copies(&mut all, StackSnapshot::is_of_down);
+            let surplus = Vec::from_iter(all.iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.named));
+            listed.retain(|it| !surplus.contains(&it.named));
+        }
+        listed.iter().map(|it| it.named).collect()
+    }
+
+    #[test]
+    fn repeated_down_spares_the_oldest_and_the_largest_for_a_week() {
+        let rounds = [(1, 40); 8];
+        assert_eq!(left_after(&[&[(0, 30)], &rounds[..]].concat()), [0, 1, 4, 5, 6, 7, 8]);
+        assert_eq!(left_after(&[&[(0, 40), (0, 40), (1, 90)], &rounds[..]].concat()), [0, 2, 6, 7, 8, 9, 10]);
+        assert_eq!(left_after(&[&[(0, 90)], &rounds[..], &[(7, 40)]].concat()), [4, 5, 6, 7, 8, 9]);
     }
 }

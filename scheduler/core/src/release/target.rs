@@ -285,6 +285,9 @@ impl State {
         if let Some((snapshot, _)) = self.step_before_down(stack, releases) {
             return Ok(Undo { snapshot, release: None });
         }
+        if let Some(snapshot) = self.down_before_restore(stack, releases) {
+            return Err(ReleaseFault::NoRedo { stack: stack.to_owned(), snapshot: snapshot.name.clone() });
+        }
         let newest = self.undo_snapshots(stack).pop();
         let nothing = || ReleaseFault::NothingToUndo { stack: stack.to_owned() };
         let Some((releases, present)) = releases.and_then(|it| Some((it, it.present()?))) else {

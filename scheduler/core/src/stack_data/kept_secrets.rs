@@ -40,7 +40,24 @@ impl State {
         may_use.then(|| content.clone())
     }
 
-    /// The same for the content in a snapshot.
+    /// The secrets that are empty in a stack file, but not in the deployed stack: each key with the reason. A failed `>FILE` leaves such a file.
+    pub fn emptied_secrets(&self, initiator: Option<&Initiator>, spec: &StackSpec) -> Vec<(String, String)> {
+        let mut emptied = Vec::new();
+        for (key, secret) in spec.secrets.iter().filter(|(_, it)| it.content.as_ref().is_some_and(|it| it.0.is_empty()))
+        {
+            let why = match &secret.origin {
+                FileObjectOrigin::File(path) => format!("the file {path} is empty"),
+                FileObjectOrigin::Environment(name) => format!("variable {name} is empty"),
+                FileObjectOrigin::Elsewhere | FileObjectOrigin::Inline => continue,
+            };
+            if self.deployed_secret(initiator, &spec.name, key).is_some_and(|it| !it.0.is_empty()) {
+                emptied.push((key.clone(), why));
+            }
+        }
+        emptied
+    }
+
+    /// The content that a snapshot has for a secret, if this initiator may use it.
     pub fn secret_in(&self, initiator: Option<&Initiator>, source: &StackSnapshot, key: &str) -> Option<ContentBytes> {
         let content = source.content.spec.secrets.get(key).filter(|it| !it.external)?.content.as_ref()?;
         let may_use = !self.is_bound(initiator).ok()? || self.may_read_secret(&source.stack, &source.taker(), content);

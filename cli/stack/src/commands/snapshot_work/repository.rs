@@ -9,7 +9,7 @@ use orch_console::args::RepositoryOptions;
 use orch_console::exit::Failure;
 use orch_console::settings::Settings;
 use orch_console::{printer, terminal};
-use orch_spec::snapshot::is_folder;
+use orch_spec::snapshot::{is_folder, same_repo};
 
 use crate::stack_file;
 
@@ -27,6 +27,19 @@ pub(crate) fn named(settings: &Settings, options: &RepositoryOptions) -> Result<
         (None, Some(_)) => Err(Failure::usage("--passphrase-file needs --repo").into()),
         (Some(_), _) => access(settings, options, false).map(Some),
     }
+}
+
+/// Whether the user has chosen a passphrase, so that no other may open the repository.
+pub(crate) fn has_own_passphrase(options: &RepositoryOptions) -> bool {
+    options.passphrase_file.is_some() || std::env::var(PASSPHRASE_VARIABLE).is_ok_and(|it| !it.is_empty())
+}
+
+/// Whether `--repo` names this repository.
+pub(crate) fn is_named(options: &RepositoryOptions, repo: &str) -> bool {
+    options.repo.as_deref().is_some_and(|named| match std::path::absolute(named) {
+        Ok(path) if is_folder(named) => same_repo(&path.to_string_lossy(), repo),
+        _ => same_repo(named, repo),
+    })
 }
 
 /// The repository of `--repo` or of the stack file. `may_be_new`: a passphrase that is typed must be repeated.
@@ -47,8 +60,9 @@ pub(crate) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
         given.is_some() && options.repo.as_deref().is_some_and(|repo| is_folder(repo) || has_keys(&credentials));
     let file = if is_complete { None } else { stack_file::with_snapshots(settings)? };
     let policy = file.as_ref().map(|file| file.spec.snapshot_policy()).unwrap_or_default();
-    let secret = |key: &Option<String>| {
-        file.as_ref().zip(key.as_ref()).map(|(file, key)| file.read_secret("secret", key)).transpose()
+    let secret = |key: &Option<String>, variables: &str| {
+        let content = file.as_ref().zip(key.as_ref()).map(|(file, key)| file.read_secret("secret", key)).transpose();
+        content.map_err(|failure| failure.hint(format!("to open the repository without that secret, set {variables}")))
     };
     let Some(mut repo) = options.repo.clone().or(policy.repo.clone()).filter(|repo| !repo.is_empty()) else {
         return Err(Failure::usage("no repository is named")
@@ -68,14 +82,12 @@ pub(crate) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
         return Err(Failure::usage(format!("--repo {repo}: use a folder or s3:https://HOST/BUCKET/PREFIX")).into());
     } else if !has_keys(&credentials) {
         // Send the S3 credentials of the stack file only to the repository that the file names.
-        let of_file = if policy.repo.as_ref() == Some(&repo) { secret(&policy.credentials)? } else { None };
-        credentials =
-            of_file.map(|content| RepositoryAccess::credentials_in(&content)).filter(has_keys).ok_or_else(|| {
-                Failure::usage(format!(
-                    "{repo} needs the variables {} and {}",
-                    CREDENTIAL_VARIABLES[0], CREDENTIAL_VARIABLES[1]
-                ))
-            })?;
+        let variables = CREDENTIAL_VARIABLES[..2].join(" and ");
+        let of_file = if policy.repo.as_ref() == Some(&repo) { secret(&policy.credentials, &variables)? } else { None };
+        credentials = of_file
+            .map(|content| RepositoryAccess::credentials_in(&content))
+            .filter(has_keys)
+            .ok_or_else(|| Failure::usage(format!("{repo} needs the variables {variables}")))?;
     }
     if !is_folder(&repo)
         && let Some(file) = variable(CA_VARIABLE)
@@ -85,7 +97,7 @@ pub(crate) fn access(settings: &Settings, options: &RepositoryOptions, may_be_ne
     }
     let passphrase = match given {
         Some(given) => Some(given),
-        None => secret(&policy.passphrase)?
+        None => secret(&policy.passphrase, PASSPHRASE_VARIABLE)?
             .map(|content| RepositoryAccess::passphrase_in(&content))
             .or_else(|| ask(may_be_new && !std::path::Path::new(&repo).join("config").exists())),
     };

@@ -1,5 +1,7 @@
 //! The stack of a command on snapshots: finds its snapshots, on the nodes and in its repository.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
@@ -8,6 +10,7 @@ use orch_api::snapshot::{RepositoryAccess, SnapshotAction, SnapshotQuery, Snapsh
 use orch_console::args::RepositoryOptions;
 use orch_console::cells::ago;
 use orch_console::connect::connect;
+use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_spec::model::StackSpec;
@@ -32,6 +35,8 @@ pub(crate) struct Selected<'s> {
     pub(crate) stack: String,
     /// The stack that owns the snapshots, as far as this command knows.
     pub(crate) original: String,
+    /// The repository in which the command has found the stack. Its passphrase is asked for only once.
+    opened: Option<RepositoryAccess>,
 }
 
 impl<'s> Selected<'s> {
@@ -42,7 +47,50 @@ impl<'s> Selected<'s> {
             _ => stack_file::name_and_copy(settings)?,
         };
         let original = copy.map_or(stack.clone(), |copy| copy.original);
-        Ok(Self { settings, client: connect(settings)?, stack, original })
+        Ok(Self { settings, client: connect(settings)?, stack, original, opened: None })
+    }
+
+    /// The same for a backup. Without a stack file, as on a bare server, the only stack of `--repo` is meant.
+    pub(crate) async fn of_backup(settings: &'s Settings, name: &str, options: &RepositoryOptions) -> Result<Self> {
+        if name.contains('/') || options.repo.is_none() || stack_file::selects_stack(settings)? {
+            return Self::new(settings, Some(name));
+        }
+        let (client, access) = (connect(settings)?, repository::access(settings, options, false)?);
+        let backups = all_backups(settings, &client, access.clone()).await?;
+        let stacks = Vec::from_iter(BTreeSet::from_iter(backups.into_iter().map(|it| it.stack)));
+        let failure = match &stacks[..] {
+            [stack] => {
+                return Ok(Self {
+                    settings,
+                    client,
+                    stack: stack.clone(),
+                    original: stack.clone(),
+                    opened: Some(access),
+                });
+            }
+            [] => Failure::new(Exit::Failed, format!("{} has no backups", access.repo)),
+            _ => Failure::usage(format!("{} has backups of several stacks: {}", access.repo, stacks.join(", ")))
+                .hint("name the stack with `-p NAME`"),
+        };
+        Err(failure.into())
+    }
+
+    /// The repository that `--repo` names, if any. If this client lacks its keys, and the deployed stack has them, it uses those.
+    pub(crate) async fn named_repository(&self, options: &RepositoryOptions) -> Result<Option<RepositoryAccess>> {
+        match repository::named(self.settings, options) {
+            Err(_) if self.has_keys_to(options).await => Ok(Some(RepositoryAccess::default())),
+            named => named,
+        }
+    }
+
+    /// Whether `--repo` names the repository of the deployed schedule, and the user has chosen no passphrase.
+    async fn has_keys_to(&self, options: &RepositoryOptions) -> bool {
+        if repository::has_own_passphrase(options) {
+            return false;
+        }
+        let stacks = self.client.call(&routes::STACKS, [], &()).await.unwrap_or_default();
+        let own = stacks.into_iter().find(|it| it.name == self.original);
+        own.and_then(|it| it.backup?.repo).is_some_and(|repo| repository::is_named(options, &repo))
     }
 
     pub(crate) fn reference(&self, name: &str) -> String {
@@ -61,9 +109,11 @@ impl<'s> Selected<'s> {
         may_be_new: bool,
         action: impl Fn(RepositoryAccess) -> SnapshotAction,
     ) -> Result<Result<WorkResult, ClientError>> {
-        let error = match repository::access(self.settings, options, may_be_new) {
+        let is_named = options.repo.is_some() || options.passphrase_file.is_some();
+        let error = match self.opened.clone().map_or_else(|| repository::access(self.settings, options, may_be_new), Ok)
+        {
             Ok(access) => return Ok(self.run(action(access)).await),
-            Err(error) if options.repo.is_some() || options.passphrase_file.is_some() => return Err(error),
+            Err(error) if is_named && !self.has_keys_to(options).await => return Err(error),
             Err(error) => error,
         };
         match self.run(action(RepositoryAccess::default())).await {
@@ -131,11 +181,20 @@ pub(crate) async fn fetch_source(
     name: String,
 ) -> Result<Option<String>> {
     let original = spec.copy.as_ref().map_or(&spec.name, |copy| &copy.original).clone();
-    let selected = Selected { settings, client: client.clone(), stack: spec.name.clone(), original };
+    let selected = Selected { settings, client: client.clone(), stack: spec.name.clone(), original, opened: None };
     let wanted = selected.fetch(name, &RepositoryOptions { repo: None, passphrase_file: None }).await?;
     Ok(wanted.map(|wanted| wanted.name))
 }
 
 pub(crate) async fn local(client: &Client, stack: Option<String>) -> Result<Vec<SnapshotView>, ClientError> {
     client.call(&routes::SNAPSHOTS, [], &SnapshotQuery { stack }).await.map_err(explain_old_agent)
+}
+
+/// The backups of all stacks in a repository.
+pub(crate) async fn all_backups(
+    settings: &Settings,
+    client: &Client,
+    repository: RepositoryAccess,
+) -> Result<Vec<SnapshotView>, ClientError> {
+    Ok(super::run(settings, client, "all", SnapshotAction::List { stack: None, repository }).await?.snapshots)
 }

@@ -205,7 +205,7 @@ impl<'a> Deployment<'a> {
     async fn report_changes(&self, response: &ApplyResponse) {
         self.images.report_stale(self.settings, self.client).await;
         if self.args.change_passphrase {
-            printer::message("the new passphrase opens all backups of the repository");
+            printer::message("the passphrase of the stack file opens all backups of the repository");
         }
         let plan = &response.plan;
         if !plan.operations.is_empty() || response.lacks_plan {

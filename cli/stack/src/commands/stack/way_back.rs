@@ -40,6 +40,10 @@ pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<Str
     // A release that has returned to the target is the way back itself.
     let ready = rollback.filter(|ready| own.returns_to != Some(*ready) && *ready < own.number)?;
     let with_data = undo.filter(|undo| undo.release == Some(ready));
+    // As after `failure_action`: only the data can still go back.
+    if releases.first().is_some_and(|present| present.returns_to == Some(ready)) {
+        return with_data.map(|undo| format!("`orch undo` returns to the data of {}, too", age(&undo)));
+    }
     let with_data =
         with_data.map(|undo| format!("`orch undo` returns to release {ready} with its data of {}; ", age(&undo)));
     let word = if has_failed { "has failed" } else { "is not ready" };
