@@ -241,6 +241,10 @@ pub(crate) const PARTIAL_RESTORES: u32 = 28;
 pub(crate) const RESETS: u32 = 28;
 /// A manual or scheduled snapshot during a release records the former version of each service whose update is not over.
 pub(crate) const PROVED_VERSIONS: u32 = 28;
+/// A stack records the files and variables that its secrets come from.
+pub(crate) const SECRET_ORIGINS: u32 = 28;
+/// A snapshot records the IDs of the images that its services mount or use in `pre_start` steps.
+pub(crate) const FURTHER_IMAGE_IDS: u32 = 28;
 /// `undo` returns to the snapshot from before a `down -v` or `rm -v`, and no release pushes that snapshot out.
 pub(crate) const DOWN_SNAPSHOTS: u32 = 28;
 /// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.

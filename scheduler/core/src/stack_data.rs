@@ -189,8 +189,11 @@ impl State {
                 let nodes = nodes.clone();
                 self.snapshots.entry(id.clone()).or_insert(StackSnapshot { id, stack, nodes, ..Default::default() });
             }
-            DataCommand::Complete { id, paused_ms, sizes, folder_ids, force } => {
-                let snapshot = StackSnapshot { paused_ms: *paused_ms, ..self.filling(id)?.clone() };
+            DataCommand::Complete { id, paused_ms, sizes, folder_ids, images, force } => {
+                let mut snapshot = StackSnapshot { paused_ms: *paused_ms, ..self.filling(id)?.clone() };
+                if !former::knows_further_images_by_name(self) {
+                    Arc::make_mut(&mut snapshot.content).further_images.clone_from(images);
+                }
                 self.complete_snapshot(moment, snapshot, sizes, folder_ids, *force)?;
             }
             DataCommand::Import(snapshot) => self.import_snapshot(moment, snapshot, bound.is_some())?,

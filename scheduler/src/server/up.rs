@@ -83,12 +83,12 @@ fn keep_secrets(
     let mut warnings =
         Vec::from_iter(emptied.iter().map(|(key, why)| format!("secret `{key}` loses its content: {why}")));
     for (key, why) in missing_secrets(spec) {
-        let deployed = state.deployed_secret(initiator.as_ref(), &spec.name, &key);
+        let deployed = state.deployed_secret(initiator.as_ref(), spec, &key);
         let which = if deployed.is_some() { "keeps its deployed content" } else { "has the content of the snapshot" };
-        let Some(content) = deployed.or_else(|| state.secret_in(initiator.as_ref(), source?, &key)) else {
+        let Some(content) = deployed.or_else(|| state.secret_in(initiator.as_ref(), source?, spec, &key)) else {
             let text = format!("cannot read secret `{key}`: {why}");
-            let hint =
-                "a secret can be left out only if all its deployed users have one content, which this client may read";
+            let hint = "a secret can be left out only if the stack file names the same file or variable as before, \
+                        and all its deployed users have one content, which this client may read";
             return Err(ErrorDetail::new(ErrorCode::Invalid, text).with_hint(hint).with_reason(Reason::InvalidFile));
         };
         warnings.push(format!("secret `{key}` {which}: {why}"));

@@ -270,7 +270,9 @@ impl Repository<'_> {
         let backup = all.iter().rfind(|it| Some(it.time) == time).ok_or_else(|| self.unknown(stack, name))?;
         self.extras = document::extras(backup);
         let is_foreign = backup.cluster != own && self.data.read(orch_core::State::records_backups);
-        Ok((backup.id.clone(), StackSnapshot { id: self.job.id.clone(), is_foreign, ..document::decode(backup)? }))
+        let mut snapshot = StackSnapshot { id: self.job.id.clone(), is_foreign, ..document::decode(backup)? };
+        self.renew_passphrase(&mut snapshot);
+        Ok((backup.id.clone(), snapshot))
     }
 
     /// Fills the folder of the job from the backup with this ID, and notes the sizes in its snapshot.

@@ -1,17 +1,26 @@
 //! The images that no registry has, in the backups of a stack: built, loaded and imported ones.
 //!
-//! A backup also has the images that services mount or use in `pre_start` steps. The stack knows those only by name.
+//! A backup also has the images that services mount or use in `pre_start` steps. The stack knows those only by name, so a
+//! snapshot asks the containers for their IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use axum::body::to_bytes;
 use orch_api::error::ErrorDetail;
+use orch_api::inspect::{ContainerDetails, Mount, MountKind};
+use orch_api::routes;
 use orch_api::snapshot::step::{BackupImage, RepositoryAction, RepositoryAnswer, RepositoryJob, Step};
-use orch_core::{Initiator, SnapshotContent};
-use orch_spec::model::ServiceSpec;
+use orch_core::{Initiator, NodeState, SnapshotContent, State};
+use orch_spec::id::NodeId;
+use orch_spec::model::{MountSource, ServiceSpec};
 use orch_spec::sent_files;
+use orch_spec::task::TaskState;
 
+use super::Data;
 use super::backup::Repository;
 use super::document::StoredImage;
+use super::host_paths::NODE_TIMEOUT;
+use crate::refused::MAX_JSON_BYTES;
 use crate::request;
 
 /// The images of services for which a backup names no registry.
@@ -37,6 +46,54 @@ pub(super) fn is_needed(content: &SnapshotContent, name: &String) -> bool {
     used.flat_map(|(_, service)| service.further_images().chain([&service.image])).any(|image| image == name)
 }
 
+/// The node, the container and the target of the mount that shows best which image a name means in this version of a stack.
+fn mount_of(state: &State, stack: &str, content: &SnapshotContent, name: &str) -> Option<(NodeId, String, String)> {
+    let created = state.stack_tasks(stack).filter(|task| task.is_replica() && !task.status.container.is_empty());
+    let mounts = created.filter_map(|task| {
+        let node = task.node.clone().filter(|it| state.nodes.get(it).is_some_and(|it| it.state == NodeState::Ready))?;
+        let spec = &*state.revision(task.revision).spec;
+        let is_image = |source: &MountSource| matches!(source, MountSource::Image { image, .. } if image == name);
+        let mount = spec.volumes.iter().find(|mount| is_image(&mount.source))?;
+        let rank = (content.spec.services.get(&task.service) == Some(spec), task.status.state == TaskState::Running);
+        Some((rank, (node, task.status.container.clone(), mount.target.clone())))
+    });
+    mounts.max_by_key(|(rank, _)| *rank).map(|(_, mount)| mount)
+}
+
+impl Data {
+    /// The IDs of the further images of a stack, by name: the one that a container mounts, or else the one that a new container would get.
+    pub(super) async fn identify_further_images(
+        &self,
+        stack: &str,
+        content: &SnapshotContent,
+    ) -> BTreeMap<String, String> {
+        let mut ids = BTreeMap::new();
+        for name in further_images(content) {
+            let find = async {
+                match self.mounted_image(stack, content, name).await {
+                    Some(id) => Some(id),
+                    None => self.essentials(name).await.map(|(id, _)| id),
+                }
+            };
+            let id = tokio::time::timeout(NODE_TIMEOUT, find).await.unwrap_or_default();
+            ids.extend(id.map(|id| (name.clone(), id)));
+        }
+        ids
+    }
+
+    async fn mounted_image(&self, stack: &str, content: &SnapshotContent, name: &str) -> Option<String> {
+        let (node, container, target) = self.read(|state| mount_of(state, stack, content, name))?;
+        let call = routes::INSPECT_CONTAINER.with([container.as_str()], &()).into_raw();
+        let body = to_bytes(self.ask(&node, call, None).await.ok()?, MAX_JSON_BYTES).await.ok()?;
+        let details: ContainerDetails = serde_json::from_slice(&body).ok()?;
+        let is_at_target = |mount: &Mount| std::path::Path::new(&mount.target) == std::path::Path::new(&target);
+        let MountKind::Image { image_id, .. } = details.config.mounts.into_iter().find(is_at_target)?.kind else {
+            return None;
+        };
+        Some(image_id)
+    }
+}
+
 impl Repository<'_> {
     async fn move_images(
         &self,
@@ -56,8 +113,13 @@ impl Repository<'_> {
         let mut wanted = without_registry(content);
         let mut lacking = BTreeSet::new();
         for name in further_images(content) {
-            match self.data.essentials(name).await {
-                Some((id, _)) => wanted.insert(StoredImage { id, name: name.clone() }),
+            let id = match content.further_images.get(name) {
+                Some(id) => Some(id.clone()),
+                // The snapshots of former versions have only the name.
+                None => self.data.essentials(name).await.map(|(id, _)| id),
+            };
+            match id {
+                Some(id) => wanted.insert(StoredImage { id, name: name.clone() }),
                 None => lacking.insert(name.clone()),
             };
         }

@@ -2,17 +2,20 @@
 //!
 //! So the deployed passphrase opens the repository at any crash, and a repeated `up --change-passphrase` finishes the change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::RepositoryAccess;
-use orch_api::snapshot::step::RepositoryAction;
-use orch_core::{StackData, State};
-use orch_spec::snapshot::same_repo;
+use orch_api::snapshot::step::{RepositoryAction, StoredBackup};
+use orch_core::{StackData, StackSnapshot, State};
+use orch_spec::model::ContentBytes;
+use orch_spec::snapshot::{same_repo, time_text};
 
 use super::backup::OTHER_WORK_TIMEOUT;
 use super::job::Job;
-use super::{Data, Repository};
+use super::{Data, Repository, document};
 
 fn passphrase_of(settings: &StackData) -> String {
     let [passphrase, _] = settings.keys();
@@ -25,6 +28,44 @@ fn uses_passphrase(state: &State, stack: &str, access: &RepositoryAccess) -> boo
         settings.repo().is_some_and(|repo| same_repo(repo, &access.repo))
             && passphrase_of(&settings) == access.passphrase
     })
+}
+
+/// The key of the secret with which the stack of a backup has opened this repository, and the passphrase in that secret.
+fn recorded_passphrase(backup: &StackSnapshot, repo: &str) -> Option<(String, String)> {
+    let policy = backup.content.spec.snapshot_policy();
+    let key = policy.passphrase.filter(|_| policy.repo.is_some_and(|it| same_repo(&it, repo)))?;
+    let content = backup.content.spec.secrets.get(&key)?.content.as_ref()?;
+    Some((key, RepositoryAccess::passphrase_in(&content.0)))
+}
+
+impl Repository<'_> {
+    /// Gives a backup the passphrase that has opened this repository. The one that it has recorded may have been changed since.
+    pub(super) fn renew_passphrase(&self, backup: &mut StackSnapshot) {
+        let RepositoryAccess { repo, passphrase, .. } = &self.access;
+        let Some((key, _)) = recorded_passphrase(backup, repo).filter(|(_, it)| it != passphrase) else { return };
+        if let Some(secret) = Arc::make_mut(&mut Arc::make_mut(&mut backup.content).spec).secrets.get_mut(&key) {
+            secret.content = Some(ContentBytes(passphrase.clone().into_bytes()));
+        }
+    }
+
+    /// Names the stacks of other clusters that may need another passphrase, by their newest backups among these.
+    async fn users_elsewhere(&mut self, mut backups: Vec<StoredBackup>) -> Result<Vec<String>, ErrorDetail> {
+        backups.sort_by_key(|it| it.time);
+        let newest = BTreeMap::from_iter(backups.iter().map(|it| ((&it.stack, &it.cluster), it)));
+        let mut users = Vec::new();
+        for StoredBackup { id, stack, name, time, .. } in newest.into_values() {
+            let named = self.backups(Some(stack), Some(name), true, false).await?;
+            let backup = named.iter().find(|it| it.id == *id).and_then(|it| document::decode(it).ok());
+            let needs_no_other = backup.is_some_and(|backup| {
+                recorded_passphrase(&backup, &self.access.repo).is_some_and(|(_, it)| it == self.access.passphrase)
+                    || self.data.read(|state| state.has_succeeded_sender(&backup, now_ms()))
+            });
+            if !needs_no_other {
+                users.push(format!("{stack} of another host or cluster (last backup {})", time_text(*time)));
+            }
+        }
+        Ok(users)
+    }
 }
 
 impl Data {
@@ -59,17 +100,21 @@ impl Data {
         let job = Job::default();
         let mut repository = self.planned_repository(&job, planned)?;
         let backups = repository.backups(None, None, false, false).await?;
-        let mut others = BTreeSet::from_iter(backups.into_iter().map(|backup| backup.stack));
+        let cluster = self.read(|state| state.cluster.clone());
+        let (own, foreign): (Vec<_>, Vec<_>) = backups.into_iter().partition(|backup| backup.cluster == cluster);
+        let mut others = BTreeSet::from_iter(own.into_iter().map(|backup| backup.stack));
         self.read(|state| {
             let is_shared = |data: &StackData| data.repo().is_some_and(|it| same_repo(it, &repository.access.repo));
             let sharing = state.stacks.values().filter(|it| it.data.copy.is_none() && is_shared(&it.data));
             others.extend(sharing.map(|it| it.name.clone()));
             others.retain(|other| other != stack && !uses_passphrase(state, other, &repository.access));
         });
+        others.extend(repository.users_elsewhere(foreign).await?);
         if !others.is_empty() {
             return Ok(Some(format!(
                 "the former passphrase still opens {}, because other stacks use that repository: {}; \
-                 give them the new passphrase in the same way, or use `restic key remove`",
+                 give them the new passphrase in the same way, and repeat this after their next backup; \
+                 if they are gone, remove their backups with `orch snapshot rm --repo`, or use `restic key remove`",
                 repository.access.repo,
                 Vec::from_iter(others).join(", ")
             )));

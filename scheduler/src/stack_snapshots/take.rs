@@ -42,9 +42,11 @@ impl Data {
             let _turn = self.turn(job, stack).await;
             let force = naming.force;
             let (taken, sizes, paused_ms) = self.take(job, stack, Some(naming), max_pause_ms).await?;
+            let images = self.identify_further_images(stack, &taken.content).await;
             let folders = taken.parts.into_iter().filter(|part| part.is_folder());
             let folder_ids = folders.filter_map(|part| Some((part.key, part.data?))).collect();
-            self.propose(DataCommand::Complete { id: job.id.clone(), paused_ms, sizes, folder_ids, force }).await?;
+            self.propose(DataCommand::Complete { id: job.id.clone(), paused_ms, sizes, folder_ids, images, force })
+                .await?;
             self.record(&job.id)?
         };
         let writers = if dry_run { Some(snapshot.writers()) } else { None };

@@ -1,7 +1,7 @@
 //! One host: a backup has all that a bare server needs, and `verify` proves that.
 
 use orch_tests::host::Host;
-use orch_tests::image::archive;
+use orch_tests::image::{archive, root_archive};
 use orch_tests::registry::Registry;
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
@@ -133,6 +133,79 @@ fn passphrase_changes_once_no_other_stack_needs_the_former_one() {
     // The deployed passphrase is the new one.
     host.bash("rm stack.yaml").run().ok();
     host.orch(&["-p", "shop", "snapshot", "pull", "night"]).ok();
+}
+
+/// A further host with the same stack file as `first`, and the path of their repository.
+fn beside(first: &Host) -> (Host, String) {
+    let (host, repo) = (Host::with_busybox(), first.folder().join("repo").display().to_string());
+    host.stack(&shop("@yearly", &database()).replace("repo: repo", &format!("repo: {repo}")));
+    (host, repo)
+}
+
+#[test]
+fn former_passphrase_stays_while_another_host_needs_it() {
+    let production = deployed(&database());
+    back_up(&production, "monday");
+    let (staging, repo) = beside(&production);
+    staging.write("passphrase", "correct");
+    staging.up();
+    staging.write("passphrase", "new");
+    staging.orch(&["up", "-d", "--change-passphrase"]).ok().says(&["shop of another host or cluster"]);
+    back_up(&production, "tuesday");
+    production.write("passphrase", "new");
+    production.orch(&["up", "-d", "--change-passphrase"]).ok();
+    back_up(&production, "wednesday");
+    assert!(!staging.orch(&["up", "-d", "--change-passphrase"]).ok().stderr.contains("still opens"));
+    staging.invoke(&["snapshot", "ls", "--repo", &repo]).env("ORCH_PASSPHRASE", "correct").run().code(1);
+}
+
+#[test]
+fn restored_stack_has_the_passphrase_that_opened_the_repository() {
+    let lost = deployed(&database());
+    back_up(&lost, "monday");
+    lost.write("passphrase", "new");
+    lost.orch(&["up", "-d", "--change-passphrase"]).ok();
+    let (host, repo) = beside(&lost);
+    host.bash("rm stack.yaml").run().ok();
+    let restore = ["-p", "shop", "snapshot", "restore", "latest", "--repo", &repo];
+    host.invoke(&restore).env("ORCH_PASSPHRASE", "new").run().ok();
+    for verb in ["create", "push"] {
+        host.orch(&["-p", "shop", "snapshot", verb, "tuesday"]).ok();
+    }
+}
+
+#[test]
+fn backup_has_the_mounted_image_that_serves() {
+    let lost = Host::with_busybox();
+    let import = |version: &str| {
+        root_archive(&lost.folder().join("theme.tar"), &[("version", version)]);
+        lost.orch(&["image", "import", "theme.tar", "theme"]).ok();
+    };
+    import("serving");
+    lost.write("passphrase", "correct");
+    let db = database().replace("'data:/data'", "'data:/data', {type: image, source: theme, target: /theme}");
+    lost.stack(&shop("@yearly", &db));
+    lost.up();
+    import("unreleased");
+    back_up(&lost, "night");
+    let (host, repo) = beside(&lost);
+    host.write("passphrase", "correct");
+    host.orch(&["snapshot", "restore", "night", "--repo", &repo]).ok();
+    assert_eq!(host.exec("db", "cat /theme/version"), "serving");
+}
+
+#[test]
+fn verification_names_the_folder_of_a_bound_volume() {
+    let host = Host::with_busybox();
+    host.write("passphrase", "correct");
+    host.write("disk/file", "");
+    let disk = host.folder().join("disk").display().to_string();
+    let volumes = format!("data: {{}}, disk: {{driver_opts: {{type: none, o: bind, device: {disk}}}}}");
+    let db = database().replace("'data:/data'", "'data:/data', 'disk:/disk'");
+    host.stack(&shop("@yearly", &db).replace("data: {}", &volumes));
+    host.up();
+    back_up(&host, "night");
+    host.orch(&["snapshot", "verify", "--dry-run"]).ok().says(&[&format!("a new server needs {disk} before")]);
 }
 
 /// Keeps an image out of backups, and out of reach.

@@ -36,6 +36,15 @@ fn missing_secret_keeps_its_deployed_content_or_that_of_the_snapshot() {
     host.orch(&["up", "--wait", "--copy", "a", "--from", "night"]).ok().says(&["has the content of the snapshot"]);
     host.orch(&["exec", "--copy", "a", "-T", "db", "sh", "-c", read]).ok().prints(&["hunter2-abc"]);
 
+    // Another file or variable means another content.
+    for (from, to, key) in [("./password", "./staging", "`password`"), ("TOKEN", "STAGING", "`token`")] {
+        host.stack(&SHOP.replace(from, to));
+        host.orch(&["up", "-d"]).code(2).says(&["cannot read secret", key]);
+        host.orch(&["up", "-d", "--copy", "b", "--from", "night"]).fails().says(&["cannot read secret", key]);
+    }
+    host.write("checkout/stack.yaml", SHOP);
+    host.orch(&["-f", "checkout/stack.yaml", "plan"]).says(&["secret `password` keeps its deployed content"]);
+
     host.stack(&SHOP.replace("token", "other"));
     host.orch(&["up", "-d"]).code(2).says(&["cannot read secret `other`"]);
 }

@@ -3,8 +3,9 @@
 mod former;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use orch_spec::model::StackSpec;
+use orch_spec::model::{FileObjectOrigin, StackSpec};
 use orch_spec::snapshot::{self, When};
 
 use super::Verb;
@@ -168,6 +169,7 @@ pub(super) fn record_settings(
     record_time_to_live(draft, spec, options.ttl_ms);
     draft.stack.data.shares_binds |= options.share_binds;
     record_exclusions(draft, spec, restored.is_some());
+    record_secret_origins(draft, spec);
     let exists = draft.state.stacks.contains_key(&spec.name);
     announce_hold_of_copy(draft);
     let managers = draft.state.members.managers.len();
@@ -194,6 +196,24 @@ pub(super) fn record_settings(
         draft.state.hold_restored_schedule(&mut draft.stack, false);
     }
     Ok(())
+}
+
+/// Records the origin of each secret whose content a service has. An `up` of some services may leave others with a former one.
+fn record_secret_origins(draft: &mut Draft<'_>, spec: &StackSpec) {
+    if former::forgets_secret_origins(draft.state) {
+        return;
+    }
+    let project = draft.stack.files.first().and_then(|file| Path::new(file).parent());
+    let mut origins = BTreeMap::new();
+    for (key, file) in draft.stack.services.values().flat_map(|it| draft.revision(it.revision).own_secrets()) {
+        let stated = spec.secrets.get(key).filter(|it| it.content.as_ref() == Some(&*file.content));
+        if let Some(stated) = stated.filter(|it| it.origin != FileObjectOrigin::Elsewhere) {
+            origins.insert(key.clone(), stated.origin.in_any_checkout(project));
+        } else if let Some(known) = draft.stack.data.secret_origins.get(key) {
+            origins.entry(key.clone()).or_insert_with(|| known.clone());
+        }
+    }
+    draft.stack.data.secret_origins = origins;
 }
 
 /// Says what a stack copy does not do, when it is created or gets such work.

@@ -91,20 +91,22 @@ impl State {
         (next.created_at > stack.created_at).then_some((ready, deploying))
     }
 
-    /// What a snapshot that may become a backup records. During a release, a service has its new version only once its update is over.
+    /// What a snapshot that may become a backup records. During a release, a service has its new version only once its update is over,
+    /// and no longer on trial: `up --rollback` takes all services back together.
     pub(crate) fn proved_content(&self, stack: &Stack) -> SnapshotContent {
         // A way back returns to a version that has served.
         let in_progress = self.release_in_progress(stack).filter(|(_, it)| !it.origin.is_way_back());
         let Some((ready, deploying)) = in_progress.filter(|_| !former::records_unproved_versions(self)) else {
             return self.serving_content(stack);
         };
+        let is_on_trial = matches!(&deploying.result, ReleaseResult::Deploying(open) if open.targets.trial.is_some());
         let mut proved = stack.clone();
         let mut completed = Vec::new();
         for (name, service) in stack.services.iter().filter(|(name, _)| deploying.unproved.contains(*name)) {
             let tasks = Vec::from_iter(self.service_tasks(&stack.name, name).filter(|task| !task.one_off));
-            let is_updated =
-                tasks.iter().all(|task| task.generation >= service.generation && self.has_proved_itself(task))
-                    && !service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
+            let is_updated = !is_on_trial
+                && tasks.iter().all(|task| task.generation >= service.generation && self.has_proved_itself(task))
+                && !service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
             match ready.services.get(name) {
                 Some(version) if !is_updated || tasks.is_empty() => {
                     let Former { revision, image_id } = version.clone();

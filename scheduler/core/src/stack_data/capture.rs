@@ -222,8 +222,15 @@ impl State {
             for (key, file) in granted.chain(&revision.unmounted_secrets) {
                 let name = file.name.clone();
                 let bytes = Some((*file.content).clone());
-                let object =
-                    FileObjectSpec { name, external: file.external, content: bytes, ..FileObjectSpec::default() };
+                let origin = stack.data.secret_origins.get(key).filter(|_| file.secret && !file.external);
+                let origin = origin.cloned().unwrap_or_default();
+                let object = FileObjectSpec {
+                    name,
+                    external: file.external,
+                    content: bytes,
+                    origin,
+                    ..FileObjectSpec::default()
+                };
                 if file.secret { &mut spec.secrets } else { &mut spec.configs }.insert(key.clone(), object);
             }
             let binds = super::writable_binds(&own).filter(|path| !has_folder(self.folder_with(stack, path)));

@@ -117,3 +117,8 @@ pub(super) fn has_no_folder_records(state: &State) -> bool {
 /// Before [`rules::FOLDERS`], the reason of a task that waited for an included folder ended with these words.
 pub(super) const WAY_FROM_INCLUDED_FOLDER: &str =
     "an `orch up` without it in `x-snapshots.include` lets the service move";
+
+/// Before [`rules::FURTHER_IMAGE_IDS`], a snapshot had only the names of mounted images and of those of `pre_start` steps.
+pub(super) fn knows_further_images_by_name(state: &State) -> bool {
+    !state.follows(rules::FURTHER_IMAGE_IDS)
+}

@@ -29,11 +29,14 @@ pub fn missing_secrets(spec: &StackSpec) -> Vec<(String, String)> {
 }
 
 impl State {
-    /// The content that a stack has for a secret of its file, if this initiator may use it.
-    pub fn deployed_secret(&self, initiator: Option<&Initiator>, stack: &str, key: &str) -> Option<ContentBytes> {
+    /// The content that a stack has for a secret of its file, if that came from the same origin and this initiator may use it.
+    pub fn deployed_secret(&self, initiator: Option<&Initiator>, file: &StackSpec, key: &str) -> Option<ContentBytes> {
+        let stack = file.name.as_str();
         let released = self.released_stack(stack);
         let record = self.stacks.get(stack).or(released.as_ref())?;
-        let content = self.only_content(record, key)?;
+        let known = record.data.secret_origins.get(key).or(record.data.secrets.get(key).map(|it| &it.origin));
+        let wanted = &file.secrets.get(key)?.origin;
+        let content = self.only_content(record, key).filter(|_| known.is_none_or(|it| it.fits(wanted)))?;
         let is_own_key = record.data.has_bound_repo
             && record.data.secrets.get(key).is_some_and(|it| it.content.as_ref() == Some(content));
         let may_use = !self.is_bound(initiator).ok()? || is_own_key || self.may_read_secret(stack, stack, content);
@@ -58,8 +61,16 @@ impl State {
     }
 
     /// The content that a snapshot has for a secret, if this initiator may use it.
-    pub fn secret_in(&self, initiator: Option<&Initiator>, source: &StackSnapshot, key: &str) -> Option<ContentBytes> {
-        let content = source.content.spec.secrets.get(key).filter(|it| !it.external)?.content.as_ref()?;
+    pub fn secret_in(
+        &self,
+        initiator: Option<&Initiator>,
+        source: &StackSnapshot,
+        file: &StackSpec,
+        key: &str,
+    ) -> Option<ContentBytes> {
+        let wanted = &file.secrets.get(key)?.origin;
+        let secret = source.content.spec.secrets.get(key).filter(|it| !it.external && it.origin.fits(wanted))?;
+        let content = secret.content.as_ref()?;
         let may_use = !self.is_bound(initiator).ok()? || self.may_read_secret(&source.stack, &source.taker(), content);
         may_use.then(|| content.clone())
     }
@@ -69,9 +80,7 @@ impl State {
         let of_policy = stack.data.secrets.get(key).filter(|it| !it.external).and_then(|it| it.content.as_ref());
         let mut contents = Vec::from_iter(of_policy);
         for (.., revision) in self.file_services(stack).filter(|(_, service, _)| !service.orphan) {
-            // One file per grant, secrets first.
-            let granted = revision.spec.secrets.iter().map(|grant| &grant.source).zip(&revision.files);
-            let own = granted.chain(&revision.unmounted_secrets).filter(|(its, file)| *its == key && !file.external);
+            let own = revision.own_secrets().filter(|(its, _)| *its == key);
             contents.extend(own.map(|(_, file)| &*file.content));
         }
         contents.dedup();

@@ -1,6 +1,7 @@
 //! Which snapshots and backups a stack may replace or remove. A stack and its copies share their names, but not their data.
 
 use super::latest::is_same_data;
+use super::schedule::late_after;
 use crate::error::{DataFault, Refusal};
 use crate::state::{Hold, StackSnapshot, State};
 
@@ -33,6 +34,13 @@ impl State {
         }
         let has_other_data = cluster != self.cluster && is_same_data(new, old) == Some(false);
         has_other_data.then_some("another host or cluster has sent it, with other data")
+    }
+
+    /// Whether this cluster has taken the place of the one whose `newest` backup this is: it has that data, and the other has missed its
+    /// schedule by a whole interval. The data alone does not show it, because a drill has that, too.
+    pub fn has_succeeded_sender(&self, newest: &StackSnapshot, now_ms: u64) -> bool {
+        let late = newest.content.spec.snapshot_policy().schedule.and_then(|when| late_after(&when, newest.created_at));
+        self.has_data_of(newest) == Some(true) && late.is_some_and(|late| late < now_ms)
     }
 
     /// Refuses a removal by a stack copy of what another stack has made. The original clears up after all its copies.

@@ -54,6 +54,13 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// The secrets that it has from the stack file, with their keys.
+    pub(crate) fn own_secrets(&self) -> impl Iterator<Item = (&String, &FileAssignment)> {
+        // One file per grant, secrets first.
+        let granted = self.spec.secrets.iter().map(|grant| &grant.source).zip(&self.files);
+        granted.chain(&self.unmounted_secrets).filter(|(_, file)| !file.external)
+    }
+
     /// The names of the named volumes that its containers can write to.
     pub(crate) fn written_volumes(&self) -> impl Iterator<Item = &String> {
         self.spec.volumes.iter().filter(|it| !it.read_only).filter_map(|mount| match &mount.source {

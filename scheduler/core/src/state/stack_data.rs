@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use orch_spec::copy::CopyOf;
 use orch_spec::id::NodeId;
-use orch_spec::model::{FileObjectSpec, StackSpec};
+use orch_spec::model::{FileObjectOrigin, FileObjectSpec, StackSpec};
 use orch_spec::snapshot::{Cause, StoredPolicy};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,9 @@ pub struct StackData {
     pub policy: Option<StoredPolicy>,
     /// The secrets that this names, by key.
     pub secrets: BTreeMap<String, FileObjectSpec>,
+    /// Where the contents of the services' secrets came from, by key. Paths are relative, so that they fit every checkout.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_origins: BTreeMap<String, FileObjectOrigin>,
     /// The schedule has run, or is not due, up to this time; milliseconds since the epoch.
     pub scheduled_until: u64,
     /// The id of the repository that the schedule has used. The schedule begins no other one.
@@ -230,7 +233,10 @@ pub struct SnapshotContent {
     pub completed_services: BTreeSet<String>,
     /// Image ids, by service.
     pub images: BTreeMap<String, String>,
-    /// References by which a registry has these images, by id. Only backups have them.
+    /// IDs of the images that services mount or use in `pre_start` steps, by name. The name may mean another image by now.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub further_images: BTreeMap<String, String>,
+    /// References by which a registry has the `images`, by id. Only backups have them.
     pub digests: BTreeMap<String, String>,
     /// Layers, settings and platform of these images, by id. Only backups have them.
     pub essentials: BTreeMap<String, String>,
@@ -248,6 +254,7 @@ impl SnapshotContent {
             failed_tools: BTreeSet::new(),
             completed_jobs: BTreeSet::new(),
             completed_services: BTreeSet::new(),
+            further_images: BTreeMap::new(),
             ..it.clone()
         };
         version(self) == version(other)

@@ -200,7 +200,8 @@ impl State {
         }
         for snapshot in self.snapshots.values().filter(|snapshot| snapshot.phase != SnapshotPhase::Removing) {
             let further = snapshot.content.spec.services.values().flat_map(|service| service.further_images());
-            let images = further.chain(snapshot.content.images.values());
+            let images =
+                further.chain(snapshot.content.images.values()).chain(snapshot.content.further_images.values());
             needed.extend(images.map(|image| (image.clone(), Holder::Snapshots(snapshot.stack.clone()))));
         }
         needed

@@ -93,6 +93,7 @@ impl Draw<'_> {
                 paused_ms: 0,
                 sizes: BTreeMap::new(),
                 folder_ids: BTreeMap::new(),
+                images: Default::default(),
                 force: false,
             },
             _ if source.is_empty() || self.coin() => DataCommand::Begin { id, stack, naming: Some(Naming::default()) },

@@ -44,7 +44,14 @@ fn replace(fleet: &mut Fleet, stack: &str, name: &str) -> Result<Answer, Refusal
     let id = format!("{stack}-{}", fleet.state.index);
     fleet.apply(Command::Data(DataCommand::Begin { id: id.clone(), stack: stack.to_owned(), naming })).result?;
     let sizes = [("data".to_owned(), Default::default())].into();
-    let complete = DataCommand::Complete { id, paused_ms: 0, sizes, folder_ids: Default::default(), force: true };
+    let complete = DataCommand::Complete {
+        id,
+        paused_ms: 0,
+        sizes,
+        folder_ids: Default::default(),
+        images: Default::default(),
+        force: true,
+    };
     fleet.apply(Command::Data(complete)).result
 }
 

@@ -24,7 +24,14 @@ fn take(fleet: &mut Fleet, name: &str) -> StackSnapshot {
     let begin = DataCommand::Begin { id: id.clone(), stack: "web".to_owned(), naming };
     fleet.apply(Command::Data(begin)).result.expect("it begins");
     let sizes = fleet.state.snapshots[name].parts.iter().map(|it| (it.key.clone(), Default::default())).collect();
-    let complete = DataCommand::Complete { id, paused_ms: 0, sizes, folder_ids: BTreeMap::new(), force: false };
+    let complete = DataCommand::Complete {
+        id,
+        paused_ms: 0,
+        sizes,
+        folder_ids: BTreeMap::new(),
+        images: Default::default(),
+        force: false,
+    };
     fleet.apply(Command::Data(complete)).result.expect("it ends");
     fleet.state.snapshots[name].clone()
 }

@@ -70,6 +70,7 @@ pub(crate) fn snapshot_by(fleet: &mut Fleet, name: &str, cause: Cause) {
         id,
         paused_ms: 0,
         sizes: [("data".to_owned(), Default::default())].into(),
+        images: Default::default(),
         force: false,
     };
     for step in [begin, complete] {
@@ -624,4 +625,17 @@ fn stack_of_an_older_version_begins_with_release_one_and_keeps_its_undo() {
     assert_eq!(results(&fleet), "");
     send(&mut fleet, Command::Member(MemberChange::Rules { newest: rules::NEWEST })).expect("it is accepted");
     assert_eq!((results(&fleet).as_str(), undo(&fleet).as_str()), ("1 ready", "old None"));
+}
+
+#[test]
+fn snapshot_has_no_version_that_a_rollback_may_still_take_back() {
+    for (rollback, recorded) in [(true, "db"), (false, "db2")] {
+        let mut fleet = fleet();
+        up(&mut fleet, &site("migrate", "web"));
+        let next = site("endless", "web").replace("image: db", "image: db2");
+        let release = command(&fleet, &next, UpOptions { rollback, ..UpOptions::default() });
+        send(&mut fleet, release).expect("it is accepted");
+        snapshot_by(&mut fleet, "night", Cause::Manual);
+        assert_eq!(fleet.state.snapshots["night"].content.spec.services["db"].image, recorded);
+    }
 }

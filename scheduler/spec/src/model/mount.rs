@@ -4,6 +4,7 @@ use crate::extension::{Extensions, VolumeKeys};
 use crate::value::{ByteSize, ContentBytes, DataMap};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// One entry of a service's `volumes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,17 +138,42 @@ pub struct FileObjectSpec {
     pub extensions: DataMap,
 }
 
-/// Where a secret's or config's content came from, for people.
+/// Where a secret's or config's content came from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileObjectOrigin {
     /// It is external or comes from a driver.
     #[default]
     Elsewhere,
-    /// A file of the client, absolute path.
+    /// A file of the client. The path is absolute, except after [`Self::in_any_checkout`].
     File(String),
     /// A variable of the client.
     Environment(String),
     /// The stack file itself.
     Inline,
+}
+
+impl FileObjectOrigin {
+    /// What stays the same when the project is in another folder: the path within the project, or else the name of the file.
+    #[must_use]
+    pub fn in_any_checkout(&self, project: Option<&Path>) -> Self {
+        match self {
+            Self::File(path) if path.starts_with('/') => {
+                let path = Path::new(path);
+                let within = project.and_then(|project| path.strip_prefix(project).ok());
+                let lasting = within.map(Path::as_os_str).or(path.file_name()).unwrap_or_default();
+                Self::File(lasting.to_string_lossy().into_owned())
+            }
+            _ => self.clone(),
+        }
+    }
+
+    /// Whether a stack file that names `other` means the content from here. An origin that was not recorded fits all.
+    pub fn fits(&self, other: &Self) -> bool {
+        match (self.in_any_checkout(None), other) {
+            (Self::Elsewhere, _) => true,
+            (Self::File(known), Self::File(path)) => Path::new(path).ends_with(known),
+            (known, _) => known == *other,
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::Step;
 use orch_core::{SnapshotContent, StackSnapshot};
-use orch_spec::model::MountSource;
+use orch_spec::model::{MountSource, VolumeSpec};
 
 use super::failed;
 use crate::stack_snapshots::Repository;
@@ -33,6 +33,9 @@ pub(super) fn needs(snapshot: &StackSnapshot, extras: &Extras) -> Vec<String> {
         warnings.push(format!(
             "a new server needs {path}, which is not in the backup: list its folder in `x-snapshots.include`, or use `configs`"
         ));
+    }
+    for path in required_paths(snapshot) {
+        warnings.push(format!("a new server needs {path} before the restore: orch does not create it"));
     }
     for (kind, objects) in [("secret", &content.spec.secrets), ("config", &content.spec.configs)] {
         for object in objects.values().filter(|object| object.external && object.content.is_none()) {
@@ -68,6 +71,26 @@ pub(crate) fn host_paths(snapshot: &StackSnapshot) -> BTreeSet<&String> {
         }
     }
     paths
+}
+
+/// The paths without which a container does not start, and that [`host_paths`] lacks because no backup is meant to have their files.
+fn required_paths(snapshot: &StackSnapshot) -> BTreeSet<&String> {
+    let spec = &snapshot.content.spec;
+    let is_in = |path: &str, folder: &str| std::path::Path::new(path).starts_with(folder);
+    let is_usual = |path: &str| path == "/" || SYSTEM_PATHS.iter().any(|folder| is_in(path, folder));
+    let mounts = spec.services.values().flat_map(|service| &service.volumes);
+    let required = mounts.filter_map(|mount| match &mount.source {
+        MountSource::Bind { path, create_host_path: false, .. } => Some(path).filter(|path| !is_usual(path)),
+        MountSource::Volume { name: Some(key), .. } => {
+            let options = &spec.volumes.get(key)?.driver_opts;
+            let disk = options.get("device").filter(|device| device.starts_with("/dev/"));
+            VolumeSpec::bound_folder(options).or(disk)
+        }
+        _ => None,
+    });
+    let named = host_paths(snapshot);
+    let is_restored = |path: &str| snapshot.parts.iter().any(|part| part.is_folder() && is_in(path, &part.name));
+    required.filter(|path| !named.contains(*path) && !is_restored(path)).collect()
 }
 
 /// The images that a restore needs, and for which a backup has neither the files nor a registry.

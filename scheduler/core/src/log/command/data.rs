@@ -18,13 +18,16 @@ pub enum DataCommand {
     /// Record a folder that these nodes are about to fill for a stack.
     Reserve { id: String, stack: String, nodes: BTreeSet<NodeId> },
     /// The nodes have the volumes with these keys on disk. With `force`, it replaces a snapshot of its name.
-    /// `folder_ids` has the data IDs of the included folders, which only their nodes know.
+    /// `folder_ids` has the data IDs of the included folders, which only their nodes know. `images` becomes
+    /// [`further_images`](crate::SnapshotContent::further_images).
     Complete {
         id: String,
         paused_ms: u64,
         sizes: BTreeMap<String, CopiedFiles>,
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         folder_ids: BTreeMap<String, String>,
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        images: BTreeMap<String, String>,
         force: bool,
     },
     /// A reserved folder has the files of this snapshot from a repository. One without a name is not listed: it fills a stack copy.

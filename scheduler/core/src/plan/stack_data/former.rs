@@ -32,3 +32,8 @@ pub(super) fn holds_only_backups(state: &State) -> bool {
 pub(super) fn restores_backup_keys(state: &State) -> bool {
     !state.follows(rules::OBJECT_USERS)
 }
+
+/// Before [`rules::SECRET_ORIGINS`], a stack did not record where the secrets of its services came from.
+pub(super) fn forgets_secret_origins(state: &State) -> bool {
+    !state.follows(rules::SECRET_ORIGINS)
+}

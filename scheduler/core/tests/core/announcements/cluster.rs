@@ -268,7 +268,14 @@ impl Cluster {
             self.save(&id, &part.key, &part.node, &part.name);
             sizes.insert(part.key, SIZE);
         }
-        let complete = DataCommand::Complete { id, paused_ms: 1, sizes, folder_ids: BTreeMap::new(), force: true };
+        let complete = DataCommand::Complete {
+            id,
+            paused_ms: 1,
+            sizes,
+            folder_ids: BTreeMap::new(),
+            images: Default::default(),
+            force: true,
+        };
         self.apply(None, Command::Data(complete))
     }
 

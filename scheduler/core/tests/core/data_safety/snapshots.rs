@@ -166,6 +166,7 @@ impl World {
                     paused_ms: 1,
                     sizes,
                     folder_ids: BTreeMap::new(),
+                    images: Default::default(),
                     force: false,
                 }) {
                     self.count("snapshot");
