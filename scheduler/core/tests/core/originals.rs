@@ -138,3 +138,16 @@ fn problem_that_loses_its_subject_is_not_solved() {
     down(&mut fleet, false);
     assert_eq!(fleet.state.why_unsolved(&crash).unwrap(), "stack web is removed");
 }
+
+#[test]
+fn cluster_succeeds_the_sender_of_its_data_once_that_has_missed_two_backups() {
+    let mut fleet = Fleet::new(1);
+    let file = "x-snapshots: {schedule: 1h}\nservices: {db: {image: db, volumes: ['data:/d']}}\nvolumes: {data: {}}";
+    crate::releases::up(&mut fleet, file);
+    let mut backup = fleet.state.plan_snapshot("web", None, fleet.clock).expect("the stack exists");
+    let after = |minutes: u64| fleet.clock + minutes * 60_000;
+    assert!(!fleet.state.has_succeeded_sender(&backup, after(59)));
+    assert!(fleet.state.has_succeeded_sender(&backup, after(121)));
+    backup.parts[0].data = Some("other".to_owned());
+    assert!(!fleet.state.has_succeeded_sender(&backup, after(121)));
+}

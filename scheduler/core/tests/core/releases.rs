@@ -632,6 +632,7 @@ fn snapshot_has_no_version_that_a_rollback_may_still_take_back() {
     for (rollback, recorded) in [(true, "db"), (false, "db2")] {
         let mut fleet = fleet();
         up(&mut fleet, &site("migrate", "web"));
+        fleet.ends.clear();
         let next = site("endless", "web").replace("image: db", "image: db2");
         let release = command(&fleet, &next, UpOptions { rollback, ..UpOptions::default() });
         send(&mut fleet, release).expect("it is accepted");
