@@ -200,11 +200,9 @@ volumes: {{manager: {{}}, worker: {{}}}}"
     host.exec("manager", "echo orders >/data/f");
     hosts.host(2).lose_power();
     until(WAIT_TIMEOUT, "the worker is down", || hosts.states(1).values().any(|state| state == "down"));
-    let down = host.start(&["down", "-v"]);
-    down.says("shop_worker@host2 cannot be read");
-    down.says("keeps the data");
-    hosts.host(2).start_agent();
-    down.exits_within(WAIT_TIMEOUT).ok();
+    host.orch(&["down", "-v"]).fails().says(&["nothing is removed", "host2", "is down"]);
+    host.orch(&["node", "rm", "--force", "host2"]).ok();
+    host.orch(&["down", "-v"]).ok().says(&["keeps the data"]);
     until(WAIT_TIMEOUT, "the volumes are gone", || host.orch(&["volume", "ls", "-q"]).ok().text().is_empty());
     host.orch(&["undo"]).ok();
     assert_eq!(host.exec("manager", "cat /data/f"), "orders");

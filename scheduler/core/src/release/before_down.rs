@@ -11,7 +11,7 @@ use orch_spec::task::DesiredTask;
 use super::former;
 use crate::log::command::{Command, Naming};
 use crate::operation::{Answer, Verb};
-use crate::state::{Release, ReleaseOrigin, Releases, SkipReason, SnapshotPart, StackSnapshot, State, Task};
+use crate::state::{NodeState, Release, ReleaseOrigin, Releases, SkipReason, SnapshotPart, StackSnapshot, State, Task};
 
 const NAME_PREFIX: &str = "down-";
 
@@ -23,7 +23,7 @@ impl StackSnapshot {
 }
 
 impl State {
-    /// Takes the volumes that cannot be read out of a snapshot of `down -v`. A stack that has lost some must still be removable, and the
+    /// Takes the volumes that are lost out of a snapshot of `down -v`. A stack that has lost some must still be removable, and the
     /// others must be saved. Returns whether it is such a snapshot.
     pub(crate) fn skip_lost_parts(&self, snapshot: &mut StackSnapshot, naming: Option<&Naming>) -> bool {
         let is_of_down =
@@ -33,8 +33,12 @@ impl State {
         }
         let is_lost = |part: &mut SnapshotPart| {
             let volume = self.volumes.get(&part.name);
-            self.check_reachable(part).is_err()
-                || volume.is_some_and(|it| it.removing || self.volume_problem(it).is_some())
+            match self.nodes.get(&part.node) {
+                None => true,
+                // It may return with its data, which the removal would then delete.
+                Some(node) if node.state == NodeState::Down => false,
+                Some(_) => volume.is_some_and(|it| it.removing || self.volume_problem(it).is_some()),
+            }
         };
         for part in snapshot.parts.extract_if(.., is_lost) {
             let place = format!("{}@{}", part.name, part.hostname);
