@@ -67,7 +67,8 @@ async fn try_keys(data: &Data, stack: &str, settings: &StackData) -> Result<(), 
 /// Refuses a change of the passphrase if the client lacks the new one. The deployed content cannot stand in for it.
 pub(super) fn check_has_passphrase(spec: &StackSpec) -> Result<(), ErrorDetail> {
     let passphrase = spec.snapshot_policy().passphrase;
-    let Some((key, why)) = missing_secrets(spec).into_iter().find(|(key, _)| passphrase.as_ref() == Some(key)) else {
+    let missing = missing_secrets(spec, &BTreeSet::new());
+    let Some((key, why)) = missing.into_iter().find(|(key, _)| passphrase.as_ref() == Some(key)) else {
         return Ok(());
     };
     let text = format!("cannot read the new passphrase in secret `{key}`: {why}");

@@ -46,7 +46,9 @@ impl<'s> Up<'s> {
             backup_keys::check_has_passphrase(&spec)?;
         }
         let plannable = Plannable::wait(server, name).await;
-        let kept = server.control.read(|state| keep_secrets(state, &mut spec, source))?;
+        let kept = server
+            .control
+            .read(|state| keep_secrets(state, &mut spec, (&options.services, options.no_deps), source))?;
         let mut services = affected_services(server, &spec, &options.services, options.no_deps)?;
         services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
         let Resolved { mut images, missing } = image::resolve(server, services.into_iter()).await;
@@ -76,20 +78,25 @@ impl<'s> Up<'s> {
 fn keep_secrets(
     state: &State,
     spec: &mut Arc<StackSpec>,
+    (chosen, no_deps): (&[String], bool),
     source: Option<&StackSnapshot>,
-) -> Result<Vec<String>, ErrorDetail> {
+) -> Result<Vec<String>, Refused> {
+    let services = orch_core::plan::selected_services(state, spec, chosen, no_deps)?;
     let initiator = request::initiator();
     let emptied = state.emptied_secrets(initiator.as_ref(), spec);
     let mut warnings =
         Vec::from_iter(emptied.iter().map(|(key, why)| format!("secret `{key}` loses its content: {why}")));
-    for (key, why) in missing_secrets(spec) {
+    for (key, why) in missing_secrets(spec, &services) {
         let deployed = state.deployed_secret(initiator.as_ref(), spec, &key);
         let which = if deployed.is_some() { "keeps its deployed content" } else { "has the content of the snapshot" };
         let Some(content) = deployed.or_else(|| state.secret_in(initiator.as_ref(), source?, spec, &key)) else {
             let text = format!("cannot read secret `{key}`: {why}");
             let hint = "a secret can be left out only if the stack file names the same file or variable as before, \
                         and all its deployed users have one content, which this client may read";
-            return Err(ErrorDetail::new(ErrorCode::Invalid, text).with_hint(hint).with_reason(Reason::InvalidFile));
+            return Err(ErrorDetail::new(ErrorCode::Invalid, text)
+                .with_hint(hint)
+                .with_reason(Reason::InvalidFile)
+                .into());
         };
         warnings.push(format!("secret `{key}` {which}: {why}"));
         if let Some(secret) = Arc::make_mut(spec).secrets.get_mut(&key) {
@@ -205,7 +212,8 @@ pub(super) async fn run(
     let plannable = Plannable::wait(&server, &name).await;
     let mut warnings = Vec::new();
     if let Some(spec) = request.stack.as_mut().filter(|spec| spec.name == name) {
-        warnings = server.control.read(|state| keep_secrets(state, spec, None))?;
+        let chosen = (std::slice::from_ref(&request.service), request.no_deps);
+        warnings = server.control.read(|state| keep_secrets(state, spec, chosen, None))?;
     }
     let mut services = vec![(request.service.as_str(), &*request.spec)];
     if let Some(spec) = &request.stack {

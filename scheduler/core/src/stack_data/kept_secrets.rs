@@ -6,10 +6,10 @@ use orch_spec::model::{ContentBytes, FileObjectOrigin, StackSpec};
 
 use crate::state::{Initiator, Stack, StackSnapshot, State};
 
-/// The secrets that a stack file needs and has no content for: each key with the place where the client has looked.
-pub fn missing_secrets(spec: &StackSpec) -> Vec<(String, String)> {
+/// The secrets that these services or the schedule need, and that the file has no content for: each key with the place where the client has looked.
+pub fn missing_secrets(spec: &StackSpec, services: &BTreeSet<String>) -> Vec<(String, String)> {
     let mut needed = BTreeSet::new();
-    for service in spec.services.values() {
+    for service in services.iter().filter_map(|name| spec.services.get(name)) {
         needed.extend(service.secrets.iter().map(|grant| grant.source.clone()));
         needed.extend(service.unmounted_secrets());
     }
@@ -53,7 +53,7 @@ impl State {
                 FileObjectOrigin::Environment(name) => format!("variable {name} is empty"),
                 FileObjectOrigin::Elsewhere | FileObjectOrigin::Inline => continue,
             };
-            if self.deployed_secret(initiator, &spec.name, key).is_some_and(|it| !it.0.is_empty()) {
+            if self.deployed_secret(initiator, spec, key).is_some_and(|it| !it.0.is_empty()) {
                 emptied.push((key.clone(), why));
             }
         }
