@@ -32,16 +32,17 @@ pub fn confirm(settings: &Settings, confirmation: impl FnOnce() -> Option<Confir
         return Ok(());
     }
     let target = format!("context {context} ({host})");
-    match confirmation() {
-        None => {}
-        Some(Confirmation::Own) => printer::message(&format!("note: this command acts on {target}")),
-        Some(Confirmation::Question(question)) => {
-            if !confirmed(settings.dialect, &format!("{question} in {target}?")) {
-                let hint =
-                    "answer y, or reach this machine with `--context default`; with `</dev/null`, orch does not ask";
-                return Err(Failure::new(Exit::Failed, "nothing removed").hint(hint));
-            }
+    let question = match confirmation() {
+        None => return Ok(()),
+        Some(Confirmation::Own) => {
+            printer::message(&format!("note: this command acts on {target}"));
+            return Ok(());
         }
+        Some(Confirmation::Question(question)) => question,
+    };
+    if !confirmed(settings.dialect, &format!("{question} in {target}?")) {
+        let hint = "answer y, or reach this machine with `--context default`; with `</dev/null`, orch does not ask";
+        return Err(Failure::new(Exit::Failed, "nothing removed").hint(hint));
     }
     Ok(())
 }

@@ -58,8 +58,8 @@ fn shop(variables: &str, rest: &str) -> Host {
 
 fn status(host: &Host, (place, target): (Place, &str)) -> u16 {
     let request = format!("GET {target} HTTP/1.1\r\nHost: shop.test\r\n\r\n");
-    let answer = host.inside(place, || Connection::open(ADDRESS)?.ask(&request)).unwrap();
-    answer.split(' ').nth(1).unwrap().parse().unwrap()
+    let answer = host.inside(place, || Connection::open(ADDRESS)?.ask(&request)).expect("the proxy answers");
+    answer.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("an answer has a status")
 }
 
 /// Repeats the requests of each client while `act` runs. Returns how many of each have failed.
@@ -74,7 +74,7 @@ fn with_clients<const N: usize>(host: &Host, clients: [(Place, &str); N], act: i
         act();
         clients.map(|(running, client)| {
             drop(running);
-            client.join().unwrap()
+            client.join().expect("a client does not panic")
         })
     })
 }

@@ -121,7 +121,7 @@ impl Samples {
     /// Removes the hours that are too old, or beyond the limit. That has room for the next hour.
     pub(super) fn expire(&self, now: u64) {
         let files = self.files();
-        let mut bytes = files.iter().map(|(_, size)| *size).max().unwrap_or(0);
+        let mut bytes = files.values().copied().max().unwrap_or(0);
         for (hour, size) in files.into_iter().rev() {
             bytes += size;
             if bytes > MAX_BYTES || (hour + 1).saturating_mul(HOUR_MS) < now.saturating_sub(KEPT_SECONDS * 1000) {

@@ -104,9 +104,8 @@ fn remove_unrestored_tasks(draft: &mut Draft<'_>, spec: &StackSpec) {
     let runs: Vec<String> =
         draft.stack.services.iter().filter(|(name, it)| it.job(name).is_some()).map(|(name, _)| name.clone()).collect();
     for task in state.stack_tasks(&spec.name).filter(|task| {
-        !task.is_retiring()
-            && !(task.one_off && keeps_one_offs)
-            && (task.one_off || runs.contains(&task.service) || spec.inactive_services.contains(&task.service))
+        let is_passing = runs.contains(&task.service) || spec.inactive_services.contains(&task.service);
+        !task.is_retiring() && if task.one_off { !keeps_one_offs } else { is_passing }
     }) {
         draft.retire(&task.id);
         draft.task_operation(Verb::Remove, &task.id, "the data of its stack is replaced");
