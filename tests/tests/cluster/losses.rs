@@ -178,7 +178,7 @@ secrets: {{db_password: {{file: ./db_password}}, backup: {{file: ./passphrase}}}
 }
 
 #[test]
-fn down_v_beside_a_lost_node_saves_the_other_volumes() {
+fn down_v_is_refused_until_a_lost_node_is_back_or_removed() {
     let hosts = Hosts::cluster(&["worker"]);
     hosts.wait_for_nodes(1);
     hosts.load("busybox");
@@ -198,12 +198,20 @@ volumes: {{manager: {{}}, worker: {{}}}}"
     ));
     host.up();
     host.exec("manager", "echo orders >/data/f");
-    hosts.host(2).lose_power();
-    until(WAIT_TIMEOUT, "the worker is down", || hosts.states(1).values().any(|state| state == "down"));
+    host.exec("worker", "echo uploads >/data/f");
+    let lose_worker = || {
+        hosts.host(2).lose_power();
+        until(WAIT_TIMEOUT, "the worker is down", || hosts.states(1).values().any(|state| state == "down"));
+    };
+    lose_worker();
     host.orch(&["down", "-v"]).fails().says(&["nothing is removed", "host2", "is down"]);
-    host.orch(&["node", "rm", "--force", "host2"]).ok();
+    hosts.host(2).start_agent();
+    hosts.wait_for_nodes(1);
     host.orch(&["down", "-v"]).ok().says(&["keeps the data"]);
     until(WAIT_TIMEOUT, "the volumes are gone", || host.orch(&["volume", "ls", "-q"]).ok().text().is_empty());
     host.orch(&["undo"]).ok();
-    assert_eq!(host.exec("manager", "cat /data/f"), "orders");
+    assert_eq!(["manager", "worker"].map(|service| host.exec(service, "cat /data/f")), ["orders", "uploads"]);
+    lose_worker();
+    host.orch(&["node", "rm", "--force", "host2"]).ok();
+    host.orch(&["down", "-v"]).ok().says(&["keeps the data"]);
 }
