@@ -89,10 +89,9 @@ volumes: {data: {}}
 /// The KiB that the agent's data directory and the agent's own memory take.
 fn usage(host: &Host) -> [u64; 2] {
     let agent = host.agent().expect("the agent runs").pid;
-    let status = std::fs::read_to_string(format!("/proc/{agent}/status")).expect("the agent has a status");
-    let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("the status has its memory");
+    let memory = host.processes().status(agent, "RssAnon").expect("the agent has a status");
     let disk = host.sh(Place::Host, &format!("du -skx {}/engine 2>/dev/null || true", host.data().display()));
-    [&disk, memory]
+    [&disk, &memory]
         .map(|text| text.split_whitespace().next().and_then(|it| it.parse().ok()).expect("a number comes first"))
 }
 
