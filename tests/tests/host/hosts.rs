@@ -22,7 +22,7 @@ services:
     command: httpd -f -p 0.0.0.0:80 -h /www
     ports: ["8080:80"]
     volumes: ["data:/www/kept"]
-    healthcheck: {test: "wget -qO- http://127.0.0.1/kept/page", interval: 200ms}
+    healthcheck: {test: "wget -qO- http://127.0.0.1/kept/page", interval: 200ms, start_period: 1m}
   job:
     image: built
     pull_policy: never
