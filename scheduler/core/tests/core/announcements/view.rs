@@ -147,11 +147,8 @@ fn routes(host: &Host) -> impl Iterator<Item = &RouteAssignment> {
 
 fn restrictions(route: &RouteAssignment) -> BTreeSet<&'static str> {
     let allow = route.login.as_ref().map_or(&route.route.allow, |login| &login.allow);
-    let keys = [
-        ("allow", allow.is_some()),
-        ("basic_auth", route.route.basic_auth.is_some()),
-        ("forward_auth", route.route.forward_auth.is_some()),
-    ];
+    let has_login = route.route.basic_auth.is_some() || route.route.forward_auth.is_some();
+    let keys = [("allow", allow.is_some()), ("a login", has_login)];
     keys.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key).collect()
 }
 

@@ -54,12 +54,18 @@ impl Kind {
     /// An announcement has one of these, so that a sentence on another matter of the same service does not count.
     fn topics(self) -> &'static [&'static str] {
         match self {
-            Self::OtherData => {
-                &["in place of its data", "stays behind", "no longer has", "no longer finds", "has left", "empty"]
-            }
+            Self::OtherData => &[
+                "in place of its data",
+                "stays behind",
+                "no longer has",
+                "no longer finds",
+                "has left",
+                "does not move",
+                "empty",
+            ],
             Self::LostWrites => &["has lost", "goes back"],
             Self::SecondWriter => &["writes to"],
-            Self::FormerSecret => &["former content"],
+            Self::FormerSecret => &["former content", "lacks the present content"],
             Self::OpenPort => &["opens"],
             Self::OpenRoute => &["loses its login", "loses its `allow`"],
             Self::Bypass => &["without the restrictions"],
