@@ -191,7 +191,7 @@ impl Cluster {
     /// Moves replaced data from its former node into a snapshot.
     fn collect(&mut self, id: String, key: String) -> DataCommand {
         let snapshot = &self.state.snapshots[&id];
-        let part = snapshot.parts.iter().find(|part| part.key == key).expect("it is due").clone();
+        let part = snapshot.uncollected().find(|part| part.key == key).expect("it is due").clone();
         let mut size = None;
         if !self.state.is_in_use_again(snapshot, &part) {
             let host = self.host(&part.node);

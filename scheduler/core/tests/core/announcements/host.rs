@@ -240,7 +240,7 @@ impl Host {
                 self.contents.extend(content.map(|content| (of_slot, content)));
             }
         }
-        TaskStatus { state: TaskState::Removed, ..status }
+        TaskStatus { state: TaskState::Removed, container: String::new(), anonymous_volumes: Vec::new(), ..status }
     }
 
     /// Takes a task one step further. Returns its status if that has changed.
