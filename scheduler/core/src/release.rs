@@ -224,7 +224,7 @@ impl State {
         let stack = self.stacks.get(name).filter(|stack| stack.removing.is_none())?;
         let present = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);
         let former = present.map(|it| it.services.clone()).unwrap_or_default();
-        let services = occasion.versions(stack, &former);
+        let services = occasion.versions(self, stack, &former);
         if present.is_none() && (services.is_empty() || occasion.origin == ReleaseOrigin::FailureAction) {
             return None;
         }

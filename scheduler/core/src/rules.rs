@@ -249,6 +249,12 @@ pub(crate) const FURTHER_IMAGE_IDS: u32 = 28;
 pub(crate) const DOWN_SNAPSHOTS: u32 = 28;
 /// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.
 pub(crate) const REPEATED_PLANS: u32 = 28;
+/// A restore of data alone leaves the services that are down in the release.
+pub(crate) const DOWN_SERVICES_STAY: u32 = 28;
+/// A stop also ends a task on a down node that waits for its replacement.
+pub(crate) const STOPS_ON_DOWN_NODES: u32 = 28;
+/// A single host refuses a rolling update to a port that several replicas would need.
+pub(crate) const REPLICA_PORTS: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

@@ -8,6 +8,7 @@ mod consequences;
 mod data;
 mod former;
 mod keep;
+mod ports;
 mod preview;
 mod protection;
 mod routes;
@@ -189,6 +190,9 @@ fn check(effects: Effects<'_>, origin: Origin, bound: Option<&Bound>) -> Result<
     }
     if has_new_specification {
         protection::check_networks(effects)?;
+    }
+    if is_stated {
+        ports::check_rolling_updates(effects)?;
     }
     if is_stated || origin == Origin::Connection || checks_effects && effects.new_tasks().next().is_some() {
         protection::check_egress(effects)?;

@@ -135,7 +135,9 @@ impl Draft<'_> {
         }));
         for old in state.stack_tasks(&stack) {
             let is_leaving = old.is_retiring() && self.task(&old.id).is_some_and(Task::is_retiring);
-            if !is_leaving || state.is_on_down_node(old) || !is_meant(old) {
+            // A task on a down node would start again with its node.
+            let is_out_of_reach = state.is_on_down_node(old) && former::stop_skips_down_nodes(state);
+            if !is_leaving || is_out_of_reach || !is_meant(old) {
                 continue;
             }
             self.task_mut(&old.id).end_hand_over();

@@ -107,6 +107,13 @@ pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
     let new: Vec<&Task> = draft.tasks_of(service).into_iter().filter(returns).collect();
     let Some(first) = new.first() else { return };
     let revision = draft.revision(first.revision);
+    if revision.spec.deploy.mode.is_global() {
+        let paths = of_other_slots(state, &new);
+        if !paths.is_empty() {
+            draft.warn_once(format!("service {service}: new containers get an empty anonymous volume at {paths}"));
+            return;
+        }
+    }
     let check = NodeCheck::with(state, first, revision);
     let homes = new.iter().filter_map(|task| state.nodes.get_key_value(*homes.get(&task.slot)?));
     let closed = homes.filter(|(id, node)| {
@@ -118,6 +125,19 @@ pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
     if !paths.is_empty() {
         warn_of_move(draft, service, &Vec::from_iter(paths).join(", "));
     }
+}
+
+/// The paths of the volumes that the nodes of new global tasks have last used in other slots. A global task has the number of its
+/// node, but one of a service that has become global kept that of its replica.
+fn of_other_slots(state: &State, tasks: &[&Task]) -> String {
+    let mut paths = BTreeSet::new();
+    for task in tasks {
+        let on_node = state.anonymous_volumes(&task.stack).filter(|(node, ..)| task.bound.as_ref() == Some(node));
+        let own = on_node.map(|(.., volume)| volume).filter(|it| it.service == task.service && !it.removing);
+        let last = own.max_by_key(|volume| volume.left_at);
+        paths.extend(last.filter(|volume| volume.slot != task.slot).map(|volume| volume.path.as_str()));
+    }
+    Vec::from_iter(paths).join(", ")
 }
 
 /// Whether the plan gives a record to a volume that another node has. [`NodeCheck`] sees only the records from before the plan.

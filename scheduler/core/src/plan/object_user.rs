@@ -110,7 +110,8 @@ impl State {
         let stays = |task: &&Task| {
             task.revision != service.revision
                 && (task.is_replica() && task.has_process() || !task.one_off && task.still_serves() && !is_deploying)
-                && !self.is_on_down_node(task)
+                // A node that is cut off goes on with its containers, and one that returns starts them.
+                && (task.is_assigned_to_run() || !self.is_on_down_node(task))
         };
         for file in self.service_tasks(stack, name).filter(stays).flat_map(|it| &self.revision(it.revision).files) {
             if let Some(object) = object_of(file)

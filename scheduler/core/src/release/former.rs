@@ -68,3 +68,8 @@ pub(super) fn records_unproved_versions(state: &State) -> bool {
 pub(super) fn has_no_snapshots_of_down(state: &State) -> bool {
     !state.follows(rules::DOWN_SNAPSHOTS)
 }
+
+/// A restore of data alone made a release without the services that were down.
+pub(super) fn data_restore_drops_down_services(state: &State) -> bool {
+    !state.follows(rules::DOWN_SERVICES_STAY)
+}

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::request::{Action, Effect};
 
+use super::former;
 use crate::consequence::Consequence;
 use crate::log::command::{ApplyStack, Command, DataCommand, PutService, RestoreStack, RestoreTarget, UpOptions};
 use crate::operation::{Answer, Operation, ResourceKind, Verb};
-use crate::state::{Former, ReleaseOrigin, Stack};
+use crate::state::{Former, ReleaseOrigin, Stack, State};
 
 #[derive(Default)]
 pub(super) struct Occasion<'e> {
@@ -25,6 +26,8 @@ pub(super) struct Occasion<'e> {
     pub(super) file: Option<BTreeSet<&'e String>>,
     /// The entry gives the whole stack a former version.
     pub(super) is_whole: bool,
+    /// The entry restores data, and keeps the version.
+    pub(super) is_data_only: bool,
     /// The release that a rollback names.
     pub(super) target: Option<u64>,
     /// The plan changes a network, or a setting that needs no new container.
@@ -50,10 +53,12 @@ impl<'e> Occasion<'e> {
             Command::Data(DataCommand::Restore(restore)) => match &restore.target {
                 RestoreTarget::Up(request) => up(request),
                 // A reset leaves no snapshot, so it is no step for `undo`.
-                RestoreTarget::Stack { reset: Some(_), .. } => Self { is_whole: true, ..by(ReleaseOrigin::Restore) },
-                RestoreTarget::Stack { .. } => {
-                    Self { restore: Some(restore), is_whole: true, ..by(ReleaseOrigin::Restore) }
-                }
+                RestoreTarget::Stack { reset, data_only, .. } => Self {
+                    restore: if reset.is_some() { None } else { Some(restore) },
+                    is_whole: true,
+                    is_data_only: *data_only,
+                    ..by(ReleaseOrigin::Restore)
+                },
             },
             Command::PutService(write) => {
                 let origin = if write.is_rollback { ReleaseOrigin::Rollback } else { ReleaseOrigin::ServiceUpdate };
@@ -81,9 +86,15 @@ impl<'e> Occasion<'e> {
     }
 
     /// The versions of the stack's services after the entry. Those that a `down` has removed stay until a file or a way back drops them.
-    pub(super) fn versions(&self, stack: &Stack, former: &BTreeMap<String, Former>) -> BTreeMap<String, Former> {
-        let stays = |name: &&String| !self.is_whole && self.file.as_ref().is_none_or(|file| file.contains(name));
-        let down = former.iter().filter(|(name, _)| stays(name)).map(|(name, it)| (name.clone(), it.clone()));
+    pub(super) fn versions(
+        &self,
+        state: &State,
+        stack: &Stack,
+        before: &BTreeMap<String, Former>,
+    ) -> BTreeMap<String, Former> {
+        let is_whole = self.is_whole && (!self.is_data_only || former::data_restore_drops_down_services(state));
+        let stays = |name: &&String| !is_whole && self.file.as_ref().is_none_or(|file| file.contains(name));
+        let down = before.iter().filter(|(name, _)| stays(name)).map(|(name, it)| (name.clone(), it.clone()));
         let deployed = stack.services.iter().filter(|(name, _)| stack.is_of_file(name));
         down.chain(deployed.map(|(name, service)| (name.clone(), service.version()))).collect()
     }

@@ -139,8 +139,8 @@ fn rights(spec: &ServiceSpec, has_log_drivers: bool) -> Vec<Right> {
     // Whether it is set, the setting, and whether it is a power.
     let flags = [
         (*privileged, "privileged", true),
-        (!devices.is_empty(), "devices", true),
-        (!device_cgroup_rules.is_empty(), "device_cgroup_rules", true),
+        (!devices.is_empty(), "devices", false),
+        (!device_cgroup_rules.is_empty(), "device_cgroup_rules", false),
         (!gpus.is_empty(), "gpus", true),
         (reserves_devices(deploy), "deploy.resources.reservations.devices", true),
         (!external_links.is_empty(), "external_links", false),
@@ -161,6 +161,13 @@ fn rights(spec: &ServiceSpec, has_log_drivers: bool) -> Vec<Right> {
     for (_, key, is_power) in flags.into_iter().filter(|(is_set, ..)| *is_set) {
         add(key.to_owned(), is_power);
     }
+    // Each of them is a power of its own.
+    for device in devices {
+        add(format!("devices: {}", device.source), true);
+    }
+    for rule in device_cgroup_rules {
+        add(format!("device_cgroup_rules: {rule}"), true);
+    }
     for name in cap_add.iter().filter(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str())) {
         add(format!("cap_add: {name}"), true);
     }
@@ -172,7 +179,7 @@ fn rights(spec: &ServiceSpec, has_log_drivers: bool) -> Vec<Right> {
     if let Some(mode) = foreign_network(network_mode) {
         add(format!("network_mode: {mode}"), *network_mode != NetworkMode::Bridge);
     }
-    if let Some(option) = unconfined(security_opt) {
+    for option in unconfined(security_opt) {
         add(format!("security_opt: {option}"), true);
     }
     for mount in volumes {
@@ -225,20 +232,20 @@ fn foreign_network(mode: &NetworkMode) -> Option<String> {
     }
 }
 
-fn unconfined(options: &SecurityOptions) -> Option<String> {
+fn unconfined(options: &SecurityOptions) -> Vec<String> {
     let SecurityOptions { no_new_privileges: _, seccomp, apparmor, label, systempaths_unconfined, other: _ } = options;
+    let mut found = Vec::new();
     match seccomp {
-        Some(SeccompProfile::Unconfined) => return Some("seccomp=unconfined".to_owned()),
-        Some(SeccompProfile::Profile(_)) => return Some("seccomp with a profile".to_owned()),
+        Some(SeccompProfile::Unconfined) => found.push("seccomp=unconfined".to_owned()),
+        Some(SeccompProfile::Profile(_)) => found.push("seccomp with a profile".to_owned()),
         Some(SeccompProfile::Builtin) | None => {}
     }
-    if let Some(profile) = apparmor {
-        return Some(format!("apparmor={profile}"));
-    }
+    found.extend(apparmor.iter().map(|profile| format!("apparmor={profile}")));
     if *systempaths_unconfined {
-        return Some("systempaths=unconfined".to_owned());
+        found.push("systempaths=unconfined".to_owned());
     }
-    label.first().map(|label| format!("label={label}"))
+    found.extend(label.iter().map(|label| format!("label={label}")));
+    found
 }
 
 fn foreign_mount(source: &MountSource) -> Option<String> {

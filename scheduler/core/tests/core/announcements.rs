@@ -105,12 +105,21 @@ fn whatever_gets_worse_is_announced() {
     play_seeds(first..first + count);
 }
 
-/// In these seeds a mount went unannounced: an anonymous one, and one whose replica waited for a drained node.
-const REGRESSIONS: [u64; 2] = [5, 8];
+/// Each seed with what once went unannounced in it.
+const REGRESSIONS: [(u64, &str); 8] = [
+    (5, "an anonymous volume"),
+    (8, "a mount of a replica that waited for a drained node"),
+    (820_078, "a replaced secret in a container on a down node"),
+    (820_107, "a rolling update to one port for two replicas"),
+    (820_144, "an anonymous volume of a service that had become global"),
+    (820_168, "another device"),
+    (820_294, "a stopped container that started with its node"),
+    (820_354, "a volume of a service that was down during a restore of data"),
+];
 
 #[test]
 fn former_findings_stay_announced() {
-    for seed in REGRESSIONS {
+    for (seed, _) in REGRESSIONS {
         play_seeds(seed..seed + 1);
     }
 }

@@ -27,6 +27,11 @@ pub(super) fn compares_no_situations(state: &State) -> bool {
     !state.follows(rules::CONSEQUENCES)
 }
 
+/// Before [`rules::REPLICA_PORTS`], a rolling update began although its replicas needed more ports than they had.
+pub(super) fn updates_to_scarce_ports(state: &State) -> bool {
+    !state.follows(rules::REPLICA_PORTS)
+}
+
 /// The warnings of routes that plans of some origins got instead.
 pub(super) fn route_warnings(effects: Effects<'_>, origin: Origin) -> Vec<String> {
     match origin {

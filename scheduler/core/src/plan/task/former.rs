@@ -194,3 +194,8 @@ pub(crate) fn one_off_publishes_no_ports(state: &State) -> bool {
 pub(crate) fn client_removes_one_off(state: &State) -> bool {
     !state.follows(rules::REMOVE_EXITED)
 }
+
+/// A stop did not end a task on a down node that waited for its replacement.
+pub(crate) fn stop_skips_down_nodes(state: &State) -> bool {
+    !state.follows(rules::STOPS_ON_DOWN_NODES)
+}
