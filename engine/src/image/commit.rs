@@ -21,6 +21,8 @@ pub(super) struct Draft {
     pub(super) images: Vec<NewImage>,
     /// Names from other stores: another image may have received the name later.
     pub(super) namings: Vec<(Digest, Vec<Naming>)>,
+    /// See [`Record::is_from_archive`].
+    pub(super) is_from_archive: bool,
 }
 
 pub(super) struct NewImage {
@@ -44,7 +46,9 @@ impl ImageStore {
         let mut refs = state.refs.clone();
         let added = jiff::Timestamp::now().to_string();
         for image in &draft.images {
-            refs.images.entry(image.id).or_insert_with(|| Record::new(image.manifest, added.clone()));
+            let new =
+                || Record { is_from_archive: draft.is_from_archive, ..Record::new(image.manifest, added.clone()) };
+            refs.images.entry(image.id).or_insert_with(new);
             image.names.iter().for_each(|name| refs.name(image.id, &name.canonical(), &name.display()));
         }
         draft.namings.iter().for_each(|(id, names)| refs.assign_names(*id, names));

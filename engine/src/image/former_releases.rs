@@ -2,6 +2,7 @@
 //!
 //! With a tag for each commit, every image keeps its name. So the store notes which services have had an image. It is a leftover once
 //! nothing holds it, and each of those services has another one. A stack that is down has no services, and so keeps its images.
+//! An image from an archive stays unless a registry has it: this copy may be the last one.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,8 @@ fn superseded(refs: &Refs, needs: &Needs) -> Vec<Digest> {
     let is_left = |record: &Record| !record.users.is_empty() && record.users.iter().all(|it| present.contains(it));
     let variants = refs.kept_variants();
     let unneeded = refs.images.iter().filter(|(id, _)| !needs.contains_key(id) && !variants.contains(id));
-    let mut found = Vec::from_iter(unneeded.filter(|(_, record)| is_left(record) && record.names.len() <= 1));
+    let is_kept = |record: &Record| record.names.len() > 1 || record.is_from_archive && record.digests.is_empty();
+    let mut found = Vec::from_iter(unneeded.filter(|(_, record)| is_left(record) && !is_kept(record)));
     found.sort_by_key(|(_, record)| &record.added);
     found.into_iter().map(|(id, _)| *id).collect()
 }

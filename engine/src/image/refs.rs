@@ -76,6 +76,9 @@ pub(crate) struct Record {
     /// The services that have had it since it last got a name. A worker knows only their containers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) users: BTreeSet<String>,
+    /// It has come from a user's archive, which may be gone. No pull or build brings it back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_from_archive: bool,
     /// Digest of a layer that is kept as a plain tar → its gzip form.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) gzip: BTreeMap<Digest, GzipForm>,
@@ -113,6 +116,7 @@ impl Record {
             confirmed: BTreeMap::new(),
             is_leftover: false,
             users: BTreeSet::new(),
+            is_from_archive: false,
             gzip: BTreeMap::new(),
             variants: BTreeSet::new(),
         }

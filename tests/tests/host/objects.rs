@@ -324,6 +324,12 @@ fn images_of_former_releases_go_before_the_disk_is_full() {
     let host = Host::with_busybox();
     host.move_to_small_disk();
     host.write("Dockerfile", "FROM busybox\nARG V\nRUN head -c 1000000 /dev/urandom >/bundle");
+    host.orch(&["image", "build", "--tag", "shop:loaded", "--build-arg", "V=loaded", "."]).ok();
+    host.orch(&["image", "save", "--output", "shop.tar", "shop:loaded"]).ok();
+    host.orch(&["image", "rm", "shop:loaded"]).ok();
+    host.orch(&["image", "load", "--input", "shop.tar"]).ok();
+    host.write("stack.yaml", "name: shop\nservices: {web: {image: 'shop:loaded', init: true, command: sleep 600}}");
+    host.up();
     // Each version takes 2 MB of the 24.
     for version in 0..14 {
         let web = format!("image: 'shop:{version}', build: {{args: [V={version}]}}, init: true, command: sleep 600");
@@ -334,7 +340,7 @@ fn images_of_former_releases_go_before_the_disk_is_full() {
         }
     }
     host.orch(&["status"]).ok();
-    host.orch(&["image", "inspect", "shop:1", "busybox"]).ok();
+    host.orch(&["image", "inspect", "shop:1", "shop:loaded", "busybox"]).ok();
     assert_ne!(host.orch(&["image", "inspect", "shop:0"]).code, 0);
     host.orch(&["rollback"]).ok();
 }
