@@ -3,6 +3,7 @@
 //! It asks before the first request, so that no request needs to be repeated, and keeps that connection open. Each answer tells the
 //! context the present managers.
 
+use std::error::Error;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -148,7 +149,10 @@ fn is_absence(error: &io::Error) -> bool {
 /// Asks a host for its cluster.
 async fn ask(place: usize, endpoint: &Endpoint) -> io::Result<Chosen> {
     let broken = |error: hyper::Error| match endpoint {
-        Endpoint::Other(_) => io::Error::other("ssh has ended without an answer of orch"),
+        Endpoint::Other(_) => match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+            Some(cause) if cause.kind() == io::ErrorKind::InvalidData => io::Error::other(cause.to_string()),
+            _ => io::Error::other("ssh has ended without an answer of orch"),
+        },
         _ => io::Error::other(error),
     };
     let mut connection = handshake(endpoint.connect().await?).await.map_err(broken)?;

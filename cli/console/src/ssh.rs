@@ -3,6 +3,8 @@
 //! A command of orch makes many requests, so its first connection to a host also carries the others: one login, and one password at most.
 //! That connection ends with this process. If the user's configuration shares connections itself, it stays in charge.
 
+mod greeting;
+
 use std::fmt;
 use std::io;
 use std::process::Stdio;
@@ -11,8 +13,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use futures_util::future::BoxFuture;
 use orch_api::client::{Connection, Connector};
 use parking_lot::Mutex;
-use tokio::process::Command;
+use tokio::process::{ChildStdin, ChildStdout, Command};
 
+use self::greeting::AfterGreeting;
 use crate::exit::Failure;
 
 /// sshd allows ten sessions in one connection, and ssh complains when it is refused another. Further ones get their own login.
@@ -146,19 +149,28 @@ impl Ssh {
     /// # Errors
     /// When ssh cannot be started.
     pub fn stream(&self, words: &[&str]) -> io::Result<Box<dyn Connection>> {
+        let (output, input) = self.pipes(words)?;
+        Ok(Box::new(tokio::io::join(output, input)))
+    }
+
+    fn pipes(&self, words: &[&str]) -> io::Result<(ChildStdout, ChildStdin)> {
         let (mut command, token) = self.session(words, false);
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned.map_err(|error| io::Error::new(error.kind(), format!("cannot run ssh: {error}")))?;
         let pipes = child.stdout.take().zip(child.stdin.take()).ok_or(io::ErrorKind::BrokenPipe)?;
         // It exits when its pipes close; this task reaps it.
         tokio::spawn(async move { (child.wait().await, token) });
-        Ok(Box::new(tokio::io::join(pipes.0, pipes.1)))
+        Ok(pipes)
     }
 }
 
 impl Connector for Ssh {
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
-        Box::pin(async { self.stream(&["orch", "system", "dial-stdio"]) })
+        Box::pin(async {
+            let (output, input) = self.pipes(&["orch", "system", "dial-stdio"])?;
+            let connection: Box<dyn Connection> = Box::new(tokio::io::join(AfterGreeting::new(output), input));
+            Ok(connection)
+        })
     }
 }
 

@@ -49,7 +49,8 @@ fn serve_ssh(host: &Host) -> PathBuf {
     // The parent folders are world-writable, which StrictModes refuses.
     let config = format!(
         "Port {PORT}\nHostKey {shown}/host_key\nAuthorizedKeysFile {shown}/key.pub\nPermitRootLogin prohibit-password\nStrictModes no\n\
-         PasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\nPidFile none\nSetEnv PATH={shown}/bin:/usr/bin:/bin\n"
+         PasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\nPidFile none\nSetEnv PATH={shown}/bin:/usr/bin:/bin\n\
+         ForceCommand echo A greeting of the login shell; eval \"$SSH_ORIGINAL_COMMAND\"\n"
     );
     host.write("ssh/sshd_config", &config);
     host.sh(Place::Host, "mkdir -p /run/sshd");

@@ -2,6 +2,8 @@
 # shellcheck shell=sh disable=SC2154
 say() { echo "orch-$1=$2"; }
 
+# A greeting of the login shell may lack the end of its line.
+echo
 say machine "$(uname -s) $(uname -m)"
 say user "$(id -un)"
 say address "$(echo "${SSH_CONNECTION:-}" | cut -d ' ' -f 3)"
