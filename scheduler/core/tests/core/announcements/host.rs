@@ -44,6 +44,10 @@ pub(super) struct Mount {
     pub(super) source: String,
     pub(super) is_anonymous: bool,
     pub(super) is_writable: bool,
+    /// The service that it is inherited from.
+    pub(super) lender: Option<String>,
+    /// It is inherited from a global service, which has other data on each node.
+    pub(super) is_of_node: bool,
 }
 
 pub(super) struct Container {
@@ -187,9 +191,11 @@ impl Host {
                 continue;
             };
             for (target, mount) in &source.mounts {
+                let is_writable = mount.is_writable && !from.read_only;
+                let is_of_node = source.task.spec.deploy.mode.is_global() && !task.spec.deploy.mode.is_global();
                 mounts.insert(
                     target.clone(),
-                    Mount { is_writable: mount.is_writable && !from.read_only, ..mount.clone() },
+                    Mount { is_writable, lender: Some(from.source.clone()), is_of_node, ..mount.clone() },
                 );
             }
         }
@@ -203,7 +209,10 @@ impl Host {
                     continue;
                 }
             };
-            mounts.insert(mount.target.clone(), Mount { source, is_anonymous, is_writable: !mount.read_only });
+            mounts.insert(
+                mount.target.clone(),
+                Mount { source, is_anonymous, is_writable: !mount.read_only, lender: None, is_of_node: false },
+            );
         }
         mounts
     }

@@ -87,6 +87,9 @@ impl Memory {
         for (_, seen) in self.services.iter_mut().filter(|((of, _), _)| of == stack) {
             *seen = Seen { view: None, since: 0 };
         }
+        for (_, seen) in self.replicas.iter_mut().filter(|(((of, _), _), _)| of == stack) {
+            seen.view.values_mut().for_each(|mount| mount.is_given_up = true);
+        }
         self.routes.retain(|_, seen| seen.view.service.0 != stack);
         self.protections.remove(stack);
     }
@@ -297,8 +300,10 @@ fn compare_mount(
     let kind = match content {
         Some(content) if content.marker == former.marker && content.writes >= former.writes => return None,
         Some(content) if content.marker == former.marker => Kind::LostWrites,
+        _ if has_same_source && before.mount.is_of_node => Kind::DataOfNode,
         // An anonymous volume does not hold its container on a node.
         _ if has_same_source && occasion.is_move && !before.mount.is_anonymous => Kind::Stranded,
+        _ if before.is_given_up && !has_same_source => return None,
         _ if !before.mount.is_writable || now.is_none() && is_elsewhere() => return None,
         _ => Kind::OtherData,
     };
@@ -308,7 +313,10 @@ fn compare_mount(
         place(before),
         now.map_or("gone".to_owned(), place)
     );
-    Some(Worse { kind, text, names: vec![service.clone(), source_name(&before.mount.source)], since: seen.since })
+    let since = if kind == Kind::DataOfNode { 0 } else { seen.since };
+    let mut names = vec![service.clone(), source_name(&before.mount.source)];
+    names.extend(before.mount.lender.clone());
+    Some(Worse { kind, text, names, since })
 }
 
 fn compare_service(

@@ -24,7 +24,8 @@ use super::worse::{Kind, Worse};
 
 const BOUND_CLIENT: &str = "alice";
 /// Parts of the warnings that show that a stack or its release is not an ordinary one.
-const NOT_ORDINARY: [&str; 3] = ["managers that survive the loss of one", "was rolled back", "has no restart policy"];
+const NOT_ORDINARY: [&str; 4] =
+    ["managers that survive the loss of one", "was rolled back", "has no restart policy", "empty anonymous volume"];
 const DAY_MS: u64 = 86_400_000;
 
 pub(super) struct Finding {

@@ -52,6 +52,8 @@ pub(super) struct MountView {
     pub(super) mount: Mount,
     pub(super) node: NodeId,
     pub(super) content: Option<Content>,
+    /// The user has begun the stack again after `down -v`, and need not mount it any more.
+    pub(super) is_given_up: bool,
 }
 
 /// Where a stranger's request for a host and path goes.
@@ -109,7 +111,10 @@ impl View {
         let mounts = self.replicas.entry((name.clone(), replica)).or_default();
         for (target, mount) in &container.mounts {
             let content = host.contents.get(&mount.source).cloned();
-            mounts.insert(target.clone(), MountView { mount: mount.clone(), node: node.clone(), content });
+            mounts.insert(
+                target.clone(),
+                MountView { mount: mount.clone(), node: node.clone(), content, is_given_up: false },
+            );
         }
         let service = self.services.entry(name).or_default();
         let ports = ports(host, container);

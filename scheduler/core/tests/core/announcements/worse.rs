@@ -6,6 +6,8 @@ pub(super) enum Kind {
     OtherData,
     /// A mount sees its data without the last writes.
     LostWrites,
+    /// A service that has the volumes of a global one sees those of another node. The `up` that has made it so announces that once.
+    DataOfNode,
     /// A second stack writes to a volume or folder.
     SecondWriter,
     FormerSecret,
@@ -63,6 +65,7 @@ impl Kind {
                 "does not move",
                 "empty",
             ],
+            Self::DataOfNode => &["other data on each node", "becomes global"],
             Self::LostWrites => &["has lost", "goes back"],
             Self::SecondWriter => &["writes to"],
             Self::FormerSecret => &["former content", "lacks the present content"],
