@@ -54,7 +54,7 @@ fn changed_services<'a, 's>(
     for new in after.members() {
         let old = before.member(new.name).or_else(|| renamed(new, &leaving));
         let is_same = |old: &Member<'_>| std::ptr::eq(old.revision, new.revision) && old.replicas == new.replicas;
-        if !old.is_some_and(is_same) || after.changes_network_of(new) {
+        if !old.is_some_and(|old| is_same(old) && !before.runs_without(old)) || after.changes_network_of(new) {
             pairs.push((old, new));
         }
     }

@@ -5,10 +5,11 @@ mod former;
 use std::collections::BTreeSet;
 
 use orch_spec::id::{NodeId, TaskId};
-use orch_spec::model::{MountSource, ServiceSpec};
+use orch_spec::model::{MountSource, ServiceSpec, VolumesFrom};
 
 use super::draft::Draft;
 use crate::state::{Revision, State, Task};
+use crate::task::dependency::namespace_services;
 use crate::task::place::{NodeCheck, Obstacle};
 use crate::volume::home::Home;
 
@@ -40,6 +41,7 @@ pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
         return;
     }
     let old = draft.stack.services.get(name).map(|service| draft.revision(service.revision).spec.clone());
+    by_inheritance(draft, name, old.as_deref(), &new.spec);
     let moved = old.as_ref().filter(|old| {
         old.deploy.placement != new.spec.deploy.placement
             || old.deploy.mode.is_global() != new.spec.deploy.mode.is_global()
@@ -82,7 +84,8 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
     };
     let Some((home, node)) = task.node.as_ref().and_then(|home| state.nodes.get_key_value(home)) else { return };
     let leaves = NodeCheck::with(state, task, new).obstacle(home, node, Some(task)).as_ref().is_some_and(is_lasting)
-        || has_data_elsewhere(draft, new, home);
+        || has_data_elsewhere(draft, new, home)
+        || joins_service_elsewhere(draft, new, home);
     if leaves && let Some(paths) = anonymous(draft, &task.service, &state.revision(task.revision).spec) {
         warn_of_move(draft, &task.service, &paths);
     }
@@ -138,6 +141,38 @@ fn of_other_slots(state: &State, tasks: &[&Task]) -> String {
         paths.extend(last.filter(|volume| volume.slot != task.slot).map(|volume| volume.path.as_str()));
     }
     Vec::from_iter(paths).join(", ")
+}
+
+/// Whether a service joins a namespace of one that has no replica on a node, or that the plan takes from there.
+fn joins_service_elsewhere(draft: &Draft<'_>, revision: &Revision, id: &NodeId) -> bool {
+    let state = draft.state;
+    let Some(node) = state.nodes.get(id) else { return false };
+    namespace_services(&revision.spec).any(|name| {
+        let Some(service) = draft.stack.services.get(name) else { return false };
+        let mut replicas = state.service_tasks(&draft.stack.name, name).filter(|task| task.is_replica());
+        let Some(owner) = replicas.find(|task| task.node.as_ref() == Some(id)) else { return true };
+        let planned = draft.revision(service.revision);
+        let obstacle = NodeCheck::with(state, owner, planned).obstacle(id, node, Some(owner));
+        obstacle.as_ref().is_some_and(is_lasting) || has_data_elsewhere(draft, planned, id)
+    })
+}
+
+/// Warns of a service that begins to inherit the volumes of a global one. Nothing holds it on the node of its data.
+fn by_inheritance(draft: &mut Draft<'_>, name: &str, old: Option<&ServiceSpec>, new: &ServiceSpec) {
+    if new.deploy.mode.is_global() || !draft.state.has_several_nodes() {
+        return;
+    }
+    let is_new =
+        |from: &&VolumesFrom| old.is_none_or(|old| old.deploy.mode.is_global() || !old.volumes_from.contains(from));
+    for from in new.volumes_from.iter().filter(|from| !from.container).filter(is_new) {
+        let source = draft.stack.services.get(&from.source).map(|service| &draft.revision(service.revision).spec);
+        if source.is_some_and(|spec| spec.deploy.mode.is_global() && !spec.volumes.is_empty()) {
+            let source = &from.source;
+            draft.warn(format!(
+                "service {name} sees other data on each node: it has the volumes of the global service {source}"
+            ));
+        }
+    }
 }
 
 /// Whether the plan gives a record to a volume that another node has. [`NodeCheck`] sees only the records from before the plan.

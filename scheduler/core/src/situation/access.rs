@@ -6,7 +6,7 @@ use orch_spec::egress::Destination;
 use orch_spec::model::NetworkMode;
 
 use super::host_rights;
-use super::view::{Member, Situation};
+use super::view::{Member, Presence, Situation};
 use crate::consequence::{Consequence, OpenPort, Opening};
 
 /// Where a service can connect to, outside its networks.
@@ -23,6 +23,11 @@ impl<'s> Situation<'s> {
             NetworkMode::Service(owner) => self.member(owner).unwrap_or(member),
             _ => member,
         }
+    }
+
+    /// Whether a user has removed a service, and not its stack. That has closed its ports.
+    pub(super) fn runs_without(&self, member: &Member<'s>) -> bool {
+        member.presence == Presence::Down && self.members().any(|other| other.presence == Presence::Deployed)
     }
 
     fn has_only_internal_networks(&self, member: &Member<'s>) -> bool {
@@ -103,6 +108,8 @@ pub(super) fn compare<'s>(
         } else if !former.iter().any(|it| it.is_as_open_as(&port)) {
             let before = former.iter().filter_map(|it| it.address).collect();
             found.push(Consequence::WiderPort { service: service(), port, before });
+        } else if old.is_some_and(|old| before.runs_without(old)) {
+            found.push(Consequence::NewPort { service: service(), port });
         }
     }
     let known = old.map(|old| before.misleading_ports(old)).unwrap_or_default();

@@ -6,6 +6,7 @@
 
 mod folders;
 mod former;
+mod left_volumes;
 mod linked;
 mod obstacle;
 mod spread;
@@ -629,6 +630,9 @@ impl State {
         let pinned: Vec<String> = local_volumes(self, &record).cloned().collect();
         for (id, home) in chosen {
             self.unplaced.remove(id);
+            if let Some(consequence) = self.tasks.get(id).and_then(|task| left_volumes::of(self, task, home)) {
+                self.await_confirmation(&stack, consequence, self.changed_at());
+            }
             let Some(task) = self.tasks.get_mut(id) else { continue };
             task.place_on(home.clone());
             task.changed = index;

@@ -42,3 +42,8 @@ pub(super) fn knows_only_included_folders(state: &State) -> bool {
 pub(super) fn places_each_service_alone(state: &State) -> bool {
     !state.follows(rules::LINKED_SERVICES)
 }
+
+/// A joined container left its anonymous volumes on another node without a problem.
+pub(super) fn joins_without_volumes_silently(state: &State) -> bool {
+    !state.follows(rules::CONSEQUENCES)
+}
