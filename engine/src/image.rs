@@ -316,6 +316,14 @@ impl ImageStore {
         Ok(self.find(reference)?.history)
     }
 
+    /// The bytes of each layer of an image, the lowest first; 0 for one that is not unpacked.
+    pub fn layer_bytes(&self, reference: &str) -> Result<Vec<u64>, ImageError> {
+        let mut state = self.state();
+        let id = find(&state.refs, reference)?;
+        let documents = self.documents(&mut state, id)?;
+        Ok(documents.chains.iter().map(|chain| self.layers.record(*chain).map_or(0, |record| record.bytes)).collect())
+    }
+
     /// Gives an image another name, and removes that name from any other image.
     pub fn tag(&self, source: &str, target: &str) -> Result<(), ImageError> {
         let target = name_of(target)?;

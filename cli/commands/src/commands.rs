@@ -98,7 +98,7 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
     if cli.global.dry_run
         && let Err(failure) = grammar::check_dry_run(&cli.name)
     {
-        return report(failure.into()).into();
+        return report(Failure { exit: dialect.usage_exit(), ..failure }.into()).into();
     }
     if dialect == Dialect::Compose
         && let Err(failure) = follow_dockers_target(&mut cli)
@@ -151,6 +151,13 @@ fn follow_dockers_target(cli: &mut Cli) -> Result<(), Failure> {
 
 fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     warn_of_idle_options(&cli);
+    if let Command::Up(up) = &cli.command
+        && settings.dialect.is_compose()
+        && up.detach
+        && (up.attach_dependencies || !up.attach.is_empty())
+    {
+        return Err(Failure::usage("--detach cannot be combined with --attach or --attach-dependencies").into());
+    }
     // Commands that need neither an agent nor the async runtime.
     let command = match cli.command {
         Command::Agent(_) if settings.remote.is_some() => {

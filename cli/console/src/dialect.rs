@@ -23,6 +23,10 @@ const MESSAGES: &[(&str, &str)] = &[
     ("--ssh *: no SSH agent is running", "invalid empty ssh agent socket: make sure SSH_AUTH_SOCK is set"),
 ];
 
+/// Compose's words for the states to which orch adds details.
+const COMPOSE_STATES: [&str; 10] =
+    ["Waiting", "Started", "Restarting", "Exited", "Error", "Pulling", "Pulled", "Pushing", "Pushed", "Built"];
+
 /// Whose command line this process serves. `main` chooses it, and `Settings` carries it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
@@ -70,12 +74,17 @@ impl Dialect {
         match (self, command) {
             (Self::Orch, _) => |_| false,
             (Self::Docker, Command::Image(ImageCommand::Build(_))) => |_| true,
-            (Self::Docker, Command::Container(command)) if matches!(**command, ContainerCommand::Exec(_)) => {
+            (Self::Docker, Command::Container(command)) if matches!(&**command, ContainerCommand::Exec(exec) if exec.options.detach) => {
+                |_| true
+            }
+            (Self::Docker, Command::Container(command))
+                if matches!(**command, ContainerCommand::Exec(_) | ContainerCommand::Create(_)) =>
+            {
                 |exit| matches!(exit, Exit::Usage | Exit::Code(125))
             }
             (Self::Docker, _) => |exit| exit == Exit::Usage,
             // Compose has one code for all of its own failures; `exec` passes on that of the runtime.
-            (_, Command::Exec(_)) => |exit| exit == Exit::Code(125),
+            (_, Command::Exec(exec)) if !exec.options.detach => |exit| exit == Exit::Code(125),
             (_, Command::Plan(_)) => |_| false,
             _ => |exit| matches!(exit, Exit::Usage | Exit::Deadline | Exit::Code(125..=127)),
         }
@@ -98,9 +107,6 @@ impl Dialect {
 
     /// The line of progress for a resource such as `container web-1`.
     pub fn progress_line(self, resource: &str, word: &str) -> String {
-        let capital = |text: &str| {
-            text.chars().take(1).flat_map(char::to_uppercase).chain(text.chars().skip(1)).collect::<String>()
-        };
         match resource.split_once(' ') {
             _ if !self.is_compose() => format!("{resource}  {word}"),
             Some(("container" | "network" | "volume", _)) => format!(" {}  {}", capital(resource), capital(word)),
@@ -108,14 +114,34 @@ impl Dialect {
         }
     }
 
+    /// The event of `--progress json` for a resource. Compose has one word for a state; the rest of orch's text becomes its details.
+    pub fn progress_event(self, resource: &str, status: &str, text: &str) -> serde_json::Value {
+        if !self.is_compose() {
+            return serde_json::json!({"id": resource, "status": status, "text": text});
+        }
+        let mut event = serde_json::json!({"id": capital(resource), "status": status, "text": capital(text)});
+        if let Some((word, details)) = capital(text).split_once([' ', ',', ':'])
+            && COMPOSE_STATES.contains(&word)
+        {
+            event["text"] = word.into();
+            event["details"] = details.trim().into();
+        }
+        event
+    }
+
     /// The first line of `watch`.
     pub fn watching(self, services: &str) -> String {
         format!("{}watching the files of {services}", if self.is_compose() { "Watch enabled: " } else { "" })
     }
 
-    /// The line of `image load`.
-    pub fn loaded(self, image: &str) -> String {
-        format!("{} image: {image}", if self.is_docker() { "Loaded" } else { "loaded" })
+    /// The lines of `image load` for one image.
+    pub fn loaded(self, id: &str, names: &[String]) -> Vec<String> {
+        let word = if self.is_docker() { "Loaded" } else { "loaded" };
+        match names {
+            [] if self.is_docker() => vec![format!("Loaded image ID: {id}")],
+            [] => vec![format!("loaded image: {id}")],
+            _ => names.iter().map(|name| format!("{word} image: {name}")).collect(),
+        }
     }
 
     /// Whether the output of containers and their hooks is data for stdout, with their own errors on stderr.
@@ -135,6 +161,10 @@ impl Dialect {
             false => format!("orch {orch}"),
         }
     }
+}
+
+fn capital(text: &str) -> String {
+    text.chars().take(1).flat_map(char::to_uppercase).chain(text.chars().skip(1)).collect()
 }
 
 /// Compose's form of a message, if it has one.
@@ -165,7 +195,22 @@ fn captures<'m>(pattern: &str, message: &'m str) -> Option<Vec<&'m str>> {
 
 #[cfg(test)]
 mod tests {
-    use super::translate;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn events_of_compose_have_its_kinds_and_one_word() {
+        let event = |dialect: Dialect| dialect.progress_event("container db-1", "Working", "Waiting for seed");
+        assert_eq!(
+            event(Dialect::Compose),
+            json!({"id": "Container db-1", "status": "Working", "text": "Waiting", "details": "for seed"})
+        );
+        assert_eq!(
+            event(Dialect::Orch),
+            json!({"id": "container db-1", "status": "Working", "text": "Waiting for seed"})
+        );
+    }
 
     #[test]
     fn only_whole_messages_are_translated() {

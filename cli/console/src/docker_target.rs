@@ -45,6 +45,10 @@ impl Target {
 
     fn of_host(host: &str, way_out: &str) -> Result<Self, Failure> {
         let Some(socket) = host.strip_prefix("unix://") else { return Ok(Self::Host(host.to_owned())) };
+        // Ansible always names Docker's usual socket. On a host without Docker, that means this host's engine.
+        if USUAL_SOCKETS.contains(&socket) && !Path::new(socket).exists() {
+            return Ok(Self::Default);
+        }
         let agent = std::fs::canonicalize(socket).ok().and_then(|path| Some(path.parent()?.join("orch.sock")));
         match agent.filter(|agent| agent.exists()) {
             Some(agent) => Ok(Self::Host(format!("unix://{}", agent.display()))),
@@ -62,6 +66,9 @@ impl Target {
         }
     }
 }
+
+/// Where Docker's clients look for an engine by default.
+const USUAL_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
 /// `docker --config`.
 static TYPED_FOLDER: std::sync::OnceLock<String> = std::sync::OnceLock::new();

@@ -56,14 +56,43 @@ pub fn message(text: &str) {
     formatted_message(&inert_lines(text));
 }
 
-/// Prints a message to stderr as it is: JSON, or one with colours whose foreign parts are inert already.
+/// Whether each line of messages is JSON, as `--progress json` requests. A static for the same reason.
+static MESSAGES_AS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Turns all further messages into objects with Compose's fields.
+pub(crate) fn print_messages_as_json() {
+    MESSAGES_AS_JSON.store(true, Ordering::Relaxed);
+}
+
+/// Prints an event of `--progress json` to stderr.
+pub fn event(event: &serde_json::Value) {
+    write_message(&event.to_string());
+}
+
+/// Prints a message to stderr as it is: one with colours, whose foreign parts are inert already.
 pub fn formatted_message(text: &str) {
+    if MESSAGES_AS_JSON.load(Ordering::Relaxed) {
+        return event(&message_event(text));
+    }
+    write_message(text);
+}
+
+fn message_event(text: &str) -> serde_json::Value {
+    let text = text.trim();
+    if text.starts_with("error") {
+        return serde_json::json!({"error": true, "message": text.strip_prefix("error: ").unwrap_or(text)});
+    }
+    let level = if text.starts_with("warning") { "warning" } else { "info" };
+    serde_json::json!({"level": level, "msg": text.strip_prefix("warning: ").unwrap_or(text)})
+}
+
+fn write_message(text: &str) {
     // GitHub's runner takes such a line for a command, and a container may have written it.
     let is_command = |line: &str| line.trim_start().starts_with("::");
     if text.contains("::") && is_on_github() && text.lines().any(is_command) {
         let lines: Vec<String> =
             text.lines().map(|line| format!("{}{line}", if is_command(line) { "| " } else { "" })).collect();
-        return formatted_message(&lines.join("\n"));
+        return write_message(&lines.join("\n"));
     }
     if MESSAGES_TO_STDOUT.load(Ordering::Relaxed) {
         return data_line(text);
@@ -376,6 +405,19 @@ pub fn failure(error: &anyhow::Error, color: bool, dialect: Dialect) -> Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn messages_become_events_by_their_first_word() {
+        let events = ["error: no db", "warning: old", "nothing to do"].map(|text| message_event(text).to_string());
+        assert_eq!(
+            events,
+            [
+                r#"{"error":true,"message":"no db"}"#,
+                r#"{"level":"warning","msg":"old"}"#,
+                r#"{"level":"info","msg":"nothing to do"}"#
+            ]
+        );
+    }
 
     #[test]
     fn table_template_gets_headings() {

@@ -88,8 +88,6 @@ pub struct Settings {
     pub instance: String,
     /// Progress output.
     pub progress: Progress,
-    /// `--progress plain` was given: builds also print the output of their steps.
-    pub shows_output: bool,
     /// Node that builds images; `None` = the connected one.
     pub builder: Option<String>,
     /// Whether stdout is coloured.
@@ -157,6 +155,9 @@ impl Settings {
         if yes("COMPOSE_STATUS_STDOUT") {
             printer::print_messages_to_stdout();
         }
+        if progress == Progress::Json {
+            printer::print_messages_as_json();
+        }
         let or = |typed: &[String], fallback: Vec<String>| if typed.is_empty() { fallback } else { typed.to_vec() };
         let local = Self {
             dialect,
@@ -187,9 +188,8 @@ impl Settings {
             instance: std::env::var("ORCH_INSTANCE").unwrap_or_default(),
             progress,
             builder: None,
-            shows_output: mode == ProgressMode::Plain && !global.quiet,
             color_stdout: color(std::io::stdout().is_terminal()),
-            color_stderr: color(stderr),
+            color_stderr: progress != Progress::Json && color(stderr),
             quiet: global.quiet,
             verbose: global.verbose,
             dry_run: global.dry_run,

@@ -160,6 +160,12 @@ fn run(target: Vec<String>, command: DockerCommand) -> Result<Exit> {
             DockerCommand::Manifest { name } => {
                 printer::json_pretty(&manifest(&connect(&settings)?, name).await?).map(|()| Exit::Done)
             }
+            DockerCommand::Prune(args)
+                if args.kind != "build"
+                    && args.reserved_space.or(args.max_used_space).or(args.min_free_space).is_some() =>
+            {
+                Err(Failure::new(USAGE, "only `docker builder prune` takes limits of size").into())
+            }
             DockerCommand::Prune(args) if args.kind == "system" => act::prune_all(&engine, args).await,
             DockerCommand::Prune(args) => act::prune(&engine, args).await,
             command => act::run(&engine, command).await,
@@ -248,6 +254,22 @@ fn filters(typed: &[String]) -> Result<String> {
 /// What Docker's API answers to a `GET` of this path.
 pub async fn get(client: &Client, path: &str) -> Result<Value> {
     Engine::new(client.clone()).get(path).await
+}
+
+/// Whether a word may be the ID that Docker's commands show for a network, or its beginning.
+pub fn may_be_id(reference: &str) -> bool {
+    !reference.is_empty() && reference.bytes().all(|letter| letter.is_ascii_hexdigit())
+}
+
+/// The name of the network that has this ID. Any other word stays as it is: orch's API knows networks only by name.
+pub async fn network_name(client: &Client, reference: &str) -> String {
+    if may_be_id(reference)
+        && let Ok(network) = get(client, &format!("/networks/{reference}")).await
+        && let Some(name) = network["Name"].as_str()
+    {
+        return name.to_owned();
+    }
+    reference.to_owned()
 }
 
 /// An object's details, for a template with the fields that Docker has for it, so that those written for Docker work.

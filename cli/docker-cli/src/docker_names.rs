@@ -209,16 +209,22 @@ pub struct Volume {
     labels: String,
     mountpoint: String,
     scope: &'static str,
+    /// What only Docker's cluster volumes and its disk usage have.
+    #[serde(flatten)]
+    unknown: BTreeMap<&'static str, &'static str>,
 }
 
 impl Volume {
     pub fn new(volume: &VolumeView, mountpoint: &str) -> Self {
+        let mut labels = volume.labels.clone();
+        labels.extend(orch_docker::project_labels(&volume.stack, "volume", &volume.key));
         Self {
             name: volume.name.clone(),
             driver: volume.driver.clone(),
-            labels: pairs(volume.labels.iter()),
+            labels: pairs(labels.iter()),
             mountpoint: mountpoint.to_owned(),
             scope: "local",
+            unknown: ["Availability", "Group", "Links", "Size", "Status"].map(|name| (name, "N/A")).into(),
         }
     }
 }
@@ -245,11 +251,18 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub fn new(now: &Stats, cpu_percent: f64, memory_percent: f64) -> Self {
-        let limit = if now.memory_limit == 0 { "-".to_owned() } else { memory_size(now.memory_limit) };
+    /// `id` is the ID as it is shown, `container` the word by which the user has named it, and `limit` `None` for no limit of memory.
+    pub fn new(
+        [id, container]: [String; 2],
+        now: &Stats,
+        limit: Option<u64>,
+        cpu_percent: f64,
+        memory_percent: f64,
+    ) -> Self {
+        let limit = limit.map_or_else(|| "-".to_owned(), memory_size);
         Self {
-            id: now.id.clone(),
-            container: now.id.clone(),
+            id,
+            container,
             name: now.name.clone(),
             cpu: format!("{cpu_percent:.2}%"),
             mem_usage: format!("{} / {limit}", memory_size(now.memory)),
@@ -262,7 +275,7 @@ impl Usage {
 
     /// Cells of the table.
     pub fn cells(&self) -> Vec<String> {
-        [&self.name, &self.cpu, &self.mem_usage, &self.memory, &self.net, &self.block, &self.pids]
+        [&self.id, &self.name, &self.cpu, &self.mem_usage, &self.memory, &self.net, &self.block, &self.pids]
             .map(Clone::clone)
             .into()
     }

@@ -166,6 +166,17 @@ pub(crate) fn start(
     response
 }
 
+/// A response whose only output is the reason why no process starts.
+pub(crate) fn refuse(connection: Connection, tty: bool, reason: &str) -> Response<Body> {
+    let line = Bytes::from(format!("{reason}\r\n"));
+    let mut framed = BytesMut::new();
+    put_frame(&mut framed, Source::Stdout, &line);
+    let (sender, output) = stream::pieces();
+    // A new channel has room.
+    let _ = sender.try_send(Ok(if tty { line } else { framed.freeze() }));
+    replay(connection, tty, output)
+}
+
 /// The response to a client that wants only the log so far.
 pub(crate) fn replay(connection: Connection, tty: bool, mut log: Pieces) -> Response<Body> {
     let (response, halves) = connection.open(tty);

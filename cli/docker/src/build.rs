@@ -10,6 +10,7 @@ use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use orch_api::build::{ArchiveAnswer, BuildContext, BuildEvent, BuildRequest, BuildStep, StepState};
 use orch_api::node::PruneRequest;
+use orch_api::prune::CacheLimits;
 use orch_api::routes;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -162,19 +163,46 @@ pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> An
     if !(filters.get("label").is_empty() && filters.get("label!").is_empty()) {
         return Ok(Json(json!({ "CachesDeleted": null, "SpaceReclaimed": 0 })).into_response());
     }
-    let is_set = |name: &&&str| query.get(name).is_some_and(|value| !matches!(value, "" | "0"));
-    if let Some(limit) = ["keep-storage", "reserved-space", "max-used-space", "min-free-space"].iter().find(is_set) {
-        return Err(Refusal::invalid(format!("{limit} is not supported: use the filter `until`")));
-    }
+    let bytes = |name: &str| match query.get(name) {
+        None | Some("") => Ok(0),
+        Some(text) => text
+            .parse::<u64>()
+            .map_err(|_| Refusal::invalid(format!("{name} is in bytes and expects an integer, got {text}"))),
+    };
+    let limits = CacheLimits {
+        reserved: bytes("reserved-space")?.max(bytes("keep-storage")?),
+        max_used: bytes("max-used-space")?,
+        min_free: bytes("min-free-space")?,
+    };
     let mut build_cache_unused = 0;
     for text in filters.get("until").iter().chain(filters.get("unused-for")) {
         let until = moment(text).ok_or_else(|| Refusal::invalid(format!("invalid filter 'until={text}'")))?;
         let age = jiff::Timestamp::now().as_second() - until.as_second();
         build_cache_unused = build_cache_unused.max(u64::try_from(age).unwrap_or(0));
     }
-    let request = PruneRequest { build_cache: true, build_cache_unused, ..PruneRequest::default() };
-    let pruned = docker.orch.call(&routes::PRUNE, [], &request).await?;
-    Ok(Json(json!({ "CachesDeleted": null, "SpaceReclaimed": pruned.reclaimed })).into_response())
+    let reclaimed = docker.prune_build_cache(build_cache_unused, limits).await?;
+    Ok(Json(json!({ "CachesDeleted": null, "SpaceReclaimed": reclaimed })).into_response())
+}
+
+impl Docker {
+    /// Removes the build cache that has been unused for so many seconds, as far as it exceeds the limits. Returns the bytes freed.
+    pub(crate) async fn prune_build_cache(&self, build_cache_unused: u64, limits: CacheLimits) -> Answer<u64> {
+        let has_limits = limits != CacheLimits::default();
+        let build_cache_limits = has_limits.then_some(limits);
+        let request = PruneRequest {
+            build_cache: !has_limits,
+            build_cache_unused,
+            build_cache_limits,
+            ..PruneRequest::default()
+        };
+        let pruned = self.orch.call(&routes::PRUNE, [], &request).await?;
+        if has_limits && !pruned.is_limited {
+            return Err(Refusal::not_implemented(
+                "the agent runs an older orch without limits of size; nothing was removed",
+            ));
+        }
+        Ok(pruned.reclaimed)
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@ use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use orch_api::client::Upgraded;
 use orch_api::node::{ContainerView, ExecRequest};
 use orch_api::routes;
@@ -150,21 +152,29 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
     let upgrade = Connection::upgrade(&mut request);
     body::check_type(request.headers())?;
     let options: ExecStart = body::read(request.into_body()).await?;
-    let exec = docker.execs.with(&id, |exec| match exec.phase {
+    let begun = docker.execs.with(&id, |exec| match exec.phase {
         Phase::Created => {
             exec.phase = Phase::Running;
             Ok(exec.clone())
         }
         Phase::Running => Err(Refusal::conflict(format!("Error: Exec command {id} is already running"))),
         Phase::Ended(_) => Err(Refusal::conflict(format!("Error: Exec command {id} has already run"))),
-    })??;
+    })?;
+    let connection = upgrade.unwrap_or_else(|| Connection::Bodies(axum::body::Body::empty()));
+    let exec = match begun {
+        Ok(exec) => exec,
+        Err(refusal) if options.detach => return Err(refusal),
+        // As in Docker, the refusal is the output. Tilt starts each exec twice, and gives up at an error status.
+        Err(refusal) => return Ok(attach::refuse(connection, options.tty, &refusal.message)),
+    };
     let config = &exec.config;
     let wanted = ExecRequest {
         command: config.cmd.clone().map(Words::list).unwrap_or_default(),
         env: config.env.clone(),
         user: config.user.clone(),
         workdir: config.working_dir.clone(),
-        tty: config.tty || options.tty,
+        // `Tty` of the start only chooses the framing. Tilt sets it, and sends archives that a terminal would damage.
+        tty: config.tty,
         stdin: config.attach_stdin && !options.detach,
         privileged: config.privileged,
         // A detached one keeps its connection too, so that its exit code is known.
@@ -217,7 +227,6 @@ pub(crate) async fn start(State(docker): State<Arc<Docker>>, Path(id): Path<Stri
         outlives_client: true,
         closes_stdin: true,
     };
-    let connection = upgrade.unwrap_or_else(|| Connection::Bodies(axum::body::Body::empty()));
     let process = async move { docker.begin(&exec, &wanted).await };
     Ok(attach::start(connection, process, Session { before: None, streams, commands }, ended))
 }
@@ -278,7 +287,8 @@ pub(crate) async fn inspect(State(docker): State<Arc<Docker>>, Path(id): Path<St
         "OpenStdout": config.attach_stdout,
         "CanRemove": code.is_some(),
         "ContainerID": exec.container.id,
-        "DetachKeys": config.detach_keys,
+        // Clients decode bytes here.
+        "DetachKeys": config.detach_keys.as_deref().and_then(|keys| detach_keys(Some(keys))).map(|keys| STANDARD.encode(keys)),
         "Pid": 0,
     }))
     .into_response())

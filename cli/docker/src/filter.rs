@@ -132,13 +132,16 @@ pub(crate) fn name_matches(name: &str, wanted: &str) -> bool {
     }
 }
 
-/// A point in time as clients send it: Unix time with a fraction, RFC 3339, or a duration ago (`10m`, `1h30m`).
+/// A point in time as clients send it: Unix time with a fraction, RFC 3339, a local date or time, or a duration ago (`10m`, `1h30m`).
 pub(crate) fn moment(text: &str) -> Option<Timestamp> {
     if let Some(time) = unix_time(text) {
         return Some(time);
     }
     if let Ok(time) = text.parse::<Timestamp>() {
         return Some(time);
+    }
+    if let Ok(local) = text.parse::<jiff::civil::DateTime>() {
+        return jiff::tz::TimeZone::system().to_timestamp(local).ok();
     }
     let ago: orch_spec::model::Duration = text.parse().ok()?;
     Timestamp::from_nanosecond(Timestamp::now().as_nanosecond() - i128::from(ago.as_nanos())).ok()

@@ -1,7 +1,7 @@
 //! Images. Their names contain slashes, so the operation is the last part of the path.
 
 mod list;
-mod transfer;
+pub(crate) mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -48,6 +48,8 @@ use tower::ServiceExt;
 #[doc(hidden)]
 pub use buildkit::grpc::{Messages, Status, answers, framed};
 pub use container::list::duration;
+pub use container::record::project_labels;
+pub use network::ATTACHABLE_LABEL;
 pub use server::serve;
 pub use tls::{acceptor, serve_tls};
 pub use version::DOCKER_VERSION;
@@ -68,6 +70,7 @@ pub(crate) struct Docker {
     pub(crate) connections: network::Connections,
     pub(crate) parents: image::Parents,
     pub(crate) buildkit: buildkit::BuildKit,
+    pub(crate) silent_registries: image::transfer::SilentRegistries,
     /// The agent's data folder, once it is known.
     pub(crate) data_dir: tokio::sync::OnceCell<String>,
 }
@@ -83,6 +86,7 @@ impl DockerApi {
             connections: network::Connections::default(),
             parents: image::Parents::default(),
             buildkit: buildkit::BuildKit::default(),
+            silent_registries: image::transfer::SilentRegistries::default(),
             data_dir: tokio::sync::OnceCell::new(),
         };
         let inner = Arc::new(docker);

@@ -45,7 +45,7 @@ const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The label of a network with its subnets as its client gave them, which `inspect` must show again.
 const IPAM_LABEL: &str = "orch.docker.ipam";
 /// The label of a network that its client has called attachable. All are, but clients compare the setting.
-const ATTACHABLE_LABEL: &str = "orch.docker.attachable";
+pub const ATTACHABLE_LABEL: &str = "orch.docker.attachable";
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 
 /// The settings of endpoints that were connected after the container's creation, by container id and network: for `inspect`.

@@ -7,6 +7,7 @@ mod change;
 pub(crate) mod cluster;
 mod describe;
 mod document;
+mod ending;
 pub(crate) mod event;
 pub(crate) mod log;
 mod mount;

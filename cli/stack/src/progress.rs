@@ -13,7 +13,7 @@ use orch_api::service::UpdateView;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use writer::Phase;
-pub(crate) use writer::{ProgressWriter, Step};
+pub(crate) use writer::{ProgressWriter, Step, report_planned};
 
 /// The observed state of a stack: the sum of all changes of its watch stream.
 #[derive(Debug, Default)]

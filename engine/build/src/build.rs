@@ -92,6 +92,7 @@ impl Builder {
                 stage: stage.name.clone(),
                 text: step.text.clone(),
                 lines: step.lines,
+                is_setting: step.action.is_none(),
             };
             stage.steps.iter().map(planned)
         });

@@ -1,7 +1,9 @@
 //! The builder of one host: its folder, its limits and its caches.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use orch_engine::engine::Engine;
 use parking_lot::{Condvar, Mutex};
@@ -100,6 +102,43 @@ impl Builder {
     /// Those of the disk.
     pub fn cache_mount_bytes(&self) -> std::io::Result<u64> {
         Ok(self.folders.list()?.iter().map(|(_, bytes, _)| bytes).sum())
+    }
+
+    /// As [`Self::prune`], but only the least recently used beyond a size. `kept_bytes` gets the size of the cache and the free space.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn prune_to_size(
+        &self,
+        unused: Duration,
+        kept_bytes: impl FnOnce(u64, u64) -> u64,
+    ) -> Result<u64, orch_engine::image::ImageError> {
+        let mut uses = self.cache_uses();
+        uses.sort_by_key(|(used, _)| Reverse(*used));
+        let mut room =
+            kept_bytes(uses.iter().map(|(_, bytes)| bytes).sum(), self.engine.images().disk_space()?.free_bytes);
+        for (used, bytes) in uses {
+            match room.checked_sub(bytes) {
+                Some(rest) => room = rest,
+                None => return self.prune(unused.max(used.elapsed().unwrap_or_default())),
+            }
+        }
+        Ok(0)
+    }
+
+    /// The last use and the bytes of each cached layer and cache mount.
+    fn cache_uses(&self) -> Vec<(SystemTime, u64)> {
+        let mut entries = self.engine.images().cache_entries();
+        entries.sort_by_key(|entry| Reverse(entry.used));
+        // Several keys lead to one layer.
+        let mut seen = BTreeSet::new();
+        entries.retain(|entry| entry.result.layers.last().is_some_and(|layer| seen.insert(layer.diff_id)));
+        let mounts = self.folders.list().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot measure cache mounts");
+            Vec::new()
+        });
+        let mounts = mounts.into_iter().map(|(_, bytes, used)| (used, bytes));
+        entries.iter().map(|entry| (entry.used, entry.result.bytes)).chain(mounts).collect()
     }
 
     /// Removes the cache entries and cache mounts that no build has used for this time. Returns the bytes freed.

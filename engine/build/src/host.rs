@@ -138,6 +138,8 @@ pub struct PlannedStep {
     pub text: String,
     /// Its lines in the Dockerfile.
     pub lines: Lines,
+    /// It only changes the image's settings.
+    pub is_setting: bool,
 }
 
 /// The state of a step.

@@ -139,6 +139,7 @@ impl Work<'_> {
         for (step, parts) in self.plan.stages[index].steps.iter().zip(&known.parts).skip(known.count) {
             match parts {
                 None => self.add_history(step, files, None),
+                Some(_) if self.is_repeated(&self.plan.stages[index]) => return,
                 Some(parts) => {
                     let keys = self.keys(parts, files);
                     let images = self.builder.engine.images();

@@ -28,7 +28,7 @@ use crate::work::{Stopped, Work};
 pub(crate) struct Finished {
     /// The files of the last stage.
     pub(crate) files: Arc<StageFiles>,
-    /// The number of cached steps.
+    /// The number of steps whose files came from the cache.
     pub(crate) cached: usize,
     /// For `--cache-to`.
     pub(crate) entries: CacheExport,
@@ -44,7 +44,7 @@ impl Work<'_> {
                 let (work, begin) = (self, first);
                 first += stage.steps.len();
                 let steps = if known.is_needed { known.count } else { stage.steps.len() };
-                self.report_cached(begin..begin + steps);
+                self.report_known(stage, steps, begin);
                 if known.is_complete(stage) {
                     self.finished.lock()[index] = known.files.map(Arc::new);
                 } else if known.is_needed {
@@ -68,10 +68,15 @@ impl Work<'_> {
         Ok(Finished { files, cached: self.cached.load(Ordering::Relaxed), entries: self.entries() })
     }
 
-    fn report_cached(&self, steps: std::ops::Range<usize>) {
-        self.cached.fetch_add(steps.len(), Ordering::Relaxed);
-        for index in steps {
-            self.host.report(Event::Step { index, state: StepState::Cached, millis: 0 });
+    /// Reports the first steps of a stage, which need not run. `first` is the number of the first in the build.
+    fn report_known(&self, stage: &Stage, count: usize, first: usize) {
+        let cached = stage.steps.iter().take(count).filter(|step| step.action.is_some()).count();
+        self.cached.fetch_add(cached, Ordering::Relaxed);
+        // The cache has nothing for a step such as `ENV`. It is shown as cached unless its stage is built from the beginning.
+        let is_reused = cached > 0 || count == stage.steps.len() && !self.is_repeated(stage);
+        let state = if is_reused { StepState::Cached } else { StepState::Done };
+        for index in first..first + count {
+            self.host.report(Event::Step { index, state, millis: 0 });
         }
     }
 
@@ -175,7 +180,7 @@ impl Work<'_> {
     ) -> Result<bool, StepFailure> {
         let Some(action) = &step.action else {
             self.add_history(step, files, None);
-            return Ok(true);
+            return Ok(false);
         };
         let layers = |index: usize| Ok(Some(self.wait(index)?.identity()));
         let recipes = |index: usize| Ok(self.wait(index)?.recipe);
@@ -186,7 +191,9 @@ impl Work<'_> {
             Action::Run(run) => self.run_command(stage, step, run, index, files, keys)?,
             Action::Copy(copy) => self.copy(stage, step, copy, files, &parts, keys)?,
             Action::CreateFolder { path, user } => {
-                self.result(&keys, step, files, false, |root| crate::copy::create_folder(root, path, user, &self.stop))?
+                self.result(&keys, step, files, self.is_repeated(stage), |root| {
+                    crate::copy::create_folder(root, path, user, &self.stop)
+                })?
             }
         };
         // A context is read in place. If a file was saved meanwhile, the keys do not describe what the step has read.

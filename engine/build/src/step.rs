@@ -215,7 +215,7 @@ impl Work<'_> {
         parts: &Parts,
         mut keys: Vec<Digest>,
     ) -> Result<(CacheEntry, bool), StepFailure> {
-        let is_repeated = is_remote(copy) && self.is_repeated(stage);
+        let is_repeated = self.is_repeated(stage);
         if let Some(found) = self.find(&keys, files).filter(|_| !is_repeated) {
             return Ok((found, true));
         }

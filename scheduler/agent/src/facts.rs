@@ -26,6 +26,13 @@ const LOW_DISK_SHARE: u64 = 10;
 /// A tenth of a large disk is more than a day of writes needs.
 const AMPLE_DISK_BYTES: u64 = 20 << 30;
 
+/// The bytes of memory that the machine has; 0 if the kernel does not say.
+pub(crate) fn memory() -> u64 {
+    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let line = text.lines().find(|line| line.starts_with("MemTotal:"));
+    line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok()).unwrap_or(0) * 1024
+}
+
 /// The facts that a node reports about itself.
 pub(crate) fn facts(shared: &Shared) -> NodeFacts {
     let Shared { config, netd, engine, .. } = shared;
@@ -59,16 +66,12 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
     ]
     .concat();
     labels.insert(NodeFacts::ABILITIES.to_owned(), abilities.join(","));
-    let memory = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
-        let line = text.lines().find(|l| l.starts_with("MemTotal:"))?;
-        line.split_whitespace().nth(1)?.parse::<u64>().ok()
-    });
     NodeFacts {
         id: config.node.clone(),
         hostname: hostname(),
         routes: netd.host_routes().unwrap_or_default().iter().map(ToString::to_string).collect(),
         cpus: std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(1)),
-        memory: memory.unwrap_or(0) * 1024,
+        memory: memory(),
         platform: platform(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         address: config.address,

@@ -251,6 +251,9 @@ pub struct BuildStep {
     pub text: String,
     /// Its first line in the Dockerfile.
     pub line: u32,
+    /// It only changes the image's settings, as `ENV` does, so the cache has nothing for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_setting: bool,
 }
 
 /// What a step does.
@@ -281,4 +284,11 @@ pub struct BuildProblem {
     pub hint: String,
     /// First and last line in the Dockerfile, from 1; 0 when it concerns no line.
     pub lines: (u32, u32),
+}
+
+impl BuildProblem {
+    /// Whether this warning fails `--check`. Those without a line are about the request, such as an unused build argument.
+    pub fn fails_check(&self) -> bool {
+        self.lines.0 != 0
+    }
 }

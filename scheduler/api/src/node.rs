@@ -36,6 +36,9 @@ pub struct ContainerRequest {
     /// Publish every port that the image and the service's `expose` name, each at a free port of the host.
     #[serde(default)]
     pub publish_all: bool,
+    /// For `run`: a container whose start fails stays, as with Docker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_failed: bool,
     /// Settings that services do not have.
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "crate::schema::Model"))]
@@ -393,6 +396,9 @@ pub struct Stats {
     pub memory: u64,
     /// Bytes; 0 = the machine's.
     pub memory_limit: u64,
+    /// Bytes that the machine has; 0 from an agent up to 0.3.0.
+    #[serde(default)]
+    pub node_memory: u64,
     /// Processes and threads.
     pub pids: u64,
     /// Bytes received and sent, all interfaces but `lo`.
@@ -692,6 +698,13 @@ pub struct PruneRequest {
     /// The logs of removed containers.
     #[serde(default)]
     pub former_logs: bool,
+    /// The stopped standalone containers and the build cache that match `image_filters`. A field of its own, so that an agent up to 0.3.0
+    /// removes none of them instead of all.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_that_matches: bool,
+    /// Of the build cache, only what exceeds these limits. Instead of `build_cache`, for the same reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build_cache_limits: Option<crate::prune::CacheLimits>,
 }
 
 /// What was pruned.
@@ -706,6 +719,9 @@ pub struct Pruned {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<BTreeMap<String, Vec<serde_json::Value>>>"))]
     pub kept: Option<BTreeMap<String, Vec<Holder>>>,
+    /// The agent has acted on `all_that_matches` or `build_cache_limits`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_limited: bool,
 }
 
 /// What needs an image.

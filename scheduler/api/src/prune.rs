@@ -40,6 +40,28 @@ pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
     }
 }
 
+/// How large the build cache may stay, in bytes; 0 = no such limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct CacheLimits {
+    /// This much always stays.
+    pub reserved: u64,
+    /// The cache shrinks to this size.
+    pub max_used: u64,
+    /// The cache shrinks until the disk has this much free space.
+    pub min_free: u64,
+}
+
+impl CacheLimits {
+    /// The bytes that stay of a cache of this size, on a disk with so many free bytes.
+    pub fn kept_bytes(self, used: u64, free: u64) -> u64 {
+        let by_size = (self.max_used > 0).then_some(self.max_used);
+        let by_disk = (self.min_free > 0).then(|| used.saturating_sub(self.min_free.saturating_sub(free)));
+        by_size.into_iter().chain(by_disk).min().unwrap_or(0).max(self.reserved)
+    }
+}
+
 /// What became of one image of several.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -49,4 +71,16 @@ pub struct ImageRemoval {
     /// Why the image is not removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<ErrorDetail>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strictest_limit_counts_and_the_reserve_stays() {
+        let kept = |reserved, max_used, min_free| CacheLimits { reserved, max_used, min_free }.kept_bytes(100, 50);
+        assert_eq!([kept(30, 0, 0), kept(0, 70, 0), kept(0, 0, 40), kept(0, 0, 60)], [30, 70, 100, 90]);
+        assert_eq!([kept(0, 70, 60), kept(80, 70, 0), kept(5, 0, 500)], [70, 80, 5]);
+    }
 }

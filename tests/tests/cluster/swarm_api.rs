@@ -4,6 +4,7 @@ use orch_tests::cluster::Hosts;
 use orch_tests::docker_client;
 use orch_tests::host::{Host, RUN};
 use orch_tests::http::call_at_socket;
+use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -192,6 +193,45 @@ fn client_waits_for_updates_rollbacks_and_jobs() {
     docker(host, "service rm Web job");
     docker(host, "swarm leave --force");
     assert_eq!(docker(host, "info -f '{{.Swarm.LocalNodeState}}'; docker volume ls -q"), "inactive\nruns");
+}
+
+#[test]
+fn waiting_client_ends_with_the_result_of_a_first_deployment() {
+    let hosts = with_clients(Hosts::cluster(&[]));
+    let host = hosts.host(1);
+    let create =
+        |words: &str| docker_client::run(host, &format!("docker service create --quiet --no-resolve-image {words}"));
+    create("--name migrate --restart-condition on-failure busybox true").ok();
+    create("--name job --mode replicated-job --restart-condition none busybox false")
+        .code(1)
+        .says(&["exited with code 1"]);
+    // The client must not take one of the short runs for a success.
+    let attempts = "--update-monitor 10m --restart-max-attempts 1 --restart-delay 1ms";
+    create(&format!("--name web {attempts} busybox sh -c 'exit 3'")).code(1).says(&["exited with code 3"]);
+    assert_eq!(docker(host, "service inspect -f '{{json .UpdateStatus}}' migrate"), "null");
+    docker(host, "service rm migrate job web");
+}
+
+#[test]
+fn services_of_one_deployment_wait_for_a_silent_registry_once() {
+    let hosts = with_clients(Hosts::cluster(&[]));
+    let host = hosts.host(1);
+    host.sh(Place::Host, "nft 'add table ip t; add chain ip t in { type filter hook input priority 0; }; add rule ip t in tcp dport 5099 drop'");
+    host.registries("[registry.\"*\"]\nblocked = true\n[registry.\"docker.io\"]\nserver = \"http://127.0.0.1:5099\"\n");
+    let create = |name: &str| {
+        let container = json!({ "Image": "busybox" });
+        let service = json!({ "Name": name, "Mode": { "Replicated": { "Replicas": 0 } }, "TaskTemplate": { "ContainerSpec": container } });
+        let socket = host.path(format!("{RUN}/docker.sock"));
+        call_at_socket(&socket, ["POST", "/services/create"], &[], &service.to_string(), 10 * WAIT_TIMEOUT)
+            .unwrap()
+            .body
+    };
+    let first = create("a");
+    assert!(first.contains("is used: docker.io did not answer in time"), "{first}");
+    let second = create("b");
+    assert!(second.contains("is used: docker.io did not answer a moment ago"), "{second}");
+    docker(host, "service rm a b");
+    host.sh(Place::Host, "nft delete table ip t");
 }
 
 #[test]

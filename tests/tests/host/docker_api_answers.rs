@@ -182,3 +182,30 @@ fn api_tells_only_compose_the_exit_of_a_container_that_is_gone() {
     });
     call(&host, ["GET", &path], &Value::Null, 404);
 }
+
+#[test]
+fn api_answers_a_second_start_of_an_exec_in_its_stream() {
+    let host = host();
+    create(&host, "app", &sleeping(json!({})), 201);
+    start(&host, "app", 204);
+    let exec = json!({ "Cmd": ["sh", "-c", "echo once >>/runs; sleep 1000"], "DetachKeys": "ctrl-x" });
+    let created: Value = serde_json::from_str(&call(&host, ["POST", "/containers/app/exec"], &exec, 201)).unwrap();
+    let path = format!("/exec/{}", created["Id"].as_str().unwrap());
+    let start =
+        |detach: bool, status| call(&host, ["POST", &format!("{path}/start")], &json!({ "Detach": detach }), status);
+    start(true, 200);
+    assert!(start(false, 200).contains("is already running"));
+    start(true, 409);
+    let inspected = get(&host, &format!("{path}/json"));
+    assert_eq!((&inspected["Running"], &inspected["DetachKeys"]), (&json!(true), &json!("GA==")));
+    let runs =
+        host.orch(&["container", "exec", "app", "sh", "-c", "until [ -s /runs ]; do sleep 0.1; done; cat /runs"]);
+    assert_eq!(runs.ok().text(), "once");
+    let exec = json!({ "Cmd": ["sh", "-c", "test -t 1 || echo pipe"], "AttachStdout": true });
+    let created: Value = serde_json::from_str(&call(&host, ["POST", "/containers/app/exec"], &exec, 201)).unwrap();
+    let path = format!("/exec/{}/start", created["Id"].as_str().unwrap());
+    assert!(call(&host, ["POST", &path], &json!({ "Tty": true }), 200).contains("pipe\n"));
+    host.orch(&["container", "update", "--pids-limit", "77", "app"]).ok();
+    assert_eq!(get(&host, "/containers/app/json")["HostConfig"]["PidsLimit"], 77);
+    host.orch(&["container", "rm", "-f", "app"]).ok();
+}

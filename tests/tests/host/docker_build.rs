@@ -146,7 +146,7 @@ fn docker_prunes_keep_recent_build_cache_and_the_image_of_a_rollback() {
     let first = built("first");
     docker(&["builder", "prune", "-f", "--filter", "until=24h"]).ok();
     docker(&["builder", "prune", "-f", "--filter", "type=source.local"]).fails();
-    docker(&["builder", "prune", "-f", "--keep-storage", "10GB"]).fails();
+    docker(&["builder", "prune", "-f", "--keep-storage", "10GB"]).ok();
     assert_eq!(built("first"), first, "the build cache was emptied");
 
     host.stack("name: s\nservices: {app: {image: built, init: true, command: [sleep, infinity], deploy: {rollback_config: {monitor: 200ms}}}}");

@@ -180,3 +180,62 @@ fn image_for_several_platforms_has_one_name() {
     drop(registry);
     host.leaves_no_trace();
 }
+
+#[test]
+fn log_of_a_build_has_the_output_of_its_steps_and_counts_only_cached_ones() {
+    let host = Host::with_busybox();
+    let dockerfile = |word: &str| {
+        format!(
+            "FROM busybox\nENV A=1\nWORKDIR /w\nCOPY file .\nRUN echo one-$A\nLABEL a=b\nRUN echo {word}\nCMD [\"true\"]\n"
+        )
+    };
+    host.write("context/file", "text");
+    let first = build(&host, &dockerfile("two"), &[]).ok().says(&["one-1"]);
+    assert!(!first.stderr.contains("cached"), "{}", first.stderr);
+    build(&host, &dockerfile("three"), &[]).ok().says(&["3 of 4 steps cached"]);
+    let repeated = build(&host, &dockerfile("three"), &["--no-cache"]).ok();
+    assert!(!repeated.stderr.contains("cached"), "{}", repeated.stderr);
+    host.leaves_no_trace();
+}
+
+#[test]
+fn each_name_of_an_image_has_a_row_and_is_reported_when_it_is_loaded() {
+    let host = Host::with_busybox();
+    let names = ["app:1", "app:2", "app:3"];
+    for name in names {
+        host.orch(&["image", "tag", "busybox", name]).ok();
+    }
+    let table = host.orch(&["image", "ls"]).ok();
+    assert_eq!(
+        table.lines().iter().filter(|row| row.starts_with("app:") && row.contains(" ago ")).count(),
+        3,
+        "{}",
+        table.stdout
+    );
+    host.orch(&[&["image", "save", "-o", "app.tar"], &names[..]].concat()).ok();
+    assert_eq!(
+        host.orch(&["image", "load", "-i", "app.tar"]).ok().lines(),
+        names.map(|name| format!("loaded image: {name}"))
+    );
+    host.leaves_no_trace();
+}
+
+#[test]
+fn system_prune_takes_only_what_matches_its_filter() {
+    let host = Host::with_busybox();
+    let dockerfile = "FROM busybox\nRUN touch /file\n";
+    build(&host, dockerfile, &[]).ok();
+    host.orch(&["container", "create", "--name", "marked", "--label", "kind=scratch", "busybox"]).ok();
+    host.orch(&["container", "create", "--name", "other", "busybox"]).ok();
+    let left_by = |filter: &str| {
+        host.orch(&["system", "prune", "-af", "--filter", filter]).ok();
+        host.orch(&["container", "ls", "-aq"]).ok().lines().len()
+    };
+    assert_eq!(left_by("until=24h"), 2);
+    assert_eq!(left_by("label=kind=scratch"), 1);
+    host.orch(&["container", "inspect", "other"]).ok();
+    build(&host, dockerfile, &[]).ok().says(&["all steps cached"]);
+    assert_eq!(left_by("until=0s"), 0);
+    assert_eq!(host.orch(&["image", "ls", "-q"]).ok().text(), "");
+    host.leaves_no_trace();
+}

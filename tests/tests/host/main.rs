@@ -17,6 +17,7 @@ mod devices;
 mod docker_api_answers;
 mod docker_build;
 mod docker_command;
+mod docker_scripts;
 mod docker_settings;
 mod down_snapshots;
 mod early_checks;

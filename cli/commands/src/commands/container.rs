@@ -2,6 +2,7 @@
 
 pub(super) mod changes;
 mod gpus;
+mod networks;
 mod run;
 
 use anyhow::Result;
@@ -49,7 +50,12 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
         ContainerCommand::Logs(args) => logs::container(settings, args).await,
         ContainerCommand::Exec(args) => exec(settings, args).await,
         ContainerCommand::Attach { options, container } => {
-            one_off::attach_to(&connect(settings)?, &container, &options, false).await
+            let client = connect(settings)?;
+            // orch's own command waits for the next start.
+            if settings.dialect.is_docker() && container_view(&client, &container).await?.pid.is_none() {
+                return Err(Failure::new(Exit::Failed, "cannot attach to a stopped container, start it first").into());
+            }
+            one_off::attach_to(&client, &container, &options, false).await
         }
         ContainerCommand::Start { attach, interactive, containers } if attach || interactive => {
             start_attached(settings, &containers, interactive).await
@@ -74,14 +80,7 @@ pub(super) async fn run(settings: &Settings, command: ContainerCommand) -> Resul
             copy::containers(settings, archive, follow_link, &source, &destination).await
         }
         ContainerCommand::Stats { all, no_stream, list, containers } => {
-            let client = connect(settings)?;
-            let containers = if containers.is_empty() {
-                let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all }).await?;
-                views.into_iter().map(|view| view.id).collect()
-            } else {
-                containers
-            };
-            statistics::show(settings, &client, &containers, &list, !no_stream).await
+            statistics::show(settings, &connect(settings)?, &containers, &list, [all, !no_stream]).await
         }
         ContainerCommand::Top { container } => {
             statistics::show_top(&connect(settings)?, &container).await?;

@@ -14,7 +14,7 @@ use orch_api::query::{ImageImportQuery, ImageListQuery, ImageQuery, ImageRemoval
 use orch_api::route::Call;
 use orch_api::routes;
 use orch_console::args::ImageCommand;
-use orch_console::cells::short;
+use orch_console::cells::{ago, milliseconds, short};
 use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
@@ -50,15 +50,19 @@ pub(super) async fn run(settings: &Settings, command: ImageCommand) -> Result<Ex
         ImageCommand::Verify { image } => return trust::verify(&client, image).await,
         ImageCommand::Search(args) => return outdated::search(settings, &client, args).await,
         ImageCommand::Import { change, message, platform, file, reference } => {
-            let query = ImageImportQuery { reference: Some(reference), message, platform, change, url: None };
+            let query = ImageImportQuery { reference, message, platform, change, url: None };
             printer::line(&import(&client, query, file).await?.id);
         }
         ImageCommand::Load { input } => {
             let images = send(&client, routes::LOAD_IMAGES.with([], &()), input.as_ref()).await?;
             for image in images {
-                let name = image.references.first().cloned().unwrap_or_else(|| image.id.clone());
-                printer::line(&settings.dialect.loaded(&name));
+                for line in settings.dialect.loaded(&image.id, &image.references) {
+                    printer::line(&line);
+                }
             }
+        }
+        ImageCommand::Save { output, images } if settings.dialect.is_docker() => {
+            save(&client, output, &with_all_tags(&client, &images).await?).await?;
         }
         ImageCommand::Save { output, images } => save(&client, output, &images).await?,
         ImageCommand::Rm { force, images } => {
@@ -106,7 +110,7 @@ async fn history(settings: &Settings, client: &Client, format: &str, image: &str
     let text = |layer: &Value, key: &str| layer[key].as_str().unwrap_or_default().to_owned();
     let cells = |layer: &Value| {
         let bytes = layer["size"].as_u64().unwrap_or(0);
-        vec![text(layer, "created"), text(layer, "created_by"), size(bytes), text(layer, "comment")]
+        vec![ago(milliseconds(&text(layer, "created"))), text(layer, "created_by"), size(bytes), text(layer, "comment")]
     };
     let titles = ["CREATED", "CREATED BY", "SIZE", "COMMENT"];
     printer::listing(&Format::parse(format)?, settings.quiet, &layers, &titles, cells, |layer| {
@@ -126,7 +130,10 @@ async fn import(client: &Client, mut query: ImageImportQuery, source: String) ->
 
 async fn ls(settings: &Settings, client: &Client, format: &str, no_trunc: bool) -> Result<()> {
     let format = Format::parse(format)?;
-    let images = images_to_list(client, settings.quiet, &format).await?;
+    let mut images = images_to_list(client, settings.quiet, &format).await?;
+    if format == Format::Table && !settings.quiet {
+        images = images.into_iter().flat_map(row_for_each_name).collect();
+    }
     let on_nodes = images.iter().any(|image| !image.nodes.is_empty());
     let titles = ["IMAGE", "ID", "CREATED", "SIZE", "USED BY", "NODES"];
     let titles = if on_nodes { &titles[..] } else { &titles[..5] };
@@ -134,11 +141,19 @@ async fn ls(settings: &Settings, client: &Client, format: &str, no_trunc: bool) 
     printer::listing(&format, settings.quiet, &images, titles, cells, |image| image.id.clone())
 }
 
+/// All names of an image in one cell would not fit a terminal.
+fn row_for_each_name(image: ImageView) -> Vec<ImageView> {
+    if image.references.is_empty() {
+        return vec![image];
+    }
+    image.references.iter().map(|name| ImageView { references: vec![name.clone()], ..image.clone() }).collect()
+}
+
 fn cells(image: &ImageView, no_trunc: bool, on_nodes: bool) -> Vec<String> {
     let names = if image.references.is_empty() { "<none>".to_owned() } else { image.references.join(", ") };
     let used =
         if image.needed && image.containers == 0 { "a service".to_owned() } else { image.containers.to_string() };
-    let mut cells = vec![names, short(&image.id, no_trunc), image.created.clone(), size(image.size), used];
+    let mut cells = vec![names, short(&image.id, no_trunc), ago(milliseconds(&image.created)), size(image.size), used];
     if on_nodes {
         cells.push(image.nodes.join(", "));
     }
@@ -161,6 +176,22 @@ async fn images_to_list(client: &Client, quiet: bool, format: &Format) -> Result
         image.nodes = known.map(|known| known.nodes.clone()).unwrap_or_default();
     }
     Ok(here)
+}
+
+/// For Docker, a repository without a tag stands for all of its tags.
+async fn with_all_tags(client: &Client, names: &[String]) -> Result<Vec<String>> {
+    let images = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
+    let mut all = Vec::new();
+    for name in names {
+        let is_tag = |known: &&String| known.rsplit_once(':').is_some_and(|(repository, _)| repository == name);
+        let tags: Vec<&String> = images.iter().flat_map(|image| &image.references).filter(is_tag).collect();
+        for name in if tags.is_empty() { vec![name] } else { tags } {
+            if !all.contains(name) {
+                all.push(name.clone());
+            }
+        }
+    }
+    Ok(all)
 }
 
 async fn save(client: &Client, output: Option<PathBuf>, images: &[String]) -> Result<()> {

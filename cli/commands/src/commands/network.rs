@@ -29,7 +29,22 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
     let client = connect::connect(settings)?;
     match command {
         NetworkCommand::Ls(list) => ls(settings, &client, &list.format).await?,
-        NetworkCommand::Create { subnet, gateway, ip_range, aux_address, driver, opt, internal, ipv6, label, name } => {
+        NetworkCommand::Create {
+            subnet,
+            gateway,
+            ip_range,
+            aux_address,
+            driver,
+            opt,
+            internal,
+            attachable,
+            ipv6,
+            mut label,
+            name,
+        } => {
+            if attachable && settings.dialect.is_docker() {
+                label.push(orch_docker::ATTACHABLE_LABEL.to_owned());
+            }
             let warnings = orch_spec::network_option::warnings(&driver, &orch_console::notation::labels(&opt));
             for warning in &warnings {
                 printer::message(&format!("warning: {warning}"));
@@ -72,7 +87,7 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
         NetworkCommand::Connect { link_local_ip, ip, ip6, alias, link: links, gw_priority, network, container } => {
             let links = links.iter().map(|text| alias_and_target(text)).collect();
             let request = NetworkConnect {
-                network,
+                network: docker::network_name(&client, &network).await,
                 aliases: alias,
                 ipv4: ip,
                 ipv6: ip6,
@@ -84,7 +99,8 @@ pub(super) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
             connect(&client, &container, &request).await?;
         }
         NetworkCommand::Disconnect { force, network, container } => {
-            disconnect(&client, &container, &network, force).await?;
+            let network = docker::network_name(&client, &network).await;
+            disconnect(settings, &client, &container, &network, force).await?;
         }
         NetworkCommand::Prune { force } => prune(settings, &client, force).await?,
     }
@@ -171,19 +187,21 @@ async fn connect(client: &Client, container: &str, request: &NetworkConnect) -> 
     }
 }
 
-async fn disconnect(client: &Client, container: &str, network: &str, force: bool) -> Result<()> {
+async fn disconnect(settings: &Settings, client: &Client, container: &str, network: &str, force: bool) -> Result<()> {
     let view = match container_view(client, container).await {
         Err(ClientError::Refused(detail)) if force && detail.code == ErrorCode::NotFound => {
             // A container that was lost with its host still holds its address.
             let endpoint = client.call(&routes::NETWORK, [network], &()).await?.endpoints.remove(container);
             if let Some(holder) = endpoint.map(|endpoint| endpoint.holder).filter(|holder| !holder.is_empty()) {
                 client.call(&routes::RELEASE_ADDRESS, [network], &HolderQuery { holder }).await?;
+            } else if settings.dialect.is_docker() {
+                return Err(ClientError::Refused(detail).into());
             }
             return Ok(());
         }
         found => found?,
     };
-    if force && !view.networks.contains_key(network) {
+    if force && !settings.dialect.is_docker() && !view.networks.contains_key(network) {
         return Ok(());
     }
     leave(client, &view, network).await?;

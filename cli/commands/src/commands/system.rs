@@ -70,15 +70,18 @@ pub(super) async fn run(settings: &Settings, command: SystemCommand) -> Result<E
         SystemCommand::Df { each_volume, format } => {
             disk_use::show(settings, each_volume || settings.verbose, format == "json").await
         }
-        SystemCommand::Prune { all, volumes, all_volumes, all_nodes, force } => {
+        SystemCommand::Prune { all, volumes, all_volumes, filter, all_nodes, force } => {
+            let is_whole = filter.is_empty();
             let request = PruneRequest {
-                containers: true,
+                containers: is_whole,
                 images: true,
                 all_images: all,
                 volumes: volumes || all_volumes,
                 all_volumes,
-                build_cache: true,
-                former_logs: true,
+                build_cache: is_whole,
+                former_logs: is_whole,
+                all_that_matches: !is_whole,
+                image_filters: filter,
                 ..PruneRequest::default()
             };
             remove_unused(settings, &request, all_nodes, force).await
@@ -164,8 +167,12 @@ async fn remove_unused(settings: &Settings, request: &PruneRequest, all_nodes: b
         (false, _) => "",
     };
     let nodes = if all_nodes { " on all nodes" } else { "" };
+    let (logs, matching) = match request.image_filters.as_slice() {
+        [] => (", the logs of removed containers", String::new()),
+        filters => ("", format!(", as far as they match {}", filters.join(" and "))),
+    };
     let question = format!(
-        "Remove {images}, the build cache, the logs of removed containers{volumes} and stopped containers that belong to no stack{nodes}?"
+        "Remove {images}, the build cache{logs}{volumes} and stopped containers that belong to no stack{nodes}{matching}?"
     );
     if !force && request.all_volumes {
         prune::print_named(&connect(settings)?, all_nodes).await?;

@@ -1,6 +1,12 @@
 //! Arguments of the word `docker`: of those commands that orch answers in Docker's form. All others are commands of orch itself.
 
 use clap::{Args, Parser, Subcommand};
+use orch_spec::model::ByteSize;
+
+fn bytes(text: &str) -> Result<u64, &'static str> {
+    let size = text.parse::<ByteSize>().ok().and_then(|size| u64::try_from(size.0).ok());
+    size.ok_or("use a size such as 500MB or 10GB")
+}
 
 /// Runs containers with Docker's commands
 #[derive(Debug, Parser)]
@@ -219,6 +225,15 @@ pub struct DockerPrune {
     /// Filter such as until=24h or label=KEY=VALUE; repeatable
     #[arg(long, value_name = "FILTER")]
     pub filter: Vec<String>,
+    /// With `build`: keep this much of the cache, such as 10GB
+    #[arg(long, alias = "keep-storage", value_name = "BYTES", value_parser = bytes)]
+    pub reserved_space: Option<u64>,
+    /// With `build`: shrink the cache to this size
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    pub max_used_space: Option<u64>,
+    /// With `build`: shrink the cache until the disk has this much free space
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    pub min_free_space: Option<u64>,
     /// Do not ask for confirmation
     #[arg(short = 'f', long)]
     pub force: bool,

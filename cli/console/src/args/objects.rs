@@ -250,7 +250,7 @@ pub enum ImageCommand {
         /// Tar file or its URL; `-` reads standard input
         file: String,
         /// Name of the image
-        reference: String,
+        reference: Option<String>,
     },
     /// Load images from an archive (docker save, OCI layout)
     Load {
@@ -494,6 +494,9 @@ pub enum NetworkCommand {
         /// Without access to external networks
         #[arg(long)]
         internal: bool,
+        /// Every network is; Docker's clients see the setting
+        #[arg(long, hide = true)]
+        attachable: bool,
         /// Enable IPv6
         #[arg(long)]
         ipv6: bool,
@@ -660,6 +663,9 @@ pub enum SystemCommand {
         /// Also remove all unused volumes, including the named volumes of stacks that are down
         #[arg(long)]
         all_volumes: bool,
+        /// Only what matches: until=24h, label=KEY[=VALUE] or label!=KEY[=VALUE]; repeatable
+        #[arg(long, value_name = "FILTER", conflicts_with_all = ["volumes", "all_volumes"])]
+        filter: Vec<String>,
         /// On all nodes of the cluster
         #[arg(long)]
         all_nodes: bool,

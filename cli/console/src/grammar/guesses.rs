@@ -34,8 +34,35 @@ const GUESSES: &[(&str, &str)] = &[
     ("list", "`orch ls` lists the stacks; `orch ps` the containers of this one"),
 ];
 
-/// The answer to a command line whose first command does not exist.
+/// The answer to a command line whose first command does not exist, or is meant as Docker's.
 pub fn guess(error: &clap::Error, arguments: &[String]) -> Option<Failure> {
+    missing_command(error, arguments).or_else(|| option_of_docker(error, arguments))
+}
+
+/// `orch build -t`: a command for stacks with an option of the command for images or containers that has the same name.
+fn option_of_docker(error: &clap::Error, arguments: &[String]) -> Option<Failure> {
+    let (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) =
+        (error.kind(), error.get(ContextKind::InvalidArg))
+    else {
+        return None;
+    };
+    let mut root = grammar::command();
+    root.build();
+    let word = arguments.iter().skip(1).find(|it| root.find_subcommand(it).is_some())?;
+    let is_option = |known: &clap::Arg| {
+        let short = known.get_short().map(|letter| format!("-{letter}"));
+        short.into_iter().chain(known.get_long().map(|name| format!("--{name}"))).any(|name| name == *option)
+    };
+    let has_option = |group: &&str| {
+        let command = root.find_subcommand(group).and_then(|group| group.find_subcommand(word));
+        command.is_some_and(|command| command.get_arguments().any(is_option))
+    };
+    let group = ["image", "container"].into_iter().find(has_option)?;
+    let failure = Failure::usage(format!("`orch {word}` acts on the services of a stack, and has no option {option}"));
+    Some(failure.hint(format!("`orch {group} {word}` does what `docker {word}` does")))
+}
+
+fn missing_command(error: &clap::Error, arguments: &[String]) -> Option<Failure> {
     let (ErrorKind::InvalidSubcommand, Some(ContextValue::String(word))) =
         (error.kind(), error.get(ContextKind::InvalidSubcommand))
     else {
@@ -73,6 +100,13 @@ mod tests {
         assert_eq!(hint("orch info").unwrap(), "use `orch cluster info` or `orch system info`");
         assert_eq!(hint("orch rmi nginx").unwrap(), "use `orch image rm`");
         assert_eq!((hint("orch bulid"), hint("orch image doctor")), (None, None));
+    }
+
+    #[test]
+    fn option_of_docker_leads_to_the_command_that_has_it() {
+        assert_eq!(hint("orch build -t x .").unwrap(), "`orch image build` does what `docker build` does");
+        assert_eq!(hint("orch run --network a b").unwrap(), "`orch container run` does what `docker run` does");
+        assert_eq!((hint("orch build --nope"), hint("orch image pull -t")), (None, None));
     }
 
     #[test]

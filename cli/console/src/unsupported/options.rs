@@ -5,12 +5,14 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::printer;
-use Verdict::{Default, NoEffect, Refused};
+use Verdict::{Default, NoEffect, Refused, Same};
 
 #[derive(Debug, Clone, Copy)]
 enum Verdict {
     /// It asks for what orch does anyway.
     Default,
+    /// The grammar has it in this spelling.
+    Same(&'static str),
     /// The command runs without it, and warns with this reason.
     NoEffect(&'static str),
     /// The command fails, with a reason and a way out.
@@ -23,8 +25,14 @@ const ONE_PLATFORM: Verdict =
     Refused("a name stands for one platform's image here", "pull that platform's with `pull --platform`");
 const BUILDS: &str = "build prune";
 
-/// The commands (none = all), their options (`=` marks a value), and the verdict. The first match counts.
+/// The commands (none = all), their options, and the verdict. `=` marks a value, and may have the only one that is meant. The first match
+/// counts.
 const OPTIONS: &[(&str, &str, Verdict)] = &[
+    ("", "--isolation=default --volume-driver=local", Default),
+    ("network", "--scope=local --ipam-driver=default", Default),
+    ("build", "--call=build", Default),
+    ("build", "--call=check", Same("--check")),
+    ("commit", "--no-pause", Same("--pause=false")),
     (
         "",
         "--tls --tlsverify --tlscacert= --tlscert= --tlskey=",
@@ -72,11 +80,12 @@ const OPTIONS: &[(&str, &str, Verdict)] = &[
     ("build", "--cgroup-parent=", NoEffect("steps have the limits of the agent")),
     ("build", "--call=", Refused("orch's builder only builds and checks", "`--check` checks the Dockerfile")),
     (
-        "prune",
-        "--max-used-space= --min-free-space= --reserved-space= --keep-storage=",
-        Refused("the build cache is pruned by age, not by size", "use `--filter until=24h`"),
+        "build",
+        "--policy=",
+        Refused("orch's builder has no source policies", "omit the option; `orch image trust` demands signatures"),
     ),
-    ("network", "--attachable --ipv4", Default),
+    ("prune", "--timeout=", NoEffect("orch's builder is part of the agent")),
+    ("network", "--ipv4", Default),
     (
         "network",
         "--scope= --ingress",
@@ -119,22 +128,26 @@ const OPTIONS: &[(&str, &str, Verdict)] = &[
 ];
 
 /// The verdict on an option of this command line, and whether the option has a value.
-fn judge(option: &str, arguments: &[String]) -> Option<(Verdict, bool)> {
+fn judge(option: &str, value: Option<&str>, arguments: &[String]) -> Option<(Verdict, bool)> {
+    let is_meant = |known: &&str| match known.split_once('=') {
+        Some((name, only)) => name == option && (only.is_empty() || Some(only) == value),
+        None => *known == option,
+    };
     // The link joins some commands with their group: `volume-ls`.
     let words = arguments.iter().filter(|word| !word.starts_with('-')).flat_map(|word| word.split('-'));
     let is_typed = |command: &str| words.clone().any(|word| word == command);
     let mut rows = OPTIONS.iter().filter(|(commands, ..)| commands.is_empty() || commands.split(' ').any(is_typed));
     rows.find_map(|(_, options, verdict)| {
-        let known = options.split_whitespace().find(|known| known.trim_end_matches('=') == option)?;
-        Some((*verdict, known.ends_with('=')))
+        let known = options.split_whitespace().find(is_meant)?;
+        Some((*verdict, known.contains('=')))
     })
 }
 
 /// The reason and the way out, if this option is refused.
 pub(super) fn refusal(option: &str, arguments: &[String]) -> Option<(&'static str, &'static str)> {
-    match judge(option, arguments)?.0 {
+    match judge(option, None, arguments)?.0 {
         Refused(reason, instead) => Some((reason, instead)),
-        Default | NoEffect(_) => None,
+        Default | Same(_) | NoEffect(_) => None,
     }
 }
 
@@ -147,14 +160,19 @@ pub fn without_option(arguments: &[OsString], error: &clap::Error) -> Option<Vec
     };
     let typed: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let at = typed.iter().position(|word| word.split('=').next() == Some(option))?;
-    let (verdict, has_value) = judge(option, &typed)?;
+    let value = typed[at].split_once('=').map(|(_, value)| value).or(typed.get(at + 1).map(String::as_str));
+    let (verdict, has_value) = judge(option, value, &typed)?;
+    let mut instead = Vec::new();
     match verdict {
         Refused(..) => return None,
         // `--ipv4=false` asks for the opposite.
-        Default if !has_value && typed[at].split_once('=').is_some_and(|(_, value)| value != "true") => return None,
+        Default | Same(_) if !has_value && typed[at].split_once('=').is_some_and(|(_, value)| value != "true") => {
+            return None;
+        }
         Default => {}
+        Same(spelling) => instead.push(spelling.into()),
         NoEffect(reason) => printer::message(&format!("warning: {option} has no effect: {reason}")),
     }
     let end = at + 1 + usize::from(has_value && typed[at] == *option);
-    Some([&arguments[..at], arguments.get(end..)?].concat())
+    Some([&arguments[..at], &instead, arguments.get(end..)?].concat())
 }

@@ -72,7 +72,7 @@ async fn remove(engine: &Engine, kind: &str, (force, more): (bool, &str), names:
     .await
 }
 
-/// `docker system prune --filter`: each kind in turn.
+/// `docker system prune`: each kind in turn.
 pub(super) async fn prune_all(engine: &Engine, args: DockerPrune) -> Result<Exit> {
     // Volumes have no such filter; refused before anything is removed.
     if args.volumes && args.filter.iter().any(|filter| filter.starts_with("until=")) {
@@ -126,7 +126,14 @@ async fn prune_kind(engine: &Engine, args: DockerPrune) -> Result<Option<u64>> {
         "volumes" if args.all => typed.push("all=true".to_owned()),
         _ => {}
     }
-    let path = format!("/{kind}/prune?filters={}", filters(&typed)?);
+    let limits = [
+        ("reserved-space", args.reserved_space),
+        ("max-used-space", args.max_used_space),
+        ("min-free-space", args.min_free_space),
+    ];
+    let limits: Vec<String> =
+        limits.iter().filter_map(|(name, bytes)| bytes.map(|bytes| format!("&{name}={bytes}"))).collect();
+    let path = format!("/{kind}/prune?filters={}{}", filters(&typed)?, limits.concat());
     let answer = engine.json(Method::POST, &path).await?;
     let title = format!("{}{}", kind[..1].to_uppercase(), &kind[1..]);
     let removed = answer[format!("{title}Deleted")].as_array().map(Vec::as_slice).unwrap_or_default();

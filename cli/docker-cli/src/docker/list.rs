@@ -31,7 +31,7 @@ pub(super) async fn containers(engine: &Engine, args: DockerPs) -> Result<Exit> 
     let filters = filters(&args.list.filter)?;
     let path = format!("/containers/json?all={}&size={}&filters={filters}{limit}", args.all, args.size);
     let found = engine.get(&path).await?;
-    let rows = entries(&found).iter().map(|container| container_row(container, &args)).collect();
+    let rows = entries(&found).iter().map(|container| container_row(container, args.list.no_trunc)).collect();
     let table = if args.size {
         "{{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Size}}"
     } else {
@@ -53,11 +53,10 @@ pub(super) async fn containers(engine: &Engine, args: DockerPs) -> Result<Exit> 
         ("LocalVolumes", "LOCAL VOLUMES"),
         ("Networks", "NETWORKS"),
     ];
-    Listing { headings, table, quiet: "{{.ID}}", rows }.print(&args.list)
+    Listing { headings, table, quiet: "{{.ID}}", quiet_wins: true, rows }.print(&args.list)
 }
 
-fn container_row(container: &Value, args: &DockerPs) -> Row {
-    let is_whole = args.list.no_trunc;
+pub(super) fn container_row(container: &Value, is_whole: bool) -> Row {
     let short = |text: &str, length| if is_whole { text.to_owned() } else { shortened(text, length) };
     let names = entries(&container["Names"]).iter().filter_map(Value::as_str).map(|name| name.trim_start_matches('/'));
     let mounts = entries(&container["Mounts"]);
@@ -93,7 +92,8 @@ fn container_row(container: &Value, args: &DockerPs) -> Row {
 /// `0.0.0.0:80->80/tcp, [::]:80->80/tcp, 443/tcp`
 fn ports(ports: &[Value]) -> String {
     let mut ports: Vec<&Value> = ports.iter().collect();
-    ports.sort_by_key(|port| (port["PrivatePort"].as_u64(), text(port, "Type").to_owned(), text(port, "IP").len()));
+    ports
+        .sort_by_key(|port| (port["PrivatePort"].as_u64(), text(port, "Type").to_owned(), text(port, "IP").to_owned()));
     port_text(ports.into_iter().map(|port| {
         let number = |name: &str| port[name].as_u64().and_then(|number| u16::try_from(number).ok());
         Port {
@@ -109,7 +109,7 @@ pub(super) async fn images(engine: &Engine, args: DockerImages) -> Result<Exit> 
     let mut typed = args.list.filter.clone();
     typed.extend(args.name.iter().map(|name| format!("reference={name}")));
     let found = engine.get(&format!("/images/json?all={}&filters={}", args.all, filters(&typed)?)).await?;
-    let rows = entries(&found).iter().flat_map(|image| image_rows(image, &args)).collect();
+    let rows = entries(&found).iter().flat_map(|image| image_rows(image, args.list.no_trunc)).collect();
     let table = if args.digests {
         "{{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}"
     } else {
@@ -128,11 +128,11 @@ pub(super) async fn images(engine: &Engine, args: DockerImages) -> Result<Exit> 
         ("SharedSize", "SHARED SIZE"),
         ("UniqueSize", "UNIQUE SIZE"),
     ];
-    Listing { headings, table, quiet: "{{.ID}}", rows }.print(&args.list)
+    Listing { headings, table, quiet: "{{.ID}}", quiet_wins: false, rows }.print(&args.list)
 }
 
 /// A row for each name of an image.
-fn image_rows(image: &Value, args: &DockerImages) -> Vec<Row> {
+pub(super) fn image_rows(image: &Value, is_whole: bool) -> Vec<Row> {
     const NONE: &str = "<none>";
     let mut names: Vec<(&str, &str)> =
         entries(&image["RepoTags"]).iter().filter_map(|name| name.as_str()?.rsplit_once(':')).collect();
@@ -141,15 +141,12 @@ fn image_rows(image: &Value, args: &DockerImages) -> Vec<Row> {
     if names.is_empty() {
         names.push((digests.first().map_or(NONE, |(repository, _)| repository), NONE));
     }
-    if args.list.quiet {
-        names.truncate(1);
-    }
     let created = image["Created"].as_i64().unwrap_or(0);
     let bytes = image["Size"].as_u64().unwrap_or(0);
     let rows = names.into_iter().map(|(repository, tag)| {
         let digest = digests.iter().find(|(of, _)| *of == repository).map_or(NONE, |(_, digest)| digest);
         let fields = json!({
-            "ID": id(text(image, "Id"), args.list.no_trunc),
+            "ID": id(text(image, "Id"), is_whole),
             "Repository": repository,
             "Tag": tag,
             "Digest": digest,
@@ -198,7 +195,7 @@ pub(super) async fn networks(engine: &Engine, args: DockerList) -> Result<Exit> 
         ("CreatedAt", "CREATED AT"),
     ];
     let table = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
-    Listing { headings, table, quiet: "{{.ID}}", rows: rows.collect() }.print(&args)
+    Listing { headings, table, quiet: "{{.ID}}", quiet_wins: false, rows: rows.collect() }.print(&args)
 }
 
 /// `docker volume ls`.
@@ -206,22 +203,7 @@ pub(super) async fn volumes(engine: &Engine, args: DockerList) -> Result<Exit> {
     let found = engine.get(&format!("/volumes?filters={}", filters(&args.filter)?)).await?;
     let mut found = entries(&found["Volumes"]).to_vec();
     found.sort_by(|one, other| text(one, "Name").cmp(text(other, "Name")));
-    let rows = found.iter().map(|volume| {
-        let labels = labels(&volume["Labels"]);
-        let fields = json!({
-            "Name": text(volume, "Name"),
-            "Driver": text(volume, "Driver"),
-            "Scope": text(volume, "Scope"),
-            "Mountpoint": text(volume, "Mountpoint"),
-            "Labels": joined(&labels),
-            "Availability": "N/A",
-            "Group": "N/A",
-            "Links": "N/A",
-            "Size": "N/A",
-            "Status": "N/A",
-        });
-        Row { fields, labels }
-    });
+    let rows = found.iter().map(volume_row);
     let headings = &[
         ("Name", "VOLUME NAME"),
         ("Driver", "DRIVER"),
@@ -234,7 +216,25 @@ pub(super) async fn volumes(engine: &Engine, args: DockerList) -> Result<Exit> {
         ("Size", "SIZE"),
         ("Status", "STATUS"),
     ];
-    Listing { headings, table: "{{.Driver}}\t{{.Name}}", quiet: "{{.Name}}", rows: rows.collect() }.print(&args)
+    Listing { headings, table: "{{.Driver}}\t{{.Name}}", quiet: "{{.Name}}", quiet_wins: false, rows: rows.collect() }
+        .print(&args)
+}
+
+pub(super) fn volume_row(volume: &Value) -> Row {
+    let labels = labels(&volume["Labels"]);
+    let fields = json!({
+        "Name": text(volume, "Name"),
+        "Driver": text(volume, "Driver"),
+        "Scope": text(volume, "Scope"),
+        "Mountpoint": text(volume, "Mountpoint"),
+        "Labels": joined(&labels),
+        "Availability": "N/A",
+        "Group": "N/A",
+        "Links": "N/A",
+        "Size": "N/A",
+        "Status": "N/A",
+    });
+    Row { fields, labels }
 }
 
 /// `docker history`.
@@ -263,7 +263,7 @@ pub(super) async fn history(engine: &Engine, args: DockerList, human: bool, imag
         ("Comment", "COMMENT"),
     ];
     let table = "{{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}";
-    Listing { headings, table, quiet: "{{.ID}}", rows: rows.collect() }.print(&args)
+    Listing { headings, table, quiet: "{{.ID}}", quiet_wins: false, rows: rows.collect() }.print(&args)
 }
 
 /// `docker search`.
@@ -283,5 +283,5 @@ pub(super) async fn search(engine: &Engine, args: DockerList, limit: u32, term: 
     let headings =
         &[("Name", "NAME"), ("Description", "DESCRIPTION"), ("StarCount", "STARS"), ("IsOfficial", "OFFICIAL")];
     let table = "{{.Name}}\t{{.Description}}\t{{.StarCount}}\t{{.IsOfficial}}";
-    Listing { headings, table, quiet: "{{.Name}}", rows: rows.collect() }.print(&args)
+    Listing { headings, table, quiet: "{{.Name}}", quiet_wins: false, rows: rows.collect() }.print(&args)
 }

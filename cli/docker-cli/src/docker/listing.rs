@@ -34,6 +34,8 @@ pub(super) struct Listing {
     pub(super) table: &'static str,
     /// What `--quiet` prints.
     pub(super) quiet: &'static str,
+    /// `--quiet` counts more than `--format`.
+    pub(super) quiet_wins: bool,
     pub(super) rows: Vec<Row>,
 }
 
@@ -43,6 +45,10 @@ impl Listing {
         let format = options.format.as_deref().unwrap_or("table");
         let (format, has_headings) = match format {
             "table" if options.quiet => (self.quiet, false),
+            _ if options.quiet && self.quiet_wins => {
+                printer::message("warning: --format has no effect with --quiet");
+                (self.quiet, false)
+            }
             "table" => (self.table, true),
             "json" | "{{json .}}" => {
                 self.rows.iter().for_each(|row| printer::data_line(&row.fields.to_string()));

@@ -6,6 +6,14 @@ use super::*;
 
 /// Written by `tests/client-options`.
 const LISTED: &str = include_str!("../../testdata/docker-options.txt");
+/// What the clients of Docker 28 and Compose 2.40 list in addition.
+const FORMERLY_LISTED: &str = "run: --disable-content-trust --kernel-memory=
+create: --disable-content-trust --kernel-memory=
+pull: --disable-content-trust
+push: --disable-content-trust
+commit: -p --pause
+compose run: --no-TTY
+trust:";
 
 /// Whether the link takes a command line's command and options, or says why not. Missing arguments and bad values do not count.
 fn is_judged(typed: &[String]) -> bool {
@@ -29,7 +37,7 @@ fn is_judged(typed: &[String]) -> bool {
 #[test]
 fn every_option_of_the_real_clients_is_taken_or_explained() {
     let (mut tried, mut unknown) = (0, Vec::new());
-    for (command, options) in LISTED.lines().filter_map(|line| line.split_once(':')) {
+    for (command, options) in LISTED.lines().chain(FORMERLY_LISTED.lines()).filter_map(|line| line.split_once(':')) {
         for option in options.split_whitespace().chain([""]) {
             let line = format!("docker {command} {}", option.replace('=', " 1"));
             tried += 1;

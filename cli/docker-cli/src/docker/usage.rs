@@ -6,6 +6,7 @@ use orch_console::printer::{self, Format};
 use serde_json::{Value, json};
 
 use super::Engine;
+use super::list::{container_row, image_rows, volume_row};
 use super::listing::size;
 
 /// The lists of the answer, with their titles.
@@ -24,6 +25,25 @@ fn measure(kind: &str, object: &Value) -> (String, u64, bool) {
     (name.as_str().unwrap_or_default().trim_start_matches('/').to_owned(), bytes.as_u64().unwrap_or(0), is_used)
 }
 
+/// The fields that an object has in its listing, with those that only the disk usage knows.
+fn listed_fields(kind: &str, object: &Value) -> Value {
+    match kind {
+        "Images" => {
+            let mut fields = image_rows(object, true).into_iter().next().unwrap_or_default().fields;
+            let shared = object["SharedSize"].as_u64().unwrap_or(0);
+            fields["SharedSize"] = size(shared, 4).into();
+            fields["UniqueSize"] = size(object["Size"].as_u64().unwrap_or(0).saturating_sub(shared), 4).into();
+            fields
+        }
+        "Containers" => container_row(object, true).fields,
+        _ => {
+            let mut fields = volume_row(object).fields;
+            fields["Links"] = object["UsageData"]["RefCount"].to_string().into();
+            fields
+        }
+    }
+}
+
 pub(super) async fn show(engine: &Engine, verbose: bool, format: Option<&str>) -> Result<Exit> {
     let usage = engine.get("/system/df").await?;
     let objects = |kind: &str| usage[kind].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -33,7 +53,11 @@ pub(super) async fn show(engine: &Engine, verbose: bool, format: Option<&str>) -
     if verbose {
         let row = |kind, object| {
             let (name, bytes, is_used) = measure(kind, object);
-            json!({ "Name": name, "Size": size(bytes, 4), "InUse": is_used.to_string() })
+            let mut row = listed_fields(kind, object);
+            row["Name"] = name.into();
+            row["Size"] = size(bytes, 4).into();
+            row["InUse"] = is_used.to_string().into();
+            row
         };
         let lists = KINDS.map(|(kind, _)| objects(kind).iter().map(|object| row(kind, object)).collect::<Vec<_>>());
         if format.is_some_and(|format| format != "table") {

@@ -60,7 +60,7 @@ pub(super) fn short(typed: &[String]) -> Vec<String> {
         ("start", _) if is_attached() => return [&typed[..at], &["container".to_owned()], &typed[at..]].concat(),
         ("container", "start") if is_attached() => return typed.to_vec(),
         ("system", "df") => &["system-df"],
-        ("system", "prune") if has(&["--filter"]) => &["prune", "system"],
+        ("system", "prune") if !has(&["--all-volumes", "--all-nodes"]) => &["prune", "system"],
         ("manifest", "inspect") => &["manifest-inspect"],
         ("container", "ls" | "list" | "ps") => &["ps"],
         ("image", "ls" | "list") => &["images"],

@@ -16,7 +16,7 @@ pub(super) fn answer(warnings: &[BuildProblem], name: &str, text: &str) -> Texts
     let result =
         json!({ "warnings": warnings.iter().map(warning).collect::<Vec<_>>(), "sources": [source(name, text)] });
     // The client exits with this code.
-    let code = u8::from(!warnings.is_empty());
+    let code = u8::from(warnings.iter().any(BuildProblem::fails_check));
     Texts::from([("result.json".to_owned(), result.to_string()), ("result.statuscode".to_owned(), code.to_string())])
 }
 

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use futures_util::Stream;
 use hyper::body::Incoming;
-use orch_api::node::PruneRequest;
+use orch_api::prune::CacheLimits;
 use orch_api::routes;
 
 use super::export::export;
@@ -59,6 +59,8 @@ const REMOTE_CAPABILITIES: &[&str] = &[
 ];
 /// The capabilities of exports. Clients leave out caches of these types without a word unless they are named: the build warns of them.
 const EXPORT_CAPABILITIES: &[&str] = &["exporter.multiple", "exporter.sourcedateepoch", "cache.gha", "cache.s3"];
+/// Clients ask for this before they prune by size.
+const PRUNE_CAPABILITIES: &[&str] = &["gc.freespacefilter"];
 
 /// Answers one call.
 pub(super) async fn answer(docker: Arc<Docker>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
@@ -174,14 +176,17 @@ async fn disk_usage(docker: &Docker, wanted: &UsageRequest) -> Result<message::D
 }
 
 async fn prune(docker: &Docker, wanted: PruneCache) -> Result<UsageRecord, Status> {
-    let has_limit = [wanted.reserved_space, wanted.max_used_space, wanted.min_free_space] != [0; 3];
-    if has_limit || wanted.filters.iter().any(|filter| !filter.is_empty()) {
-        return Err(Status::unsupported("pruning by size, or by other filters than `until`", "nothing was removed"));
+    if wanted.filters.iter().any(|filter| !filter.is_empty()) {
+        return Err(Status::unsupported("pruning by other filters than `until`", "nothing was removed"));
     }
-    let build_cache_unused = u64::try_from(wanted.keep_duration).unwrap_or(0).div_ceil(1_000_000_000);
-    let request = PruneRequest { build_cache: true, build_cache_unused, ..PruneRequest::default() };
-    let pruned = docker.orch.call(&routes::PRUNE, [], &request).await?;
-    let size = i64::try_from(pruned.reclaimed).unwrap_or(i64::MAX);
+    let whole = |number: i64| u64::try_from(number).unwrap_or(0);
+    let limits = CacheLimits {
+        reserved: whole(wanted.reserved_space),
+        max_used: whole(wanted.max_used_space),
+        min_free: whole(wanted.min_free_space),
+    };
+    let reclaimed = docker.prune_build_cache(whole(wanted.keep_duration).div_ceil(1_000_000_000), limits).await?;
+    let size = i64::try_from(reclaimed).unwrap_or(i64::MAX);
     Ok(UsageRecord { id: "orch".into(), size, ..UsageRecord::default() })
 }
 
@@ -190,7 +195,9 @@ async fn ping(docker: &Docker, build: &str) -> Result<Pong, Status> {
     let capabilities = |ids: &[&str]| ids.iter().map(|id| Capability { id: (*id).to_owned(), enabled: true }).collect();
     Ok(Pong {
         frontend: capabilities(FRONTEND_CAPABILITIES),
-        definitions: capabilities(&[OPERATION_CAPABILITIES, REMOTE_CAPABILITIES, EXPORT_CAPABILITIES].concat()),
+        definitions: capabilities(
+            &[OPERATION_CAPABILITIES, REMOTE_CAPABILITIES, EXPORT_CAPABILITIES, PRUNE_CAPABILITIES].concat(),
+        ),
         workers: vec![worker(docker).await?],
     })
 }

@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     fn step(stage: &str, text: &str) -> BuildStep {
-        BuildStep { stage: stage.into(), text: text.into(), line: 1 }
+        BuildStep { stage: stage.into(), text: text.into(), line: 1, is_setting: false }
     }
 
     #[test]

@@ -84,6 +84,7 @@ pub(crate) async fn create(
         keep_stdin: !request.stdin_once,
         options: service::options(&request.host_config)?,
         publish_all: request.host_config.publish_all_ports,
+        keep_failed: false,
     };
     let created = match docker.orch.call(&routes::CREATE_CONTAINER, [], &wanted).await {
         Ok(created) => created,

@@ -252,7 +252,8 @@ fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails)
         *links =
             details.links().iter().map(|(target, alias)| json!(format!("/{target}:/{}/{alias}", view.name))).collect();
     }
-    let resources = &engine.resources;
+    // Not from the cached details: orch's own commands change limits, too.
+    let resources = &live.config.resources;
     let limits = [
         ("PidsLimit", json!(resources.pids)),
         ("BlkioWeight", json!(resources.blkio_weight)),

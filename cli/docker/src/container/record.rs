@@ -7,7 +7,7 @@ use orch_api::client::ClientError;
 use orch_api::inspect::{ContainerDetails, Mount, MountKind, RuntimeConfig};
 use orch_api::node::ContainerView;
 use orch_api::routes;
-use orch_spec::model::ServiceSpec;
+use orch_spec::model::{NetworkMode, ServiceSpec};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -65,7 +65,15 @@ impl Details {
             (Some(mode), _) => mode.to_owned(),
             (None, Some(owner)) => format!("container:{owner}"),
             (None, None) if is_host => "host".to_owned(),
-            (None, None) => view.networks.keys().next().cloned().unwrap_or_else(|| "none".to_owned()),
+            (None, None) => {
+                // One that has left its last network can join others, unlike one that never had any.
+                let has_network = self.spec.as_ref().is_some_and(|spec| spec.network_mode != NetworkMode::None);
+                view.networks
+                    .keys()
+                    .next()
+                    .map_or(if has_network { "default" } else { "none" }, String::as_str)
+                    .to_owned()
+            }
         }
     }
 
@@ -217,8 +225,12 @@ fn described(container: &ContainerDetails, image: &Value) -> Record {
     let engine = &container.config;
     let mut spec = describe::on_host(&container.spec.clone().unwrap_or_default(), engine);
     // With Swarm's placeholders filled.
+    let own: Vec<String> = spec.environment.keys().cloned().collect();
     spec.environment.retain(|_, value| value.is_none());
+    // The engine has defaults for these two, which are no settings of the container. Those of the image follow below.
+    let is_default = |name: &str| matches!(name, "PATH" | "TERM") && !own.iter().any(|it| it == name);
     let variables = engine.process.env.iter().filter_map(|variable| variable.split_once('='));
+    let variables = variables.filter(|(name, _)| !is_default(name));
     spec.environment.extend(variables.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))));
     let mut config = completed(&describe::config(&spec), image);
     let entrypoint = config["Entrypoint"].as_array().map_or(0, Vec::len);
@@ -249,7 +261,7 @@ pub(crate) fn own_labels(labels: &BTreeMap<String, String>) -> BTreeMap<String, 
 }
 
 /// The labels that Compose gives a network or volume of a project. `kind` says which of them it is.
-pub(crate) fn project_labels(stack: &str, kind: &str, key: &str) -> [(String, String); 3] {
+pub fn project_labels(stack: &str, kind: &str, key: &str) -> [(String, String); 3] {
     [("project", stack), (kind, key), ("version", env!("CARGO_PKG_VERSION"))]
         .map(|(name, value)| (format!("{COMPOSE}{name}"), value.to_owned()))
 }

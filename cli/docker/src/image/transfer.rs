@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::body::Body;
@@ -19,9 +20,10 @@ use orch_api::registry::{
     SearchRequest, TransferEvent, TransferStage,
 };
 use orch_api::routes;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::{familiar, missing, new_name, tagged};
 use crate::Docker;
@@ -195,21 +197,63 @@ impl Pull {
     }
 }
 
+/// How long a service waits for a registry's first answer if the node has its image. A registry that works answers within a second or two.
+const REGISTRY_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long services do without a silent registry: long enough for the other services of one `docker stack deploy`.
+const SILENT_REGISTRY_PERIOD: Duration = Duration::from_secs(30);
+
+/// The registries for which a pull has waited in vain, with the end of that wait.
+#[derive(Debug, Default)]
+pub(crate) struct SilentRegistries(Mutex<BTreeMap<String, Instant>>);
+
+impl SilentRegistries {
+    fn has(&self, registry: &str) -> bool {
+        let mut known = self.0.lock();
+        known.retain(|_, end| end.elapsed() < SILENT_REGISTRY_PERIOD);
+        known.contains_key(registry)
+    }
+}
+
+/// Ends when a pull has been asking its registry for too long.
+async fn silence(mut is_asking: watch::Receiver<bool>) {
+    while is_asking.wait_for(|is_asking| *is_asking).await.is_ok() {
+        if tokio::time::timeout(REGISTRY_ANSWER_TIMEOUT, is_asking.wait_for(|is_asking| !is_asking)).await.is_err() {
+            return;
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
 impl Docker {
     /// Pulls the image of a service. Returns why that has failed: a node may have the image. The pull goes on if its client gives up, so
     /// that a second attempt is short.
     pub(crate) async fn pull_for_service(self: &Arc<Self>, name: &str, headers: &HeaderMap) -> Answer<Option<Refusal>> {
         let when = if name.contains('@') || name.starts_with("sha256:") { PullWhen::Missing } else { PullWhen::Always };
+        let registry = registry_of(name);
+        let silent =
+            |when: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{registry} did not answer {when}"));
+        let has_image = matches!(when, PullWhen::Always) && self.image(name).await.is_ok();
+        if has_image && self.silent_registries.has(registry) {
+            return Ok(Some(silent("a moment ago")));
+        }
+        let (asks, is_asking) = watch::channel(false);
         let image = PullImage { name: name.to_owned(), platform: String::new(), when };
         let (docker, request) = (Arc::clone(self), PullRequest { logins: logins(headers, name)?, images: vec![image] });
         let pull = tokio::spawn(async move {
             let mut events = docker.orch.call(&routes::PULL_IMAGES, [], &request).await?;
             while let Some(event) = events.next().await? {
+                asks.send_replace(event.stage == TransferStage::Resolving);
                 event.error.map_or(Ok(()), |error| Err(Refusal::from(error)))?;
             }
             Ok(())
         });
-        Ok(pull.await.unwrap_or(Ok(())).err())
+        tokio::select! {
+            pulled = pull => Ok(pulled.unwrap_or(Ok(())).err()),
+            () = silence(is_asking), if has_image => {
+                self.silent_registries.0.lock().insert(registry.to_owned(), Instant::now());
+                Ok(Some(silent("in time")))
+            }
+        }
     }
 
     /// The layers of an image by the digests of their content.
@@ -474,6 +518,8 @@ pub(super) async fn saved(docker: &Docker, names: &[&str]) -> Answer {
         }
         wanted.extend(tags);
     }
+    let mut seen = BTreeSet::new();
+    wanted.retain(|name| seen.insert(name.clone()));
     let bytes = docker.orch.call(&routes::SAVE_IMAGES, [], &ImagesQuery { name: wanted }).await;
     Ok(tar(bytes.map_err(|e| missing(e, names.first().copied().unwrap_or_default()))?))
 }

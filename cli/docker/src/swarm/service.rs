@@ -8,19 +8,20 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
-use orch_api::control::{NetworkView, ServiceView, UpdateState, UpdateView};
+use orch_api::control::{NetworkView, ServiceView, TaskView, UpdateState, UpdateView};
 use orch_api::error::Reason;
 use orch_api::query::ServiceQuery;
 use orch_api::routes;
 use orch_api::service::{ServiceDefinition, ServiceDetail, ServicePut};
 use orch_spec::model::{DeployMode, ServiceSpec};
 use orch_spec::swarm;
+use orch_spec::task::DesiredTask;
 use serde_json::{Value, json};
 
 use super::describe::Place;
 use super::document::Document;
 use super::task_state::counts_as_running;
-use super::{FILTERS, change, find_by_prefix, in_network, out_of_sequence, time, version};
+use super::{FILTERS, change, ending, find_by_prefix, in_network, out_of_sequence, time, version};
 use crate::body::{self, Query};
 use crate::connection::ConnectionId;
 use crate::container::{endpoint, support};
@@ -56,6 +57,16 @@ impl Service {
         let ServiceDefinition { version, updated_at, .. } = self.definition;
         let update = self.detail.service.update.as_ref();
         update.filter(|it| it.begun >= version || it.finished_at.is_none_or(|end| end > updated_at))
+    }
+
+    /// The result for a waiting client, if tasks have ended.
+    fn ending(&self) -> Option<(UpdateState, String)> {
+        let view = &self.detail.service;
+        let is_present = |task: &&TaskView| {
+            !task.one_off && task.desired != DesiredTask::Removed && !self.definition.outdated_tasks.contains(&task.id)
+        };
+        let tasks: Vec<&TaskView> = self.detail.tasks.iter().filter(is_present).collect();
+        ending::result(&tasks, view.desired, view.job.as_ref().map(|job| job.failed))
     }
 
     pub(super) fn to_json(&self, networks: &[NetworkView], inserts_defaults: bool) -> Value {
@@ -99,6 +110,8 @@ impl Service {
                 shown["UpdateStatus"]["State"] = json!(UpdateState::RollingBack);
             }
             update.finished_at.into_iter().for_each(|end| shown["UpdateStatus"]["CompletedAt"] = json!(time(end)));
+        } else if !inserts_defaults && let Some((state, message)) = self.ending() {
+            shown["UpdateStatus"] = json!({ "State": state, "StartedAt": shown["UpdatedAt"], "Message": message });
         }
         if view.job.is_some() {
             shown["JobStatus"] =

@@ -7,16 +7,19 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::control::TaskView;
 use orch_api::node::Stats as Sample;
-use orch_api::query::DetailQuery;
+use orch_api::query::{ContainerListQuery, DetailQuery};
 use orch_api::routes;
 use orch_console::args::{ListFormat, Services, Stats};
+use orch_console::cells::short;
 use orch_console::connect::connect;
+use orch_console::dialect::Dialect;
 use orch_console::exit::Exit;
 use orch_console::printer::{self, Format};
 use orch_console::settings::{Progress, Settings};
 use orch_docker_cli::docker_names;
 use serde::Serialize;
 
+use super::lookup::container_view;
 use super::stack::act;
 use crate::stack_file;
 
@@ -75,11 +78,9 @@ pub async fn stack(settings: &Settings, args: Stats) -> Result<Exit> {
         let selected = |task: &TaskView| args.services.is_empty() || args.services.contains(&task.service);
         let others =
             view.tasks.into_iter().filter(|task| selected(task) && !containers.contains(&task.status.container));
-        stopped.extend(others.map(|task| Sample {
-            id: task.status.container,
-            name: task.container_name,
-            ..Sample::default()
-        }));
+        stopped.extend(
+            others.map(|task| (task.status.container.clone(), idle(task.status.container, task.container_name))),
+        );
     }
     show_all(settings, &client, &containers, &stopped, &args.list, !args.no_stream).await
 }
@@ -102,27 +103,53 @@ struct Row {
     docker: docker_names::Usage,
 }
 
-/// Prints the resource usage of these containers, once or continuously.
+/// Prints the resource usage of the containers with these names, once or continuously. `all`: also of those that do not run.
 pub async fn show(
     settings: &Settings,
     client: &Client,
-    containers: &[String],
+    names: &[String],
     list: &ListFormat,
-    stream: bool,
+    [all, stream]: [bool; 2],
 ) -> Result<Exit> {
-    show_all(settings, client, containers, &[], list, stream).await
+    let mut running = Vec::new();
+    let mut stopped = Vec::new();
+    if names.is_empty() {
+        let views = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all }).await?;
+        for view in views {
+            if view.pid.is_some() {
+                running.push(view.id)
+            } else {
+                stopped.push((view.id.clone(), idle(view.id, view.name)))
+            }
+        }
+    }
+    for name in names {
+        let view = container_view(client, name).await?;
+        if view.pid.is_some() {
+            running.push(name.clone());
+        } else if all || settings.dialect.is_docker() {
+            stopped.push((name.clone(), idle(view.id, view.name)));
+        }
+    }
+    show_all(settings, client, &running, &stopped, list, stream).await
 }
 
-/// The same, followed by containers that are not running.
+fn idle(id: String, name: String) -> Sample {
+    Sample { id, name, ..Sample::default() }
+}
+
+/// Prints the resource usage of running containers, followed by those that are not running, each with the word that has named it.
 async fn show_all(
     settings: &Settings,
     client: &Client,
     containers: &[String],
-    stopped: &[Sample],
+    stopped: &[(String, Sample)],
     list: &ListFormat,
     stream: bool,
 ) -> Result<Exit> {
     let format = Format::parse(&list.format)?;
+    let as_docker = settings.dialect != Dialect::Orch;
+    let style = Style { as_docker, has_whole_ids: list.no_trunc || !as_docker };
     let mut before: BTreeMap<String, Sample> = BTreeMap::new();
     loop {
         let mut rows = Vec::new();
@@ -132,7 +159,7 @@ async fn show_all(
             let Ok(sample) = client.call(&routes::CONTAINER_STATS, [container], &DetailQuery::default()).await else {
                 continue;
             };
-            rows.push(row(before.get(&sample.id), &sample));
+            rows.push(row(style, container, before.get(&sample.id), &sample));
             before.insert(sample.id.clone(), sample);
         }
         if first && !rows.is_empty() {
@@ -140,11 +167,11 @@ async fn show_all(
             tokio::time::sleep(if stream { STATS_INTERVAL } else { STATS_INTERVAL / 2 }).await;
             continue;
         }
-        rows.extend(stopped.iter().map(|sample| row(None, sample)));
+        rows.extend(stopped.iter().map(|(typed, sample)| row(style, typed, None, sample)));
         if stream && settings.progress == Progress::Tty {
             printer::out("\x1b[H\x1b[J");
         }
-        print_rows(&format, &rows)?;
+        print_rows(style, &format, &rows)?;
         if !stream || rows.is_empty() {
             return Ok(Exit::Done);
         }
@@ -155,13 +182,30 @@ async fn show_all(
     }
 }
 
+/// How rows are shown.
+#[derive(Debug, Clone, Copy)]
+struct Style {
+    /// With a column of IDs, and with the machine's memory as the limit of a container that has none.
+    as_docker: bool,
+    has_whole_ids: bool,
+}
+
+/// `typed` is the name or ID by which the container was asked for.
 #[expect(clippy::cast_precision_loss, reason = "percentages for people")]
-fn row(before: Option<&Sample>, now: &Sample) -> Row {
+fn row(style: Style, typed: &str, before: Option<&Sample>, now: &Sample) -> Row {
     let cpu_percent = before.map_or(0.0, |old| {
         let time = now.time_ns.saturating_sub(old.time_ns);
         if time == 0 { 0.0 } else { now.cpu_ns.saturating_sub(old.cpu_ns) as f64 * 100.0 / time as f64 }
     });
-    let memory_percent = if now.memory_limit == 0 { 0.0 } else { now.memory as f64 * 100.0 / now.memory_limit as f64 };
+    let limit = match now.memory_limit {
+        0 => style.as_docker.then_some(now.node_memory),
+        limit => Some(limit),
+    };
+    let memory_percent = match limit {
+        None | Some(0) => 0.0,
+        Some(limit) => now.memory as f64 * 100.0 / limit as f64,
+    };
+    let names = [short(&now.id, style.has_whole_ids), if style.as_docker { typed } else { &now.id }.to_owned()];
     Row {
         id: now.id.clone(),
         name: now.name.clone(),
@@ -174,11 +218,19 @@ fn row(before: Option<&Sample>, now: &Sample) -> Row {
         block_read: now.block_read,
         block_write: now.block_write,
         pids: now.pids,
-        docker: docker_names::Usage::new(now, cpu_percent, memory_percent),
+        docker: docker_names::Usage::new(names, now, limit, cpu_percent, memory_percent),
     }
 }
 
-fn print_rows(format: &Format, rows: &[Row]) -> Result<()> {
-    let titles = ["NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "NET I/O", "BLOCK I/O", "PIDS"];
-    printer::listing(format, false, rows, &titles, |row| row.docker.cells(), |row| row.id.clone())
+fn print_rows(style: Style, format: &Format, rows: &[Row]) -> Result<()> {
+    let titles = ["CONTAINER ID", "NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "NET I/O", "BLOCK I/O", "PIDS"];
+    let first = usize::from(!style.as_docker);
+    printer::listing(
+        format,
+        false,
+        rows,
+        &titles[first..],
+        |row| row.docker.cells().split_off(first),
+        |row| row.id.clone(),
+    )
 }

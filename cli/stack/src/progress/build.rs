@@ -9,6 +9,7 @@ use std::time::Duration;
 use orch_api::build::{BuildEvent, BuildProblem, BuildStep, StepState};
 use orch_api::error::ErrorDetail;
 use orch_api::registry::TransferStage;
+use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
@@ -84,7 +85,7 @@ impl BuildState {
                     let text = "checked".to_owned();
                     return Some(BuildLine { text, settled: true, failed: false, is_news: true });
                 }
-                let steps = self.steps.len();
+                let steps = self.steps.iter().filter(|step| !step.is_setting).count();
                 let cached = match cached {
                     0 => String::new(),
                     cached if *cached >= steps => "  all steps cached".to_owned(),
@@ -144,6 +145,19 @@ impl BuildState {
     }
 }
 
+/// Output of `--progress json`. Compose reports only the beginning and the end of a build.
+fn print_event(dialect: Dialect, name: &str, event: &BuildEvent) {
+    let (status, text) = match event {
+        _ if !dialect.is_compose() => return printer::event(&serde_json::json!({"id": name, "event": event})),
+        BuildEvent::Plan { .. } => ("Working", "Building"),
+        BuildEvent::Done { .. } => ("Done", "Built"),
+        BuildEvent::Failed { .. } => ("Error", "Error"),
+        BuildEvent::Warning(problem) => return printer::warnings(&[format!("{name}: {}", problem.message)]),
+        _ => return,
+    };
+    printer::event(&dialect.progress_event(&format!("image {name}"), status, text));
+}
+
 /// A build with what its messages need.
 struct Build {
     state: BuildState,
@@ -179,8 +193,6 @@ impl Build {
 pub(crate) struct BuildProgress {
     mode: Progress,
     color: bool,
-    /// Also print the output of the steps.
-    shows_output: bool,
     /// How many steps are planned, if the log has BuildKit's form.
     numbered: Option<usize>,
     progress: ProgressWriter,
@@ -191,9 +203,8 @@ impl BuildProgress {
     pub(crate) fn new(settings: &Settings) -> Self {
         let mode = settings.progress;
         let color = settings.color_stderr;
-        let shows_output = settings.shows_output;
         let numbered = if settings.dialect.is_compose() && mode == Progress::Plain { Some(0) } else { None };
-        Self { mode, color, shows_output, numbered, progress: ProgressWriter::of(settings), builds: BTreeMap::new() }
+        Self { mode, color, numbered, progress: ProgressWriter::of(settings), builds: BTreeMap::new() }
     }
 
     /// Announces a build. `name` is that of its service or image.
@@ -209,7 +220,7 @@ impl BuildProgress {
         crate::trace::note("build", name, matches!(event, BuildEvent::Failed { .. }));
         let Some(build) = self.builds.get_mut(name) else { return };
         if self.mode == Progress::Json {
-            printer::formatted_message(&serde_json::json!({"id": name, "event": event}).to_string());
+            print_event(self.progress.dialect, name, event);
         }
         if let BuildEvent::Output { index, text } = event {
             build.keep_output(*index, text);
@@ -232,9 +243,9 @@ impl BuildProgress {
             return;
         }
         match event {
-            BuildEvent::Output { index, text } if self.shows_output => {
+            BuildEvent::Output { index, text } if self.mode == Progress::Plain => {
                 for line in text.lines() {
-                    self.progress.message(&format!("{name}  {}  {line}", index + 1));
+                    self.progress.message(&printer::inert(&format!("{name}  {}  {line}", index + 1)));
                 }
             }
             BuildEvent::Warning(problem) if matches!(self.mode, Progress::Tty | Progress::Plain) => {
@@ -338,6 +349,19 @@ mod tests {
         let done = BuildEvent::Done { id: "sha256:1".to_owned(), size: 5_000_000, cached: 1 };
         assert_eq!(shown(&done).as_deref(), Some("built  5.0MB  1 of 3 steps cached"));
         assert_eq!(shown(&step(9, Running)), None, "a step that the plan does not have");
+    }
+
+    #[test]
+    fn settings_do_not_count_as_steps_of_the_cache() {
+        let steps = [false, true, false].map(|is_setting| BuildStep { is_setting, ..BuildStep::default() }).to_vec();
+        let mut state = BuildState::default();
+        state.fold(&BuildEvent::Plan { steps });
+        let done =
+            |cached| state.fold(&BuildEvent::Done { id: "sha256:1".to_owned(), size: 0, cached }).map(|line| line.text);
+        assert_eq!(
+            [0, 1, 2].map(done).map(Option::unwrap),
+            ["built  0B", "built  0B  1 of 2 steps cached", "built  0B  all steps cached"]
+        );
     }
 
     #[test]

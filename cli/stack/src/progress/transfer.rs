@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use orch_api::registry::{TransferEvent, TransferStage};
+use orch_console::dialect::Dialect;
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_console::units::size;
@@ -180,7 +181,7 @@ impl TransferProgress {
                     self.progress.show(step);
                 }
             }
-            Progress::Json => printer::formatted_message(&json(&line.drawn, event).to_string()),
+            Progress::Json => printer::event(&json(&line.drawn, event, self.progress.dialect)),
         }
         for warning in &event.warnings {
             self.progress.message(&printer::inert(&format!("warning: {}: {warning}", event.image)));
@@ -194,8 +195,8 @@ impl TransferProgress {
 }
 
 /// Output of `--progress json`.
-fn json(step: &Step, event: &TransferEvent) -> serde_json::Value {
-    let mut object = step.json();
+fn json(step: &Step, event: &TransferEvent, dialect: Dialect) -> serde_json::Value {
+    let mut object = step.json(dialect);
     object["current"] = event.current.into();
     object["total"] = event.total.into();
     object

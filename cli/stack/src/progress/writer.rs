@@ -49,13 +49,26 @@ impl Step {
     }
 
     /// Output of `--progress json`.
-    pub(super) fn json(&self) -> serde_json::Value {
+    pub(super) fn json(&self, dialect: Dialect) -> serde_json::Value {
         let status = match (self.failed, self.settled) {
             (true, _) => "Error",
             (false, true) => "Done",
             (false, false) => "Working",
         };
-        serde_json::json!({"id": self.resource, "status": status, "text": self.word})
+        dialect.progress_event(&self.resource, status, &self.word)
+    }
+
+    /// The work that has led to this state, in Compose's word.
+    fn work_before(&self) -> Option<Self> {
+        let word = match self.word.split([' ', ',']).next()? {
+            "Created" => "Creating",
+            "Recreated" => "Recreate",
+            "Started" | "Healthy" | "Exited" => "Starting",
+            "Stopped" => "Stopping",
+            "Removed" => "Removing",
+            _ => return None,
+        };
+        Some(Self { resource: self.resource.clone(), word: word.to_owned(), ..Self::default() })
     }
 }
 
@@ -66,13 +79,15 @@ pub(crate) struct ProgressWriter {
     bars: BTreeMap<String, ProgressBar>,
     screen: MultiProgress,
     color: bool,
-    dialect: Dialect,
+    pub(super) dialect: Dialect,
     /// indicatif template of a resource whose state is not final.
     template: &'static str,
     /// Resources that the command changes, if that is known. Other containers are not started by it.
     changed: Option<BTreeSet<String>>,
     /// The state that a container passes before its start, by the plan and in Compose's words. That state may be over before it is seen.
     passed: BTreeMap<String, &'static str>,
+    /// Resources whose work is reported even if only its end is seen.
+    with_work: BTreeSet<String>,
     /// Other output scrolls by, so no line is redrawn.
     is_beside_logs: bool,
 }
@@ -93,6 +108,7 @@ impl ProgressWriter {
             template: "{spinner} {msg} {elapsed}",
             changed: None,
             passed: BTreeMap::new(),
+            with_work: BTreeSet::new(),
             is_beside_logs: false,
         }
     }
@@ -105,6 +121,13 @@ impl ProgressWriter {
     /// For a terminal that also shows logs: the same symbols, in one line for each state that lasts.
     pub(crate) fn beside_logs(self) -> Self {
         Self { is_beside_logs: true, ..self }
+    }
+
+    /// Under Compose's name, JSON has an event of work for each change of this plan: Ansible learns of changes only from those.
+    pub(crate) fn reporting_work(self, plan: &PlanView) -> Self {
+        let operations = plan.operations.iter().filter(|_| self.dialect.is_compose());
+        let with_work = operations.map(|op| op.resource.clone()).collect();
+        Self { with_work, ..self }
     }
 
     /// For the progress of this plan.
@@ -183,7 +206,14 @@ impl ProgressWriter {
         match self.mode {
             Progress::Quiet => {}
             Progress::Plain => printer::message(&shown.text(self.dialect)),
-            Progress::Json => printer::formatted_message(&shown.json().to_string()),
+            Progress::Json => {
+                if self.with_work.remove(&step.resource)
+                    && let Some(work) = shown.work_before()
+                {
+                    printer::event(&work.json(self.dialect));
+                }
+                printer::event(&shown.json(self.dialect));
+            }
             Progress::Tty if !self.is_beside_logs => self.draw(&shown),
             Progress::Tty if shown.settled => {
                 printer::formatted_message(&format!("{} {}", self.sign(&shown), shown.text(self.dialect)))
@@ -231,6 +261,27 @@ impl ProgressWriter {
             bar.abandon();
         }
         self.bars.clear();
+    }
+}
+
+/// The events of `--dry-run` with `--progress json`, by which Ansible's check mode learns what would change.
+pub(crate) fn report_planned(settings: &Settings, plan: &PlanView) {
+    if settings.progress != Progress::Json {
+        return;
+    }
+    for operation in &plan.operations {
+        let word = match operation.action {
+            OperationAction::Create => "Creating",
+            OperationAction::Recreate => "Recreate",
+            OperationAction::Start => "Starting",
+            OperationAction::Restart => "Restarting",
+            OperationAction::Stop => "Stopping",
+            OperationAction::Remove => "Removing",
+            _ => continue,
+        };
+        let mut event = settings.dialect.progress_event(&operation.resource, "Working", word);
+        event["dry-run"] = true.into();
+        printer::event(&event);
     }
 }
 

@@ -135,7 +135,8 @@ impl<'a> Graph<'a> {
         self.warnings.extend(undeclared);
         let mut warn =
             |rule, message: String| self.warnings.push(Problem::warning(rule, stage.lines, message, "leave it out"));
-        if matches!(text.as_str(), "$TARGETPLATFORM" | "${TARGETPLATFORM}") {
+        let is_only_target = expanded.unset.is_empty() && expanded.set.iter().eq(["TARGETPLATFORM"]);
+        if is_only_target && globals.values.get("TARGETPLATFORM") == Some(&expanded.text) {
             warn("RedundantTargetPlatform", format!("--platform={text} is the default"));
         }
         let name = stage.name().unwrap_or_default();

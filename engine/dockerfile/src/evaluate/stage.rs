@@ -164,10 +164,7 @@ impl<'a> Evaluator<'a> {
             self.warnings.push(Problem::warning(rule, lines, message, hint));
         }
         let (created_by, action, unset) = match &instruction.kind {
-            Kind::Arg(declarations) => {
-                let (shown, unset) = self.declare(declarations, state)?;
-                (Some(shown), None, unset)
-            }
+            Kind::Arg(declarations) => (Some(self.declare(lines, declarations, state)?), None, BTreeSet::new()),
             Kind::Add(transfer) | Kind::Copy(transfer) => {
                 let is_add = matches!(instruction.kind, Kind::Add(_));
                 let from = match &transfer.from {
@@ -215,19 +212,20 @@ impl<'a> Evaluator<'a> {
 
     /// `ARG` in a stage: a build argument counts before the default, a global `ARG` gives a value if there is neither.
     fn declare(
-        &self,
+        &mut self,
+        lines: Lines,
         declarations: &[(String, Option<String>)],
         state: &mut State,
-    ) -> Result<(String, BTreeSet<String>), Fault> {
+    ) -> Result<String, Fault> {
         let mut shown = String::from("ARG");
-        let mut unset = BTreeSet::new();
         for (name, default) in declarations {
             let value = match (self.request.args.get(name), default) {
                 (Some(value), _) => Some(value.clone()),
                 (None, Some(default)) => {
                     let mut scope = self.scope(state);
                     let value = scope.expand(default)?;
-                    unset.append(&mut scope.unset);
+                    // Before the name is declared: `ARG A=$A` reads a variable that does not exist yet.
+                    self.warn_unset(lines, scope.unset, state);
                     Some(value)
                 }
                 (None, None) => self.globals.values.get(name).cloned(),
@@ -239,7 +237,7 @@ impl<'a> Evaluator<'a> {
             }
             state.arguments.insert(name.clone(), value);
         }
-        Ok((shown, unset))
+        Ok(shown)
     }
 
     fn warn_unset(&mut self, lines: Lines, unset: BTreeSet<String>, state: &State) {

@@ -258,6 +258,8 @@ fn warnings_have_the_names_of_buildkit_and_can_be_skipped() {
         ]
     );
     assert_eq!(rules(&format!("# check=skip=all\n{text}")), []);
+    assert_eq!(rules("FROM --platform=${TARGETPLATFORM:-linux/amd64} a"), [(1, "RedundantTargetPlatform")]);
+    assert_eq!(rules("FROM a\nARG A=${A}\nARG B\nARG B=$B"), [(2, "UndefinedVar")]);
     assert_eq!(rules("FROM a\n# check=skip=JSONArgsRecommended\nCMD a"), []);
     let failed = errors("# check=skip=JSONArgsRecommended;error=true\nFROM a\nCMD a\nRUN a \\\n\nb");
     assert_eq!(failed.len(), 1);

@@ -246,7 +246,12 @@ impl Host for BuildHost {
             Event::Plan(steps) => BuildEvent::Plan {
                 steps: steps
                     .into_iter()
-                    .map(|step| BuildStep { stage: step.stage, text: step.text, line: step.lines.first })
+                    .map(|step| BuildStep {
+                        stage: step.stage,
+                        text: step.text,
+                        line: step.lines.first,
+                        is_setting: step.is_setting,
+                    })
                     .collect(),
             },
             Event::Step { index, state: now, millis } => BuildEvent::Step { index, state: state(now), millis },

@@ -110,6 +110,7 @@ async fn wait_for_state(shared: &Arc<Shared>, id: &TaskId, reached: impl Fn(Task
 pub(super) async fn run(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response<Body>, Refusal> {
     let (request, on) = upgrade::<ContainerRequest>(request).await?;
     let (stdin, size) = (request.attach_stdin, request.size);
+    let keep_failed = request.keep_failed;
     let (created, holds) = local::create(&shared, request, DesiredTask::Created, true).await?;
     let id = TaskId::from(created.id.as_str());
     wait_for_new(&shared, &id, |state| state == TaskState::Created).await?;
@@ -120,7 +121,11 @@ pub(super) async fn run(State(shared): State<Arc<Shared>>, request: Request) -> 
     local::change_task(&shared, &id, |task| task.desired = DesiredTask::Running).await?;
     let started =
         |state| matches!(state, TaskState::Running | TaskState::Exited | TaskState::Restarting | TaskState::Removed);
-    wait_for_new(&shared, &id, started).await?;
+    if keep_failed {
+        wait_for_state(&shared, &id, started).await?;
+    } else {
+        wait_for_new(&shared, &id, started).await?;
+    }
     tokio::spawn(async move {
         let Ok(upgraded) = on.await else { return };
         let mut connection = TokioIo::new(upgraded);

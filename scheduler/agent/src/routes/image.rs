@@ -142,9 +142,20 @@ pub(super) async fn history(
     Query(query): Query<ImageQuery>,
 ) -> Answer<Vec<serde_json::Value>> {
     blocking(move || {
-        let history = shared.engine.images().history(&query.name)?;
+        let images = shared.engine.images();
+        let mut sizes = images.layer_bytes(&query.name)?.into_iter();
+        let mut steps = Vec::new();
+        for entry in images.history(&query.name)? {
+            let size = if entry.empty_layer { 0 } else { sizes.next().unwrap_or(0) };
+            let mut step = serde_json::to_value(entry).unwrap_or_default();
+            step["size"] = size.into();
+            steps.push(step);
+        }
+        // Some tools add layers without a step.
+        steps.extend(sizes.map(|size| serde_json::json!({ "size": size })));
         // Newest first, as people read it.
-        Ok(Json(history.into_iter().rev().map(|entry| serde_json::to_value(entry).unwrap_or_default()).collect()))
+        steps.reverse();
+        Ok(Json(steps))
     })
     .await
 }

@@ -27,16 +27,20 @@ pub(super) async fn all(State(shared): State<Arc<Shared>>, Json(request): Json<P
     let filter = image::PruneFilter::parse(request.all_images, &request.image_filters, now)
         .map_err(|error| ErrorDetail::new(ErrorCode::Invalid, error.to_string()))?;
     // A refusal comes before the first removal.
-    if request.images && request.containers {
+    if request.images && (request.containers || request.all_that_matches) {
         needs::find(&shared, false).await?;
     }
-    let mut pruned = Pruned { kept: Some(BTreeMap::new()), ..Pruned::default() };
+    let is_limited = request.all_that_matches || request.build_cache_limits.is_some();
+    let mut pruned = Pruned { kept: Some(BTreeMap::new()), is_limited, ..Pruned::default() };
     if request.former_logs {
         pruned.reclaimed += shared.blocking(|shared| shared.history.logs.remove(|_| true)).await?;
     }
     if request.containers {
         pruned.removed = remove_stopped(&shared, &PruneFilter::default()).await;
+    } else if request.all_that_matches {
+        pruned.removed = remove_stopped(&shared, &of_containers(&filter)).await;
     }
+    let unused_cache = unused_cache(&request, &filter, now);
     let needs = if request.images { Some(needs::find(&shared, false).await?) } else { None };
     let outer = shared.clone();
     let mut pruned = blocking(move || {
@@ -47,11 +51,14 @@ pub(super) async fn all(State(shared): State<Arc<Shared>>, Json(request): Json<P
             pruned.removed.extend(images.untagged);
             pruned.removed.extend(images.deleted.iter().map(ToString::to_string));
         }
-        if request.build_cache
+        if let Some(unused) = unused_cache
             && let Ok(builder) = shared.builder()
         {
-            pruned.reclaimed +=
-                builder.prune(std::time::Duration::from_secs(request.build_cache_unused)).map_err(EngineError::from)?;
+            let freed = match request.build_cache_limits {
+                Some(limits) => builder.prune_to_size(unused, |used, free| limits.kept_bytes(used, free)),
+                None => builder.prune(unused),
+            };
+            pruned.reclaimed += freed.map_err(EngineError::from)?;
         }
         Ok(pruned)
     })
@@ -62,11 +69,34 @@ pub(super) async fn all(State(shared): State<Arc<Shared>>, Json(request): Json<P
     Ok(Json(pruned))
 }
 
+/// The same selection for containers.
+fn of_containers(filter: &image::PruneFilter) -> PruneFilter {
+    let text = |(key, value): &(String, Option<String>)| {
+        value.as_ref().map_or_else(|| key.clone(), |value| format!("{key}={value}"))
+    };
+    PruneFilter {
+        labels: filter.labels.iter().map(text).collect(),
+        without_labels: filter.without_labels.iter().map(text).collect(),
+        until_ms: filter.until.map(|until| u64::try_from(until).unwrap_or(0)),
+        ..PruneFilter::default()
+    }
+}
+
+/// How long the build cache that goes has been unused; `None` if all of it stays. It has no labels, so a filter for one spares it.
+fn unused_cache(request: &PruneRequest, filter: &image::PruneFilter, now_ms: i64) -> Option<Duration> {
+    if request.build_cache || request.build_cache_limits.is_some() {
+        return Some(Duration::from_secs(request.build_cache_unused));
+    }
+    let is_selected = request.all_that_matches && filter.labels.is_empty() && filter.without_labels.is_empty();
+    let age_ms = filter.until.map_or(0, |until| now_ms.saturating_sub(until));
+    is_selected.then(|| Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)))
+}
+
 pub(super) async fn containers(State(shared): State<Arc<Shared>>, Json(filter): Json<PruneFilter>) -> Answer<Pruned> {
     let sizes = shared.blocking(|shared| shared.engine.layer_sizes()).await?;
     let removed = remove_stopped(&shared, &filter).await;
     let reclaimed = sizes.iter().filter(|(id, _)| removed.contains(&id.0)).map(|(_, bytes)| bytes).sum();
-    Ok(Json(Pruned { removed, reclaimed, kept: None }))
+    Ok(Json(Pruned { removed, reclaimed, ..Pruned::default() }))
 }
 
 pub(super) async fn volumes(State(shared): State<Arc<Shared>>, Json(names): Json<BTreeSet<String>>) -> Answer<Pruned> {

@@ -35,6 +35,7 @@ pub(super) async fn stats(
             time_ns: u64::try_from(now).unwrap_or(u64::MAX),
             memory: stats.memory,
             memory_limit: stats.memory_limit.unwrap_or(0),
+            node_memory: crate::facts::memory(),
             pids: stats.pids,
             net_rx: interfaces.values().map(|interface| interface.rx_bytes).sum(),
             net_tx: interfaces.values().map(|interface| interface.tx_bytes).sum(),

@@ -110,6 +110,9 @@ pub(super) async fn update(settings: &Settings, args: args::ContainerUpdate) -> 
         blkio_weight: args.blkio_weight,
         name: None,
     };
+    if settings.dialect.is_docker() && request == ContainerUpdate::default() {
+        return Err(Failure::usage("nothing to update").hint("name a setting, such as --memory or --restart").into());
+    }
     let client = connect(settings)?;
     printer::warnings(&unenforced::warnings(&client, unenforced::limits_of_update(&request)).await);
     each::each(settings, &args.containers, async |container| {

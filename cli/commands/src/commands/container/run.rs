@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{IsTerminal, Write};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -15,14 +14,14 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{notation, printer};
-use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, NamespaceMode, NetworkAttachment, NetworkMode, ServiceSpec};
+use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, NamespaceMode, NetworkMode, ServiceSpec};
 use orch_stack::commands::one_off;
 use orch_stack::commands::session::{self, SessionOptions};
 use orch_stack::commands::transfer::provision::Images;
 use orch_stack::stack_file;
 use serde_json::{Value, json};
 
-use super::gpus;
+use super::{gpus, networks};
 
 /// `container create`.
 pub(super) async fn create(settings: &Settings, args: ContainerRun) -> Result<Exit> {
@@ -31,10 +30,16 @@ pub(super) async fn create(settings: &Settings, args: ContainerRun) -> Result<Ex
 
 /// `container run`.
 pub(super) async fn run(settings: &Settings, args: ContainerRun) -> Result<Exit> {
+    if settings.dialect.is_docker() && args.detach && !args.attach.is_empty() {
+        return Err(Failure::usage("--attach and --detach cannot be combined").hint("omit one of them").into());
+    }
     make(settings, args, true).await
 }
 
-async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Exit> {
+async fn make(settings: &Settings, mut args: ContainerRun, start: bool) -> Result<Exit> {
+    for text in &mut args.network {
+        *text = networks::with_name(settings, text).await?;
+    }
     // Docker's `run` keeps all other exit codes for the container.
     let refused = |error| if start && settings.dialect.is_docker() { with_exit_125(error) } else { error };
     let mut spec = service(&args, &settings.typed_env_files).map_err(refused)?;
@@ -57,16 +62,20 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
         api.add_links(name, &args.link, &mut spec).await.map_err(|why| Failure::new(Exit::Code(125), why))?;
     }
     let images = Images::of([("", &spec)], args.pull.as_deref(), args.quiet_pull);
+    // Docker keeps a container that has not started, and scripts then remove it.
+    let keep_failed = !args.rm && settings.dialect.is_docker();
+    let starts_later = start && args.detach && keep_failed;
     let request = ContainerRequest {
         options: options(&args)?,
         name: args.name.clone().unwrap_or_default(),
         spec,
         auto_remove: args.rm,
-        start,
+        start: start && !starts_later,
         size: if args.tty { session::window() } else { None },
         attach_stdin: args.interactive && !args.detach,
         keep_stdin: false,
         publish_all: args.publish_all,
+        keep_failed,
     };
     let id_file = args.cidfile.as_deref().map(IdFile::new).transpose()?;
     printer::warnings(&unenforced::warnings(&client, unenforced::limits_of(&request.spec)).await);
@@ -77,6 +86,9 @@ async fn make(settings: &Settings, args: ContainerRun, start: bool) -> Result<Ex
             file.write(&made.id)?;
         }
         printer::line(&made.id);
+        if starts_later {
+            client.call(&routes::START_CONTAINER, [&made.id], &()).await.map_err(|error| run_failure(error.into()))?;
+        }
         return Ok(Exit::Done);
     }
     let begin = async || client.call(&routes::RUN_CONTAINER, [], &request).await;
@@ -195,7 +207,7 @@ fn service(args: &ContainerRun, env_files: &[String]) -> Result<ServiceSpec> {
     spec.healthcheck = healthcheck(args)?.or(spec.healthcheck);
     spec.pid = namespace("pid", args.pid.as_deref(), spec.pid)?;
     spec.ipc = namespace("ipc", args.ipc.as_deref(), spec.ipc)?;
-    network(args, &mut spec)?;
+    networks::join(args, &mut spec)?;
     spec.links.extend(args.link.iter().map(|link| {
         let (target, alias) = link.split_once(':').unwrap_or((link, link));
         LinkSpec { target: target.to_owned(), alias: alias.to_owned() }
@@ -486,48 +498,6 @@ fn namespace(option: &str, text: Option<&str>, default: NamespaceMode) -> Result
             }
         },
     })
-}
-
-fn network(args: &ContainerRun, spec: &mut ServiceSpec) -> Result<(), Failure> {
-    spec.networks.clear();
-    spec.network_mode = NetworkMode::Bridge;
-    for name in &args.network {
-        match name.as_str() {
-            "bridge" | "default" => {}
-            "none" => spec.network_mode = NetworkMode::None,
-            "host" => spec.network_mode = NetworkMode::Host,
-            other => match other.strip_prefix("container:") {
-                Some(id) => spec.network_mode = NetworkMode::Container(id.to_owned()),
-                None => {
-                    spec.network_mode = NetworkMode::Stack;
-                    let attachment = NetworkAttachment {
-                        aliases: args.network_alias.clone(),
-                        ipv4_address: args.ip.map(IpAddr::V4),
-                        ipv6_address: args.ip6.map(IpAddr::V6),
-                        link_local_ips: args.link_local_ip.clone(),
-                        ..NetworkAttachment::default()
-                    };
-                    spec.networks.insert(other.to_owned(), attachment);
-                }
-            },
-        }
-    }
-    let has_address = args.ip.is_some() || args.ip6.is_some() || !args.link_local_ip.is_empty();
-    if (has_address && spec.networks.len() != 1) || (!args.network_alias.is_empty() && spec.networks.is_empty()) {
-        return Err(Failure::usage(
-            "--ip, --ip6 and --link-local-ip need exactly one network created by `orch network create`, --network-alias at least one",
-        )
-        .hint("`orch network create NAME --subnet 10.9.0.0/24`, then `--network NAME`"));
-    }
-    let mixes_modes = args.network.len() > 1
-        && (!matches!(spec.network_mode, NetworkMode::Stack) || spec.networks.len() < args.network.len());
-    if mixes_modes {
-        return Err(Failure::usage(
-            "`bridge`, `none`, `host` and `container:NAME` cannot be combined with other networks",
-        )
-        .hint("use only names of networks; `orch network ls` lists them"));
-    }
-    Ok(())
 }
 
 /// A path with the home folder for its `~`, which the shell leaves after a `=`.

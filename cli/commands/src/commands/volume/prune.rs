@@ -57,7 +57,14 @@ pub(crate) async fn here(client: &Client, request: &PruneRequest) -> Result<()> 
         prune_records(client, &mut BTreeMap::from([(own.as_str(), &mut pruned)])).await?;
     }
     report(&pruned);
+    warn_of_older_agent(request, &pruned, "this host");
     Ok(())
+}
+
+fn warn_of_older_agent(request: &PruneRequest, pruned: &Pruned, host: &str) {
+    if request.all_that_matches && !pruned.is_limited {
+        printer::message(&format!("warning: {host} runs an older orch, which removes only images by a filter"));
+    }
 }
 
 /// Removes unused objects of all nodes. Prints a line for each node, and the sum.
@@ -73,6 +80,7 @@ pub(crate) async fn everywhere(client: &Client, request: &PruneRequest) -> Resul
     for (node, answer) in nodes.iter().zip(&answers) {
         printer::line(&match answer {
             Ok(pruned) => {
+                warn_of_older_agent(request, pruned, &node.hostname);
                 format!("{}: {} removed, {} reclaimed", node.hostname, pruned.removed.len(), size(pruned.reclaimed))
             }
             Err(why) => format!("{}: not cleaned: {why}", node.hostname),

@@ -1,6 +1,6 @@
 //! Runs builds on an agent: those that use others' images after them, the rest side by side.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
@@ -20,7 +20,7 @@ use crate::progress::build::{BuildProgress, STEP_REPORT_DELAY};
 /// Runs all builds. Each waits for those that `needs` names. Returns the IDs of the images.
 ///
 /// # Errors
-/// The error of the first build that fails; the others are cancelled.
+/// The error of the first build that fails; the others are cancelled. A check fails after all Dockerfiles are checked.
 pub async fn run(
     settings: &Settings,
     client: &Client,
@@ -41,6 +41,7 @@ pub async fn run(
         let dockerfile = Dockerfile { name: build.dockerfile_name.clone(), text: build.dockerfile.clone() };
         progress.borrow_mut().add(name, dockerfile);
     }
+    let violations = Cell::new(0);
     let mut waiting: BTreeSet<&String> = builds.keys().collect();
     let mut built: BTreeMap<String, String> = BTreeMap::new();
     let mut running = FuturesUnordered::new();
@@ -52,7 +53,8 @@ pub async fn run(
         waiting.retain(|name| !ready.contains(name));
         for (name, request) in ready.into_iter().filter_map(|name| builds.get_key_value(name)) {
             let progress = &progress;
-            running.push(async move { (name, build(client, node, name, request, progress).await) });
+            let violations = &violations;
+            running.push(async move { (name, build(client, node, name, request, progress, violations).await) });
         }
         match running.next().await {
             Some((name, Ok(id))) => {
@@ -65,7 +67,16 @@ pub async fn run(
     // Dropping a request cancels its build.
     drop(running);
     progress.into_inner().finish();
-    result
+    let built = result?;
+    match violations.get() {
+        0 => Ok(built),
+        count => {
+            let text = format!("the check has found {count} warning{}", if count == 1 { "" } else { "s" });
+            Err(Failure::new(Exit::Failed, text)
+                .hint("`# check=skip=RULE` as the first line of a Dockerfile turns a rule off")
+                .into())
+        }
+    }
 }
 
 /// The images that the builds start from, and that they neither pull nor build themselves.
@@ -97,6 +108,7 @@ async fn build(
     name: &str,
     request: &BuildRequest,
     progress: &RefCell<BuildProgress>,
+    violations: &Cell<usize>,
 ) -> Result<String> {
     let mut events =
         client.send(routes::BUILD.with([], &super::sources::with_folder_paths(request)).on_node(node)).await?;
@@ -114,6 +126,9 @@ async fn build(
         progress.borrow_mut().show(name, &event);
         match event {
             BuildEvent::Done { id, .. } => result = Some(Ok(id)),
+            BuildEvent::Warning(problem) if request.check && problem.fails_check() => {
+                violations.set(violations.get() + 1)
+            }
             BuildEvent::Failed { error, problems, image } => {
                 let failure = progress.borrow_mut().report(name, &error, &problems);
                 let line = problems.first().map_or(0, |problem| problem.lines.0);

@@ -44,7 +44,9 @@ impl<'a> Act<'a> {
     async fn run(self, goal: Goal, timeout: Option<u64>) -> Result<Exit> {
         let Self { settings, client, stack, action, change } = self;
         if settings.dry_run {
-            let operations = change::send(&client, &stack, change, None).await?.applied.plan.operations;
+            let plan = change::send(&client, &stack, change, None).await?.applied.plan;
+            crate::progress::report_planned(settings, &plan);
+            let operations = plan.operations;
             for operation in &operations {
                 printer::message(&format!("would {operation}"));
             }
@@ -177,6 +179,9 @@ pub async fn pause(settings: &Settings, args: args::Services, pause: bool) -> Re
     };
     let observed =
         follow(&act.client, &settings.without_progress(), &what.clone().within(Some(PAUSE_TIMEOUT_S))).await?;
+    if is_compose && !pause && what.expected.applied.plan.operations.is_empty() {
+        printer::message("no container is paused: nothing to do");
+    }
     // A container that had crashed is neither paused nor running.
     let state = if pause { TaskState::Paused } else { TaskState::Running };
     let is_done = |task: &String| observed.tasks.get(task).is_some_and(|task| task.status.state == state);

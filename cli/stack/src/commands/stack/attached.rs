@@ -176,7 +176,7 @@ pub(super) async fn run(
 ) -> Result<Exit> {
     let stack = &loaded.spec.name;
     let plan = &what.expected.applied.plan;
-    let mut progress = ProgressWriter::of(settings).beside_logs().of_plan(plan);
+    let mut progress = ProgressWriter::of(settings).beside_logs().of_plan(plan).reporting_work(plan);
     progress.show_begun(plan);
     let collector = collector(settings, client, args);
     let observed = ObservedStack::default();

@@ -78,9 +78,14 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
     let text = if args.services {
         names(spec.services.keys().collect())
     } else if args.images {
-        let images: std::collections::BTreeSet<&String> =
+        let mut images: Vec<&String> =
             spec.services.values().map(|service| &service.image).filter(|image| !image.is_empty()).collect();
-        names(images.into_iter().collect())
+        images.sort();
+        // Compose prints a line for each service.
+        if !settings.dialect.is_compose() {
+            images.dedup();
+        }
+        names(images)
     } else if args.volumes {
         names(spec.volumes.keys().collect())
     } else if args.networks {

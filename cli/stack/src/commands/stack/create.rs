@@ -20,7 +20,9 @@ pub async fn run(settings: &Settings, args: Create) -> Result<Exit> {
     let services = loaded.chosen(&args.services, !args.common.no_deps)?;
     host_check::check(settings, &client, &loaded, services.as_ref()).await?;
     if settings.dry_run {
-        print_plan(&planned(&client, &request, &images).await?, false)?;
+        let response = planned(&client, &request, &images).await?;
+        crate::progress::report_planned(settings, &response.plan);
+        print_plan(&response, false)?;
         return Ok(Exit::Done);
     }
     let applied = apply(settings, &client, &request, &images).await?;

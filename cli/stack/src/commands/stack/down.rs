@@ -27,6 +27,7 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
     if settings.dry_run {
         let response = change::send(&client, &stack, change, None).await?;
         print_plan(&client, &stack, &response, args.volumes).await;
+        crate::progress::report_planned(settings, &response.applied.plan);
         return Ok(Exit::Done);
     }
     let removal = change::make(&client, &stack, change, Goal::Removed);

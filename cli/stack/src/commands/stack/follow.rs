@@ -79,7 +79,7 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
     let deadline = what.timeout.map(|timeout| Instant::now() + timeout);
     let mut observed = ObservedStack::since(since);
     let mut last_lines = LastLines::new(client);
-    let mut progress = ProgressWriter::of(settings);
+    let mut progress = ProgressWriter::of(settings).reporting_work(&applied.plan);
     if what.shows_plan {
         progress.show_begun(&applied.plan);
         progress = progress.of_plan(&applied.plan);

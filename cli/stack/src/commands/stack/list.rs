@@ -168,15 +168,7 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     let Some(client) = connect::connect_existing(settings)? else {
         return print_empty(&format, settings.quiet, &titles);
     };
-    let view = match client.call(&routes::STACK, [&stack], &()).await {
-        Ok(view) => crate::commands::compose_project::refuse_while_served(&client, &stack).await.map(|()| view)?,
-        Err(orch_api::client::ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
-            crate::commands::compose_project::refuse(&client, &stack).await?;
-            StackView::default()
-        }
-        Err(e) => return Err(e.into()),
-    };
-    super::act::check_services(&view, &args.services)?;
+    let view = view_or_empty(settings, &client, &stack, &args.services).await?;
     let tasks = chosen_tasks(&view, &args)?;
     // Commands and labels must be requested from the nodes; only Compose's table shows a command.
     let containers: Vec<ContainerView> = match format {
@@ -184,7 +176,7 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         _ => client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default(),
     };
     let mut rows: Vec<PsRow> = tasks.into_iter().map(|task| row(&view, task, &containers)).collect();
-    if args.only_services {
+    if args.only_services && !(is_compose && settings.quiet) {
         let mut names: Vec<&str> = rows.iter().map(|row| row.service.as_str()).collect();
         names.dedup();
         for name in names {
@@ -216,6 +208,44 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         explain_waits(&client, &view, &rows).await;
     }
     Ok(Exit::Done)
+}
+
+/// The stack, or an empty one if it has not been started. The services must be known to it or to its file.
+async fn view_or_empty(
+    settings: &Settings,
+    client: &orch_api::client::Client,
+    stack: &str,
+    services: &[String],
+) -> Result<StackView> {
+    let view = match client.call(&routes::STACK, [stack], &()).await {
+        Ok(view) => crate::commands::compose_project::refuse_while_served(client, stack).await.map(|()| view)?,
+        Err(orch_api::client::ClientError::Refused(e)) if e.code == ErrorCode::NotFound => {
+            crate::commands::compose_project::refuse(client, stack).await?;
+            StackView { name: stack.to_owned(), ..StackView::default() }
+        }
+        Err(e) => return Err(e.into()),
+    };
+    if super::act::check_services(&view, services).is_err() {
+        let in_file = stack_file::known_services(settings).map(|(_, known)| known).unwrap_or_default();
+        let others: Vec<String> = services.iter().filter(|name| !in_file.contains(*name)).cloned().collect();
+        super::act::check_services(&view, &others)?;
+    }
+    Ok(view)
+}
+
+/// The stack of `images` and `volumes`. Programs that call Compose read a listing also if there is no stack.
+async fn view_to_list(
+    settings: &Settings,
+    client: &orch_api::client::Client,
+    stack: &str,
+    services: &[String],
+) -> Result<StackView> {
+    if settings.dialect.is_compose() {
+        return view_or_empty(settings, client, stack, services).await;
+    }
+    let view = client.call(&routes::STACK, [stack], &()).await?;
+    super::act::check_services(&view, services)?;
+    Ok(view)
 }
 
 /// Names the ways out for containers that wait for their data or their node.
@@ -327,7 +357,16 @@ pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let titles = ["NAME", "STATUS", "SERVICES", "FILES"];
     let Some(client) = connect::connect_existing(settings)? else {
-        return print_empty(&format, settings.quiet, &titles);
+        printer::array_for_compose::<()>(
+            settings.dialect,
+            &format,
+            settings.quiet,
+            &[],
+            &titles,
+            |()| Vec::new(),
+            |()| String::new(),
+        )?;
+        return Ok(Exit::Done);
     };
     let mut stacks = client.call(&routes::STACKS, [], &()).await?;
     let is_for_people = format == Format::Table && !settings.quiet;
@@ -336,6 +375,14 @@ pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
         |name: &str| !settings.dialect.is_compose() && problems.iter().any(|problem| problem.stack == name);
     let runs = |stack: &StackSummary| stack.status.contains("running") || stack.status.contains("paused");
     stacks.retain(|stack| args.all || runs(stack) || stack.removing || has_problem(&stack.name));
+    if settings.dialect.is_compose() && !args.all {
+        // Without `--all`, Compose counts only the containers that have a process.
+        for stack in stacks.iter_mut().filter(|stack| runs(stack)) {
+            let counts =
+                stack.status.split(", ").filter(|count| !count.starts_with("exited") && !count.starts_with("created"));
+            stack.status = counts.collect::<Vec<_>>().join(", ");
+        }
+    }
     for filter in &args.filter {
         let Some(("name", part)) = filter.split_once('=') else {
             return Err(Failure::usage(format!("--filter {filter}: use name=PART")).into());
@@ -388,8 +435,7 @@ pub async fn images(settings: &Settings, args: Images) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let view = client.call(&routes::STACK, [&stack], &()).await?;
-    super::act::check_services(&view, &args.services)?;
+    let view = view_to_list(settings, &client, &stack, &args.services).await?;
     let known = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
     let mut rows: Vec<ImageRow> = view
         .tasks
@@ -442,8 +488,7 @@ pub async fn volumes(settings: &Settings, args: Images) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let view = client.call(&routes::STACK, [&stack], &()).await?;
-    super::act::check_services(&view, &args.services)?;
+    let view = view_to_list(settings, &client, &stack, &args.services).await?;
     let here = client.call(&routes::NODE_VOLUMES, [], &()).await.unwrap_or_default();
     let tasks = view.tasks.iter().filter(|task| args.services.contains(&task.service));
     let names: Vec<&str> = tasks.map(|task| task.container_name.as_str()).collect();

@@ -156,6 +156,7 @@ impl<'a> Deployment<'a> {
         if self.args.data.snapshot || self.loaded.spec.snapshot_policy().before_up {
             data::take_snapshot(self.settings, self.client, &self.request).await?;
         }
+        crate::progress::report_planned(self.settings, &planned.plan);
         plan::print_plan(&planned, false)?;
         Ok(Exit::Done)
     }
