@@ -8,6 +8,7 @@ mod faults;
 mod full_disk;
 mod histories;
 mod interrupted_snapshots;
+mod links;
 mod public;
 mod schedule;
 mod seeded_databases;
