@@ -1,5 +1,5 @@
 //! The result of a service whose tasks have ended. Docker's waiting client counts only running tasks, or completed ones of a job, and
-//! would wait for ever. It also ends with the state of an update, so the result takes that form.
+//! would wait indefinitely. It also ends with the state of an update, so the result takes that form.
 
 use orch_api::control::{TaskView, UpdateState};
 use orch_spec::task::{DesiredTask, TaskState};
