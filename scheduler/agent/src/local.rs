@@ -6,7 +6,7 @@ use std::sync::Arc;
 use orch_api::control::{AddressRequest, NetworkConnect};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{ContainerRequest, Created};
-use orch_assignment::{EndpointAssignment, TaskAssignment, TaskNetwork};
+use orch_assignment::{EndpointAssignment, NameAssignment, TaskAssignment, TaskNetwork};
 use orch_engine::config::ContainerId;
 use orch_engine::holds::{Hold, Holder};
 use orch_engine::image::{Image, ImageError};
@@ -236,7 +236,7 @@ async fn assemble(
         let request = AddressRequest {
             holder: id.to_owned(),
             name: name.to_owned(),
-            aliases: attachment.map(|a| a.aliases.clone()).unwrap_or_default(),
+            aliases: with_host_name(attachment.map(|a| a.aliases.clone()).unwrap_or_default(), spec),
             ipv4: attachment.and_then(|a| a.ipv4_address).and_then(v4),
             ipv6: attachment.and_then(|a| a.ipv6_address).and_then(v6),
             mac: mac.clone(),
@@ -274,6 +274,12 @@ async fn assemble(
     Ok((TaskNetwork::Endpoints { endpoints, ports }, reserved))
 }
 
+/// The names for a reservation. Through it, other nodes learn the container's host name.
+fn with_host_name(mut aliases: Vec<String>, spec: &ServiceSpec) -> Vec<String> {
+    aliases.extend(spec.hostname.as_deref().filter(|name| !name.is_empty()).map(NameAssignment::of_host));
+    aliases
+}
+
 /// Connects a standalone container to another network; the reconcile loop creates the interface.
 ///
 /// # Errors
@@ -285,10 +291,11 @@ pub(crate) async fn connect(shared: &Arc<Shared>, id: &TaskId, request: NetworkC
         let message = format!("container {name} is already connected to network {}", request.network);
         if is_connected { Err(ErrorDetail::new(ErrorCode::Conflict, message)) } else { Ok(name.to_owned()) }
     })?;
+    let spec = shared.lock().locals.get(id).map(|local| local.task.spec.clone()).unwrap_or_default();
     let address_request = AddressRequest {
         holder: id.to_string(),
         name,
-        aliases: request.aliases,
+        aliases: with_host_name(request.aliases, &spec),
         ipv4: request.ipv4,
         ipv6: request.ipv6,
         mac: request.mac.clone(),
@@ -347,16 +354,13 @@ pub(crate) async fn disconnect(shared: &Arc<Shared>, id: &TaskId, network: &str)
 /// The control plane's.
 pub(crate) async fn reserve_again(shared: &Arc<Shared>, id: &TaskId) -> Result<(), ErrorDetail> {
     let (name, endpoints) = named_endpoints(shared, id);
+    let spec = shared.lock().locals.get(id).map(|local| local.task.spec.clone()).unwrap_or_default();
     for endpoint in endpoints {
-        let aliases = shared
-            .lock()
-            .locals
-            .get(id)
-            .and_then(|local| Some(local.task.spec.networks.get(&endpoint.network.0)?.aliases.clone()));
+        let aliases = spec.networks.get(&endpoint.network.0).map(|attachment| attachment.aliases.clone());
         let request = AddressRequest {
             holder: id.to_string(),
             name: name.clone(),
-            aliases: aliases.unwrap_or_default(),
+            aliases: with_host_name(aliases.unwrap_or_default(), &spec),
             ipv4: endpoint.ipv4,
             ipv6: endpoint.ipv6,
             mac: endpoint.mac.clone(),

@@ -460,6 +460,15 @@ pub struct NameAssignment {
 }
 
 impl NameAssignment {
+    /// Marks a container's host name or short ID, which resolves only if nothing else has that name. With the dot, agents before 0.4.0
+    /// serve it as a name that no client asks for, and never take it for a reverse name.
+    pub const HOST_MARK: &str = "._host";
+
+    /// A host name or short ID, as it is assigned.
+    pub fn of_host(name: &str) -> String {
+        format!("{}{}", name.trim_end_matches('.').to_ascii_lowercase(), Self::HOST_MARK)
+    }
+
     /// Selects the entries of one name on one network, for [`SharedSet::range`].
     pub fn named(network: &NetworkName, name: &str) -> impl Fn(&Self) -> std::cmp::Ordering {
         move |it| (&it.network, it.name.as_str()).cmp(&(network, name))

@@ -21,6 +21,7 @@ mod mesh;
 mod metrics;
 mod misuse;
 mod monitoring;
+mod names;
 mod network_connect;
 mod node_volumes;
 mod notifications;

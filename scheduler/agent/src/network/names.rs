@@ -1,13 +1,14 @@
 //! Updates the records of the embedded name server.
 //!
-//! The control plane assigns the addresses of names. This node adds what only it knows: the host names and short ids of its containers, and
-//! the names of containers that it is starting, which the control plane has not seen running yet. Without those, a program that resolves
-//! its own name as its first act would fail.
+//! The control plane assigns the addresses of names. This node adds its own address, the host names and short ids of its containers, which
+//! only a cluster assigns, and the names of containers that it is starting, which the control plane has not seen running yet. Without
+//! those, a program that resolves its own name as its first act would fail.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_assignment::placeholder::{self, NodeNames};
 use orch_assignment::{Assignment, NameAssignment, NetworkAssignment, SharedSet, TaskAssignment, TaskNetwork};
 use orch_netd::config::DnsRules;
 use orch_netd::dns::{NetworkRecords, SandboxDns, resolv_conf};
@@ -20,11 +21,16 @@ use crate::state::State;
 use crate::task::{Activity, ContainerState, ObservedTask};
 use crate::{Shared, chain};
 
+/// The name by which a container reaches its host, as under Docker Desktop.
+const HOST_NAME: &str = "host.docker.internal";
+
 /// A task of this node, with what its names depend on.
 struct LocalNames<'a> {
     task: &'a TaskAssignment,
     /// First digits of its container's id; empty without a container.
     short_id: String,
+    /// The `hostname` of its service, with placeholders filled.
+    hostname: Option<String>,
     /// It was started here, and the control plane has not assigned its names yet.
     starting: bool,
 }
@@ -46,9 +52,11 @@ pub(crate) fn apply(shared: &Shared, assignment: &Assignment) {
 pub(crate) fn add_starting(shared: &Shared, task: &TaskAssignment) {
     let mut served = shared.network.names.lock();
     served.starting.insert(task.id.clone());
+    let hostname = hostname(shared, task);
     let (assignment, here) = {
         let state = shared.lock();
-        let here = LocalNames { task, short_id: short_id(state.observed.tasks.get(&task.id)), starting: true };
+        let short_id = short_id(state.observed.tasks.get(&task.id));
+        let here = LocalNames { task, short_id, hostname, starting: true };
         (state.assignment.clone(), here)
     };
     for network in &assignment.networks {
@@ -100,6 +108,15 @@ fn short_id(seen: Option<&ObservedTask>) -> String {
     seen.and_then(|seen| seen.container.as_ref()).map(|container| container.id.short().to_owned()).unwrap_or_default()
 }
 
+fn hostname(shared: &Shared, task: &TaskAssignment) -> Option<String> {
+    let written = task.spec.hostname.as_ref()?;
+    if !task.in_cluster || !written.contains("{{") {
+        return Some(written.clone());
+    }
+    let node = NodeNames { id: shared.config.node.as_str(), hostname: &crate::facts::hostname() };
+    Some(placeholder::fill(written, task, node))
+}
+
 /// Updates the name server from the assignment and this node's containers.
 fn update(shared: &Shared, served: &mut ServedNames, assignment: &Assignment) {
     let (locals, ids, sandboxes) = {
@@ -118,6 +135,7 @@ fn update(shared: &Shared, served: &mut ServedNames, assignment: &Assignment) {
         .map(|task| LocalNames {
             task,
             short_id: ids.get(&task.id).cloned().unwrap_or_default(),
+            hostname: hostname(shared, task),
             starting: served.starting.contains(&task.id),
         })
         .collect();
@@ -217,7 +235,7 @@ impl LocalNames<'_> {
                 .get(&name.to_lowercase())
                 .is_some_and(|to| to.ends_with(&format!(".{}", self.task.stack)))
         };
-        let own = self.task.spec.hostname.as_ref().filter(|name| network.stack == self.task.stack || !is_linked(name));
+        let own = self.hostname.as_ref().filter(|name| network.stack == self.task.stack || !is_linked(name));
         id.into_iter().chain(own.map(|name| name.to_ascii_lowercase()))
     }
 }
@@ -231,6 +249,14 @@ fn own_names(
 ) -> OwnNames {
     let known = |name: &str| assigned.range(NameAssignment::named(&network.name, name)).next().map(|it| &it.addresses);
     let mut own = OwnNames::default();
+    // The gateway of a LAN is its router.
+    if let Some(gateway) = network.gateway4
+        && !network.internal
+        && network.lan.is_none()
+        && known(HOST_NAME).is_none()
+    {
+        own.forward.insert(HOST_NAME.to_owned(), [gateway.into()].into());
+    }
     for task in tasks {
         let addresses = addresses(task.task, &network.name);
         if addresses.is_empty() {
@@ -346,7 +372,7 @@ mod tests {
     }
 
     fn here(task: &TaskAssignment, starting: bool) -> LocalNames<'_> {
-        LocalNames { task, short_id: "0123456789ab".to_owned(), starting }
+        LocalNames { task, short_id: "0123456789ab".to_owned(), hostname: task.spec.hostname.clone(), starting }
     }
 
     #[test]
@@ -381,6 +407,21 @@ mod tests {
             |db: &'static [u8]| assigned(&[("db", db), ("shop-db-1", db), ("copy", &[3]), ("shop-copy-1", &[3])]);
         assert_eq!(resolve(&names(&[2]), &here, "db"), Some(vec![2]));
         assert_eq!(resolve(&names(&[]), &here, "db"), Some(vec![]), "also while no replica of the service runs");
+    }
+
+    #[test]
+    fn host_name_from_another_node_yields_to_every_other_name() {
+        let names = assigned(&[("db", &[]), ("db._host", &[3]), ("long-host-name._host", &[4]), ("shop-a-1", &[4])]);
+        assert_eq!(resolve(&names, &[], "long-host-name"), Some(vec![4]));
+        assert_eq!(resolve(&names, &[], "db"), Some(vec![]));
+        let (table, neighbour) = table(&names, &[]);
+        assert_eq!(table.reverse(&neighbour, [10, 1, 0, 4].into()).as_deref(), Some("shop-a-1.shop_default"));
+    }
+
+    #[test]
+    fn name_of_the_host_is_the_gateway_unless_a_container_has_it() {
+        assert_eq!(resolve(&[], &[], HOST_NAME), Some(vec![1]));
+        assert_eq!(resolve(&assigned(&[(HOST_NAME, &[5])]), &[], HOST_NAME), Some(vec![5]));
     }
 
     #[test]

@@ -56,15 +56,9 @@ impl ServedNetwork {
         let is_here = |it: &&NameAssignment| it.network == self.name;
         let names =
             change.items().filter(is_here).map(|it| &it.name).chain(differing(&former.forward, &self.own.forward));
+        let names = names.map(|name| name.strip_suffix(NameAssignment::HOST_MARK).unwrap_or(name));
         for name in BTreeSet::from_iter(names.map(|name| name.strip_suffix('.').unwrap_or(name))) {
-            records.remove(name);
-            // Both spellings have one record.
-            for name in [name, &format!("{name}.")] {
-                assigned
-                    .range(NameAssignment::named(&self.name, name))
-                    .for_each(|it| add(records, name, &it.addresses));
-                self.own.forward.get(name).into_iter().for_each(|addresses| add(records, name, addresses));
-            }
+            self.write_forward(records, assigned, name);
         }
         let mut addresses = BTreeSet::from_iter(differing(&former.reverse, &self.own.reverse).copied());
         for sole in change.removed.iter().copied().filter(is_here).flat_map(sole_names) {
@@ -76,6 +70,26 @@ impl ServedNetwork {
             self.sole_names.insert(sole);
         }
         addresses.into_iter().for_each(|address| self.write_reverse(records, address));
+    }
+
+    fn write_forward(&self, records: &mut NetworkRecords, assigned: &SharedSet<NameAssignment>, name: &str) {
+        records.remove(name);
+        let mut is_assigned = false;
+        // Both spellings have one record.
+        for name in [name, &format!("{name}.")] {
+            for found in assigned.range(NameAssignment::named(&self.name, name)) {
+                add(records, name, &found.addresses);
+                is_assigned = true;
+            }
+            if let Some(addresses) = self.own.forward.get(name) {
+                add(records, name, addresses);
+            }
+        }
+        if !is_assigned {
+            for found in assigned.range(NameAssignment::named(&self.name, &NameAssignment::of_host(name))) {
+                add(records, name, &found.addresses);
+            }
+        }
     }
 
     fn write_reverse(&self, records: &mut NetworkRecords, address: IpAddr) {

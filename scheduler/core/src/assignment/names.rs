@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_assignment::{Row, Topic};
+use orch_assignment::placeholder::{self, NodeNames};
+use orch_assignment::{NameAssignment, Row, Topic};
 use orch_spec::id::NetworkName;
 use orch_spec::task::{Health, TaskState};
 
 use super::task::TaskInputs;
-use crate::network::tables::Tables;
+use crate::network::tables::{Rows, Tables};
 use crate::state::Serving;
 
 /// A name resolves to its addresses of the first rank that has any.
@@ -35,6 +36,7 @@ pub(super) struct StackNames {
 impl StackNames {
     /// Replaces the candidates of one task, and the rows that follow from them.
     pub(super) fn replace(&mut self, former: Option<&TaskInputs>, present: Option<&TaskInputs>, tables: &mut Tables) {
+        tables.replace(&former.map(host_rows).unwrap_or_default(), &present.map(host_rows).unwrap_or_default());
         let former = former.map(candidates).unwrap_or_default();
         let present = present.map(candidates).unwrap_or_default();
         for (name, candidate) in present.difference(&former) {
@@ -97,6 +99,39 @@ fn rank(TaskInputs { task, stack, .. }: &TaskInputs) -> Option<Rank> {
         return None;
     }
     Some(if task.status.health == Health::Unhealthy { Rank::Running } else { Rank::Healthy })
+}
+
+/// The short ID and the host name of a task's container, for the other nodes: one row for each name and address while it runs.
+fn host_rows(inputs: &TaskInputs) -> Rows {
+    let mut rows = Rows::default();
+    if !inputs.stack.is_cluster || rank(inputs).is_none() {
+        return rows;
+    }
+    let id = short_id(&inputs.task.status.container);
+    let hostname = hostname(inputs);
+    for (endpoint, of_endpoint) in inputs.task.endpoints().iter().zip(&inputs.endpoints) {
+        // On a network that a copy shares, the host name is its original's.
+        let hostname = hostname.as_deref().filter(|_| !of_endpoint.is_shared_with_original);
+        let addresses = [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)];
+        for name in id.into_iter().chain(hostname) {
+            let row = |address| Row::Name(NameAssignment::of_host(name), Some(address));
+            rows.of_network(&endpoint.network).extend(addresses.into_iter().flatten().map(row));
+        }
+    }
+    rows
+}
+
+/// The default host name of a container; `None` for a text that is not the ID of one.
+pub(super) fn short_id(id: &str) -> Option<&str> {
+    id.get(..12).filter(|_| id.len() == 64)
+}
+
+/// The `hostname` of a task's service, with its placeholders filled.
+fn hostname(inputs: &TaskInputs) -> Option<String> {
+    let written = inputs.revision.spec.hostname.as_ref().filter(|name| !name.is_empty())?;
+    let Some(node_hostname) = &inputs.node_hostname else { return Some(written.clone()) };
+    let node = NodeNames { id: inputs.task.node.as_ref()?.as_str(), hostname: node_hostname };
+    Some(placeholder::fill(written, &inputs.assignment()?, node))
 }
 
 /// The candidates for these addresses; `None` = there are none.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use orch_assignment::{NetworkAssignment, OverlayAssignment, Row};
+use orch_assignment::{NameAssignment, NetworkAssignment, OverlayAssignment, Row};
 use orch_spec::id::{NetworkName, NodeId};
 use orch_spec::network_option;
 
+use super::names::short_id;
 use crate::network::endpoint;
 use crate::network::tables::{Rows, Tables};
 use crate::state::address::Pool;
@@ -99,9 +100,14 @@ fn rows(state: &State, network: &Network, changes_mtu: bool) -> Rows {
     let rows = all.of_network(&network.name);
     let containers = network.reservations.values();
     if overlay.is_some() {
-        rows.extend(containers.clone().flat_map(endpoint::reserved).map(Row::Endpoint));
+        rows.extend(containers.flat_map(endpoint::reserved).map(Row::Endpoint));
     }
-    rows.extend(containers.flat_map(names));
+    for (holder, container) in &network.reservations {
+        rows.extend(names(container));
+        if overlay.is_some() {
+            rows.extend(host_names(holder, container));
+        }
+    }
     rows.push(Row::Network(Box::new(assignment(network, overlay))));
     all
 }
@@ -109,8 +115,21 @@ fn rows(state: &State, network: &Network, changes_mtu: bool) -> Rows {
 /// The names of a standalone container.
 fn names(container: &Reservation) -> impl Iterator<Item = Row> {
     let addresses = [None, container.ipv4.map(IpAddr::V4), container.ipv6.map(IpAddr::V6)];
-    let names = container.aliases.iter().chain([&container.name]).filter(|name| !name.is_empty());
+    let names =
+        container.aliases.iter().chain([&container.name]).filter(|name| !name.is_empty() && !is_host_name(name));
     names.flat_map(move |name| addresses.map(|address| Row::Name(name.to_ascii_lowercase(), address)))
+}
+
+/// Its short ID and its host name, for the other nodes.
+fn host_names(id: &str, container: &Reservation) -> Vec<Row> {
+    let addresses = [container.ipv4.map(IpAddr::V4), container.ipv6.map(IpAddr::V6)];
+    let given = container.aliases.iter().filter(|name| is_host_name(name)).cloned();
+    let names = given.chain(short_id(id).map(NameAssignment::of_host));
+    names.flat_map(|name| addresses.into_iter().flatten().map(move |it| Row::Name(name.clone(), Some(it)))).collect()
+}
+
+fn is_host_name(alias: &str) -> bool {
+    alias.ends_with(NameAssignment::HOST_MARK)
 }
 
 fn assignment(network: &Network, overlay: Option<OverlayAssignment>) -> NetworkAssignment {

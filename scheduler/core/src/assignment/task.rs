@@ -45,6 +45,8 @@ pub(super) struct TaskInputs {
     pub(super) stack: Arc<StackInputs>,
     /// One for each of the task's endpoints.
     pub(super) endpoints: Vec<EndpointInputs>,
+    /// The host name of its node, if its own has placeholders.
+    pub(super) node_hostname: Option<String>,
     /// All of this follows from the task and its [`ServiceInputs`]: nothing from volumes, nodes, other networks or other tasks.
     is_self_contained: bool,
     /// Every node publishes ports of its service.
@@ -150,12 +152,16 @@ impl TaskInputs {
             let holds_addresses = inputs.remote_addresses == [it.ipv4.map(IpAddr::V4), it.ipv6.map(IpAddr::V6)];
             of_service.networks.contains_key(&it.network) && (holds_addresses || !stack.is_cluster)
         };
+        let has_placeholders = revision.spec.hostname.as_ref().is_some_and(|name| name.contains("{{"));
+        let node = if has_placeholders { task.node.as_ref() } else { None };
         Self {
+            node_hostname: node.map(|node| state.hostname(node).to_owned()),
             task: Shared(task.clone()),
             revision: Shared(revision.clone()),
             stack: stack.clone(),
             is_self_contained: !former::rewrites_revisions(state)
                 && !task.is_retiring()
+                && !has_placeholders
                 && revision.volumes.is_empty()
                 && revision.spec.pre_start.is_empty()
                 && !revision.limits_egress
