@@ -21,6 +21,7 @@ mod hook;
 mod identity;
 mod ids;
 pub mod image;
+mod interpreter;
 mod io_error;
 pub mod lease;
 pub mod logs;
@@ -52,6 +53,7 @@ mod sys;
 mod sys_descriptor;
 mod sys_tun;
 mod tar_reader;
+mod toolbox;
 pub mod volume;
 mod whiteout;
 

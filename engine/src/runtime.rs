@@ -27,6 +27,7 @@ mod plan;
 mod prepare;
 mod stdio;
 mod sysctls;
+mod tools;
 mod user;
 mod user_namespace;
 
@@ -34,7 +35,7 @@ pub use crate::hook::{Hook, HookMoment};
 pub use crate::identity::Identity;
 pub use crate::ids::IdRange;
 pub use crate::sys::seal::{is_sealed, sealed_executable};
-pub(crate) use compile::{bind_tree, image_tree};
+pub(crate) use compile::{bind_tree, forget_volatile, image_tree};
 pub use context::PrepareContext;
 pub use edits::{DeviceEdits, EditedMount, EditedNode};
 pub use error::{LaunchError, PrepareError, UserError};
@@ -44,10 +45,14 @@ pub use mounts::{masked_paths, read_only_paths};
 pub use oci::configuration as oci_configuration;
 pub use plan::{
     ExecPlan, LaunchPlan, MountSource, NamespacePlan, PlannedDevice, PlannedMount, ProcessPlan, Propagation, RootPlan,
-    Space,
+    Space, ToolsPlan,
 };
 pub use prepare::{ExecConfig, RunningContainer, cgroup_path, prepare, prepare_exec};
-pub(crate) use prepare::{cgroup_below, cgroup_root, check_user_namespace, mounts_of_stopped, with_edits};
+pub(crate) use prepare::{
+    cgroup_below, cgroup_root, check_user_namespace, is_plain_root, mounts_of_stopped, user_of, with_edits,
+};
 pub use stdio::{PipeEnds, Stdio};
+pub use tools::CONTAINER_FOLDER;
+pub(crate) use tools::add_tools;
 pub(crate) use user::ids_of;
 pub(crate) use user_namespace::missing as user_namespaces_missing;

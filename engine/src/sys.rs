@@ -11,6 +11,7 @@ pub(crate) mod bpf;
 pub(crate) mod child;
 pub(crate) mod clock;
 pub(crate) mod file;
+pub(crate) mod inherit;
 pub(crate) mod program;
 pub(crate) mod raw;
 pub(crate) mod reaper;

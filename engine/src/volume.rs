@@ -10,6 +10,7 @@ mod stamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
@@ -437,6 +438,22 @@ impl VolumeStore {
             () => copy_up::Fill::AtOnce,
         };
         copy_up::copy_up(layers, target, &data, how)
+    }
+
+    /// Whether a volume has no files and belongs to root. A file system of its own has the owner that its options or its server give it.
+    pub(crate) fn is_unclaimed(&self, name: &str) -> bool {
+        let is_roots = |volume: &VolumeInfo| volume.data.metadata().is_ok_and(|folder| folder.uid() == 0);
+        self.inspect(name).is_ok_and(|volume| volume.is_empty() && is_roots(&volume))
+    }
+
+    /// Gives a volume to a user and a group, if it is still unclaimed.
+    pub(crate) fn give(&self, name: &str, (uid, gid): (u32, u32)) -> Result<(), VolumeError> {
+        let _changing = self.changing.lock();
+        if !self.is_unclaimed(name) {
+            return Ok(());
+        }
+        let data = self.root.join(name).join(DATA_DIRECTORY);
+        Ok(std::os::unix::fs::lchown(&data, Some(uid), Some(gid)).map_err(IoError::on("set the owner of", &data))?)
     }
 }
 

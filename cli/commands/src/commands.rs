@@ -43,8 +43,8 @@ use orch_launch::Daemon;
 use orch_stack::commands::stack::{act, ci, config, down, environment, graph, list, missing_stack, report, up, watch};
 use orch_stack::commands::transfer::{outdated, pull, push};
 use orch_stack::commands::{
-    compose_project, copy, egress, events, ingress, logs, one_off, port_forward, release, snapshot, stack, statistics,
-    status, transfer, why,
+    compose_project, copy, debug, egress, events, ingress, logs, one_off, port_forward, release, snapshot, stack,
+    statistics, status, transfer, why,
 };
 
 use cluster::authority;
@@ -357,6 +357,7 @@ async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Resu
         Command::Ui(args) => ui::run(settings, args).await,
         Command::Logs(args) => logs::stack(settings, args).await,
         Command::Exec(args) => one_off::exec(settings, args).await,
+        Command::Debug(args) => debug::run(settings, args).await,
         Command::Attach(args) => one_off::attach(settings, args).await,
         Command::Run(args) => one_off::run(settings, args).await,
         Command::Top(args) => statistics::top(settings, args).await,

@@ -51,7 +51,7 @@ pub use release::{ReleaseCommand, Rollback};
 pub use run::{ContainerRun, name_and_command};
 pub use servers::{ClusterUpgrade, NodeAdd, ReleaseSource, RoleArg};
 pub use service::{AvailabilityArg, NodeCommand, NodeUpdateArgs, ServiceCommand, ServiceUpdateArgs, TaskCommand};
-pub use session::{Attach, Exec, Run};
+pub use session::{Attach, DebugShell, Exec, Run};
 pub use snapshot::{Ci, RepositoryOptions, Reset, SnapshotCommand, Undo, UpData, Verify};
 pub use status::{NotifyAdd, NotifyCommand, PortForward, Why};
 pub use ui::Ui;
@@ -183,6 +183,8 @@ pub enum Command {
     Logs(Logs),
     /// Run a command in a running container of a service
     Exec(Exec),
+    /// Open a shell with tools beside a container, also one without a shell or one that has crashed
+    Debug(DebugShell),
     /// Run a one-off container of a service
     Run(Run),
     /// Create containers without starting them

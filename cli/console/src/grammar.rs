@@ -25,7 +25,7 @@ pub use guesses::guess;
 pub use shared_options::check_dry_run;
 
 /// Commands that work on a stack file.
-const STACK_COMMANDS: [&str; 46] = [
+const STACK_COMMANDS: [&str; 47] = [
     "up",
     "down",
     "plan",
@@ -33,6 +33,7 @@ const STACK_COMMANDS: [&str; 46] = [
     "ps",
     "logs",
     "exec",
+    "debug",
     "run",
     "create",
     "start",

@@ -4,6 +4,7 @@ pub mod build;
 pub mod chunks;
 pub mod compose_project;
 pub mod copy;
+pub mod debug;
 pub mod each;
 pub mod egress;
 pub mod events;

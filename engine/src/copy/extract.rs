@@ -208,7 +208,16 @@ fn relative(path: &Path) -> Result<PathBuf, CopyError> {
 
 /// Opens a directory in the container, creating it and missing parents. Links are followed within the root, as the container itself
 /// would.
-pub(super) fn make_directory(root: &Root, path: &Path) -> Result<OwnedFd, CopyError> {
+fn make_directory(root: &Root, path: &Path) -> Result<OwnedFd, CopyError> {
+    make_directory_with(root, path, &|_, _| {})
+}
+
+/// As [`make_directory`], and calls `created` with the parent of each new directory and that directory.
+pub(super) fn make_directory_with(
+    root: &Root,
+    path: &Path,
+    created: &dyn Fn(&OwnedFd, &OwnedFd),
+) -> Result<OwnedFd, CopyError> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
     match root.open(path, flags) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {}
@@ -219,7 +228,13 @@ pub(super) fn make_directory(root: &Root, path: &Path) -> Result<OwnedFd, CopyEr
     for part in path.components().filter(|part| !matches!(part, Component::RootDir | Component::CurDir)) {
         sofar.push(part);
         match mkdirat(&directory, part.as_os_str(), Mode::from_bits_truncate(0o755)) {
-            Ok(()) | Err(Errno::EEXIST) => {}
+            Ok(()) => {
+                let unfollowed = flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+                if let Ok(made) = nix::fcntl::openat(&directory, part.as_os_str(), unfollowed, Mode::empty()) {
+                    created(&directory, &made);
+                }
+            }
+            Err(Errno::EEXIST) => {}
             Err(errno) => return Err(not_written(root, &directory, "make", &sofar, errno.into())),
         }
         directory = match root.open(&sofar, flags) {
@@ -227,7 +242,7 @@ pub(super) fn make_directory(root: &Root, path: &Path) -> Result<OwnedFd, CopyEr
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let target = followed(root, &sofar).map_err(inside("follow the link", &sofar))?;
                 sofar = target.ok_or_else(|| inside("open", &sofar)(e))?;
-                make_directory(root, &sofar)?
+                make_directory_with(root, &sofar, created)?
             }
             opened => opened.map_err(inside("open", &sofar))?,
         };

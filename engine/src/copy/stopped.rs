@@ -12,16 +12,17 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::{Mode, SFlag, fstat};
+use nix::sys::stat::{Mode, SFlag, fchmod, fstat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use super::extract::make_directory;
+use super::extract::make_directory_with;
 use super::tree::kind;
 use super::{CopyError, inside};
 use crate::root::Root;
 use crate::runtime::{LaunchError, MountSource, PlannedMount, bind_tree, image_tree};
-use crate::sys::own;
+use crate::sys::child::PLACEHOLDER_MODE;
 use crate::sys::raw::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC, MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY, MountAttr};
+use crate::sys::{inherit, own};
 
 /// The mounts of a stopped container.
 #[derive(Debug)]
@@ -134,6 +135,15 @@ fn attach(root: &Root, tree: &OwnedFd, mount: &PlannedMount) -> Result<(), CopyE
     raw::move_mount(tree.as_raw_fd(), place.as_raw_fd()).map_err(io::Error::from).map_err(failed())
 }
 
+/// A directory for a mount, with the owners that a start would give it.
+fn make_directory(root: &Root, path: &Path) -> Result<OwnedFd, CopyError> {
+    make_directory_with(root, path, &give_to_parents_owner)
+}
+
+fn give_to_parents_owner(parent: &OwnedFd, made: &OwnedFd) {
+    inherit::parents_owner(parent.as_raw_fd(), made.as_raw_fd());
+}
+
 /// The target file of a file mount; created when missing.
 fn file(root: &Root, mount: &PlannedMount) -> Result<OwnedFd, CopyError> {
     let path = target(mount);
@@ -154,16 +164,23 @@ fn file(root: &Root, mount: &PlannedMount) -> Result<OwnedFd, CopyError> {
         }
         other => other,
     };
-    made.map_err(io::Error::from).map_err(inside("make", path))
+    let made = made.map_err(io::Error::from).map_err(inside("make", path))?;
+    give_to_parents_owner(&parent, &made);
+    Ok(made)
 }
 
 /// Mounts a read-only empty directory as a placeholder. If the image has a file there, the start will report it.
 fn mount_placeholder(root: &mut Root, mount: &PlannedMount) -> Result<Option<OwnedFd>, CopyError> {
+    let is_missing = root.open(target(mount), OFlag::O_PATH).is_err();
     let place = match make_directory(root, target(mount)) {
         Err(CopyError::Inside { source, .. }) if source.kind() == io::ErrorKind::NotADirectory => return Ok(None),
         other => other?,
     };
     let mut mount_placeholder = || -> io::Result<OwnedFd> {
+        // Or the start would take the mode of the new directory for the image's.
+        if is_missing && matches!(mount.source, MountSource::Tmpfs { inherit_mode: true, .. }) {
+            fchmod(&place, Mode::from_bits_truncate(PLACEHOLDER_MODE))?;
+        }
         let context = own(raw::fsopen(c"tmpfs")?);
         let options: [(&CStr, &CStr); 2] = [(c"source", c"orch"), (c"mode", c"0755")];
         for (key, value) in options {

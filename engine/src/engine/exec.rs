@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::link::{ExecExit, LinkError, ShimLink};
+use super::missing_command::{NOT_FOUND, missing_interpreter};
 use super::{Engine, EngineError};
 use crate::config::{ContainerId, ProcessConfig};
 use crate::container::Phase;
-use crate::runtime::{self, Identity, RunningContainer};
+use crate::root::Root;
+use crate::runtime::{self, ExecPlan, Identity, RunningContainer};
 use crate::shim::protocol::{self, Reply, Request, Target};
+use crate::toolbox::Toolbox;
 
 /// The process to execute in a container, and its streams.
 #[derive(Debug, Clone, Default)]
@@ -98,6 +101,33 @@ impl Engine {
     /// `Phase` when the container does not run or is paused; [`EngineError::NotStarted`] with 126 or 127 when the command cannot be
     /// executed.
     pub fn exec(&self, id: &ContainerId, options: &ExecOptions) -> Result<ExecSession, EngineError> {
+        self.exec_with(id, options, None)
+    }
+
+    /// As [`Self::exec`], but the process has tools of the host in place of the container's programs. Without a command it is a shell.
+    ///
+    /// # Errors
+    /// As [`Self::exec`]; `Invalid` when the host has no shell.
+    pub fn debug(&self, id: &ContainerId, mut options: ExecOptions) -> Result<ExecSession, EngineError> {
+        let toolbox = Toolbox::of_host();
+        let mut env = Toolbox::environment();
+        if options.process.args.is_empty() {
+            let missing =
+                || EngineError::Invalid("the node has no shell to lend: install bash or busybox there".to_owned());
+            let (shell, prompt) = toolbox.shell().ok_or_else(missing)?;
+            options.process.args = shell.iter().map(|&word| word.to_owned()).collect();
+            env.push(format!("PS1={prompt}"));
+        }
+        options.process.env.splice(0..0, env);
+        self.exec_with(id, &options, Some(toolbox))
+    }
+
+    fn exec_with(
+        &self,
+        id: &ContainerId,
+        options: &ExecOptions,
+        toolbox: Option<Toolbox>,
+    ) -> Result<ExecSession, EngineError> {
         let container = self.inner.container(id)?;
         let _not_while_freezing = container.freezing.read();
         let state = container.state();
@@ -126,8 +156,11 @@ impl Engine {
             instance: self.inner.config.instance.clone(),
             layout: self.inner.layout.clone(),
         };
-        let plan = runtime::prepare_exec(&config, &running)?;
-        let plan = postcard::to_stdvec(&plan)
+        let mut planned = runtime::prepare_exec(&config, &running)?;
+        if let Some(toolbox) = toolbox {
+            runtime::add_tools(&mut planned, toolbox.into_files())?;
+        }
+        let plan = postcard::to_stdvec(&planned)
             .map_err(|e| EngineError::Invalid(format!("cannot encode the exec plan: {e}")))?;
         let number = link.next_number();
         let exit = Arc::new(ExecExit::default());
@@ -147,7 +180,7 @@ impl Engine {
             other => {
                 link.forget_exec(number);
                 return Err(match other {
-                    Ok((Reply::NotStarted { code, message }, _)) => EngineError::NotStarted { code, message },
+                    Ok((Reply::NotStarted { code, message }, _)) => not_started(&planned, code, message),
                     Ok(_) => LinkError::Refused("the shim sent an unexpected reply".to_owned()).into(),
                     Err(LinkError::Refused(message)) => EngineError::Conflict(message),
                     Err(e) => e.into(),
@@ -175,4 +208,12 @@ impl Engine {
         }
         Ok(session)
     }
+}
+
+fn not_started(plan: &ExecPlan, code: i32, message: String) -> EngineError {
+    let cause = match Root::of_process(plan.container, None) {
+        Ok(root) if code == NOT_FOUND && plan.tools.is_none() => missing_interpreter(&root, &plan.process),
+        _ => None,
+    };
+    EngineError::NotStarted { code, message: cause.unwrap_or(message) }
 }

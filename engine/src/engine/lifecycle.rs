@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::link::{LinkError, SHIM_EXIT_POLL_INTERVAL, ShimLink};
+use super::missing_command::NOT_FOUND;
 use super::{Container, ContainerInfo, Engine, EngineError, EventKind, Inner, StartTimes};
 use crate::chain;
 use crate::clock::now;
@@ -234,7 +235,7 @@ impl Container {
 }
 
 impl Inner {
-    fn create(self: &Arc<Self>, mut config: ContainerConfig) -> Result<(), EngineError> {
+    pub(super) fn create(self: &Arc<Self>, mut config: ContainerConfig) -> Result<(), EngineError> {
         check_config(&config)?;
         let hold = super::usage::hold(&self.images.0.holds, &config);
         // Repairs missing layers now, so that the start is fast and errors show at creation.
@@ -392,7 +393,11 @@ impl Inner {
                     }
                     return Ok(container.state());
                 }
-                Ok((Reply::NotStarted { code, message }, _)) => return Err(EngineError::NotStarted { code, message }),
+                Ok((Reply::NotStarted { code, message }, _)) => {
+                    let cause =
+                        if code == NOT_FOUND { self.missing_interpreter_of_start(container, &plan) } else { None };
+                    return Err(EngineError::NotStarted { code, message: cause.unwrap_or(message) });
+                }
                 Ok(_) => {
                     return Err(LinkError::Refused("the shim sent an unexpected reply".to_owned()).into());
                 }
@@ -574,6 +579,7 @@ impl Inner {
         }
         container.changed.notify_all();
         let config = container.config();
+        self.remove_stand_ins(Some(id));
         // A start that was interrupted by a crash may have left one.
         self.remove_group(&container);
         self.remove_generated(id);

@@ -71,7 +71,7 @@ impl Inner {
         }
     }
 
-    /// Gathers the inputs of a start, and fills empty volumes from the image.
+    /// Gathers the inputs of a start, fills empty volumes from the image, and gives them to the user.
     pub(super) fn context(
         &self,
         container: &Container,
@@ -102,7 +102,7 @@ impl Inner {
         let generated = self.generate(config)?;
         // A copy has all layers in it.
         let is_overlay = self.storage.kind == crate::storage::StorageKind::Overlay;
-        Ok(PrepareContext {
+        let context = PrepareContext {
             instance: self.config.instance.clone(),
             lower: if is_overlay { layers } else { Vec::new() },
             init_layer: is_overlay.then(|| self.data.init_layer.clone()),
@@ -121,7 +121,9 @@ impl Inner {
             bundle: self.generated_dir(&config.id),
             lease: self.lease_path(),
             profile: None,
-        })
+        };
+        self.give_volumes(config, &context)?;
+        Ok(context)
     }
 
     /// The running containers whose namespaces this one joins. Preparing fails for one that is missing here.

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::error::LaunchError;
 use super::host::Host;
-use super::plan::{ExecPlan, LaunchPlan, ProcessPlan, Space};
+use super::plan::{ExecPlan, LaunchPlan, ProcessPlan, Space, ToolsPlan};
 use super::stdio::Stdio;
 use super::user_namespace;
 use crate::cgroup::Cgroup;
@@ -19,10 +19,10 @@ use crate::config::NetworkNs;
 use crate::identity::Identity;
 use crate::ids::IdRange;
 use crate::privilege::Privilege;
-use crate::sys::child::{Program, UserNamespace};
-use crate::sys::reaper;
+use crate::sys::child::{Program, Tools, UserNamespace};
+use crate::sys::{raw, reaper};
 
-pub(crate) use root::{bind_tree, image_tree};
+pub(crate) use root::{bind_tree, forget_volatile, image_tree};
 
 /// The namespaces that a container may share with the host, beside that of processes.
 const OPTIONAL_NAMESPACES: [(&str, libc::c_int); 5] = [
@@ -178,7 +178,24 @@ impl<'a> Compiler<'a> {
             compiled.program.user_namespace = Some(UserNamespace { descriptor: fd, first: 0 });
         }
         compiled.process_namespace = Some(pidfd(plan.container)?);
+        compiled.program.tools = plan.tools.as_ref().map(|tools| self.tools(tools)).transpose()?;
         self.finish(compiled, cgroup)
+    }
+
+    fn tools(&mut self, plan: &ToolsPlan) -> Result<Tools, LaunchError> {
+        let attrs = raw::MOUNT_ATTR_RDONLY | raw::MOUNT_ATTR_NOSUID | raw::MOUNT_ATTR_NODEV;
+        let mut files = Vec::new();
+        for (source, target) in &plan.files {
+            let tree = bind_tree((source, ""), false, false, attrs)?;
+            files.push((self.keep(tree), text("a tool", target)?));
+        }
+        Ok(Tools {
+            files,
+            kept: texts("a path", &plan.kept)?,
+            container: text("a path", &plan.container)?,
+            // As much as /dev has. It holds mount points, and /tmp for an image without one.
+            options: vec![(c"size".to_owned(), c"64m".to_owned())],
+        })
     }
 
     fn finish(mut self, mut compiled: Compiled, cgroup: &Cgroup) -> Result<Compiled, LaunchError> {
@@ -220,6 +237,7 @@ impl<'a> Compiler<'a> {
             domainname: None,
             loopback: false,
             root: None,
+            tools: None,
             sysctls: Vec::new(),
             hooks: None,
             profile: plan

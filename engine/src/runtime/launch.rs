@@ -430,6 +430,7 @@ impl Compiled {
                 Errno::ENOENT => "cannot set the AppArmor profile: it is no longer loaded".to_owned(),
                 _ => "cannot set the AppArmor profile".to_owned(),
             },
+            Step::Tools => "cannot mount the tools beside the container".to_owned(),
             Step::Hook => return self.explain_hook(failure),
             Step::Exec => match failure.errno {
                 Errno::ENOENT if !argv0.contains('/') => format!("cannot execute {argv0:?}: not found in PATH, or its interpreter is missing"),

@@ -240,4 +240,17 @@ pub struct ExecPlan {
     pub cgroup: CgroupPlan,
     /// The process.
     pub process: ProcessPlan,
+    /// Programs of the host that only this process and its children get.
+    pub tools: Option<ToolsPlan>,
+}
+
+/// A root file system of tools, with the container's files in it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ToolsPlan {
+    /// Files of the host, each with its path in that root.
+    pub files: Vec<(PathBuf, String)>,
+    /// Paths of the container that stay where they are. Missing ones are skipped.
+    pub kept: Vec<String>,
+    /// Where the container's whole root is.
+    pub container: String,
 }

@@ -115,6 +115,20 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
     Ok(plan)
 }
 
+/// The user and the group of a container's first process.
+pub(crate) fn user_of(config: &ContainerConfig, context: &PrepareContext) -> Result<(u32, u32), PrepareError> {
+    let view = user::View::of_layers(&context.lower, &context.upper, &context.mountpoint)?;
+    let user = user::resolve(&view, &config.process.user, &[])?;
+    Ok((user.uid, user.gid))
+}
+
+/// Whether a container runs as root, but obeys the permissions of files.
+pub(crate) fn is_plain_root(config: &ContainerConfig) -> bool {
+    let ProcessConfig { user, cap_add, cap_drop, .. } = &config.process;
+    let held = capabilities::resolve(cap_add, cap_drop, config.privileged);
+    matches!(user.split(':').next(), Some("" | "0" | "root")) && !held.is_ok_and(capabilities::overrides_permissions)
+}
+
 /// A process with the variables and groups of its container's devices.
 pub(crate) fn with_edits(process: &ProcessConfig, edits: &DeviceEdits) -> ProcessConfig {
     let mut process = process.clone();
@@ -204,6 +218,7 @@ pub fn prepare_exec(exec: &ExecConfig, container: &RunningContainer) -> Result<E
             env,
             container.profile.clone(),
         )?,
+        tools: None,
     };
     plan.process.keeps_id = config.keeps_id;
     host_limits::adapt_process(&mut plan.process, &container.layout, exec.privileged || config.privileged)?;

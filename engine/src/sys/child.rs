@@ -10,8 +10,10 @@
 //! The image, the volumes and (when joining) the container are untrusted: targets are resolved with openat2 inside the root, never
 //! through a magic link; proc files are written through a private, unattached procfs; devices and terminals are checked by descriptor.
 
+mod directories;
 mod hooks;
 mod spawn;
+mod tools;
 mod user_namespace;
 
 use std::convert::Infallible;
@@ -20,14 +22,16 @@ use std::os::fd::RawFd;
 
 use nix::errno::Errno;
 
-use super::beneath;
+use self::directories::{Name, is_placeholder, make_directories, make_directories_with};
 use super::raw::{self, BENEATH, IN_ROOT, MountAttr, NO_MAGICLINKS, NO_SYMLINKS, NO_XDEV, Sys};
+use super::{beneath, inherit};
 use crate::hook::HookMoment;
 
 pub(crate) use super::program::{
-    Base, Entry, HookProgram, Hooks, IdmappedLayers, Op, OverlayOptions, Place, Program, Root, UserNamespace,
+    Base, Entry, HookProgram, Hooks, IdmappedLayers, Op, OverlayOptions, Place, Program, Root, Tools, UserNamespace,
 };
 pub(crate) use super::report::{Failure, RECORD, Record, Step};
+pub(crate) use directories::PLACEHOLDER_MODE;
 pub(crate) use spawn::{spawn, spawn_through_helper};
 pub(crate) use user_namespace::hold_user_namespace;
 
@@ -91,6 +95,9 @@ impl Child<'_> {
         self.standard_streams()?;
         if self.program.root.is_some() {
             self.enter_root()?;
+        }
+        if let Some(tools) = &self.program.tools {
+            self.enter_tools(tools).at(Step::Tools)?;
         }
         self.working_directory()?;
         self.set_profile()?;
@@ -312,11 +319,15 @@ impl Child<'_> {
     }
 
     fn make_file(&self, path: &CStr) -> Sys<RawFd> {
-        let (parent, _) = self.parent(path)?;
+        let (parent, name) = self.parent(path)?;
+        let flags = libc::O_CREAT | libc::O_RDONLY | libc::O_NOCTTY | libc::O_NONBLOCK;
+        let made = beneath::open(parent, name.as_cstr()?, flags | libc::O_EXCL, 0o644, BENEATH | NO_SYMLINKS);
+        if let Ok(file) = made {
+            inherit::parents_owner(parent, file);
+        }
         raw::close(parent);
         // Resolves the whole path again, so that a link to a file that does not exist yet is followed inside the root.
-        let flags = libc::O_CREAT | libc::O_RDONLY | libc::O_NOCTTY | libc::O_NONBLOCK;
-        beneath::open(self.root, path, flags, 0o644, IN_ROOT | NO_MAGICLINKS)
+        made.or_else(|_| beneath::open(self.root, path, flags, 0o644, IN_ROOT | NO_MAGICLINKS))
     }
 
     fn foreign(&self, mount_namespace: RawFd, source: &CStr, attrs: u64, target: &CStr) -> Sys<()> {
@@ -649,74 +660,6 @@ impl Child<'_> {
             }
         }
         refused.map_or(failure(Errno::ENOENT, 0), |index| failure(Errno::EACCES, index))
-    }
-}
-
-/// mkdir -p inside a root, mode 0755; returns a handle of the last directory. Each directory is created in and opened from the handle of
-/// its parent without following links, so that swapping a component for a link makes it fail and never escape.
-fn make_directories(root: RawFd, path: &[u8], resolve: u64) -> Sys<RawFd> {
-    make_directories_with(root, path, resolve, 0o755)
-}
-
-/// The mode of a [`Place::Placeholder`]. The sticky bit is its mark: it has no effect where only the owner can write. The mode of the
-/// tmpfs itself would open a folder in a volume or on the host to all users.
-const PLACEHOLDER_MODE: u32 = 0o1755;
-
-/// A parent's set-group-ID bit or default ACL may have changed the other bits.
-fn is_placeholder(mode: u32) -> bool {
-    mode & (libc::S_ISVTX | libc::S_IWGRP | libc::S_IWOTH) == libc::S_ISVTX
-}
-
-/// [`make_directories`] with this mode for the last directory.
-fn make_directories_with(root: RawFd, path: &[u8], resolve: u64, last_mode: u32) -> Sys<RawFd> {
-    let flags = libc::O_PATH | libc::O_DIRECTORY;
-    // The parent usually exists.
-    let cut = path.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
-    let (mut here, mut end) = match beneath::open(root, Name::new(&path[..cut])?.as_cstr()?, flags, 0, resolve) {
-        Ok(parent) => (parent, cut),
-        Err(_) => (beneath::open(root, c".", flags, 0, resolve)?, 0),
-    };
-    while end < path.len() {
-        let start = end + path[end..].iter().take_while(|byte| **byte == b'/').count();
-        end = start + path[start..].iter().take_while(|byte| **byte != b'/').count();
-        if start == end {
-            break;
-        }
-        let prefix = Name::new(&path[..end])?;
-        let next = match beneath::open(root, prefix.as_cstr()?, flags, 0, resolve) {
-            Err(Errno::ENOENT) => {
-                let name = Name::new(&path[start..end])?;
-                let mode = if end == path.len() { last_mode } else { 0o755 };
-                match raw::mkdirat(here, name.as_cstr()?, mode) {
-                    Ok(()) | Err(Errno::EEXIST) => {}
-                    Err(errno) => return Err(errno),
-                }
-                beneath::open(here, name.as_cstr()?, flags | libc::O_NOFOLLOW, 0, BENEATH | NO_SYMLINKS)?
-            }
-            other => other?,
-        };
-        raw::close(here);
-        here = next;
-    }
-    Ok(here)
-}
-
-/// Part of a path as a C string, on the stack.
-struct Name([u8; libc::PATH_MAX as usize]);
-
-impl Name {
-    fn new(bytes: &[u8]) -> Sys<Self> {
-        let mut buffer = [0; libc::PATH_MAX as usize];
-        // One byte stays zero.
-        if bytes.len() >= buffer.len() {
-            return Err(Errno::ENAMETOOLONG);
-        }
-        buffer[..bytes.len()].copy_from_slice(bytes);
-        Ok(Self(buffer))
-    }
-
-    fn as_cstr(&self) -> Sys<&CStr> {
-        CStr::from_bytes_until_nul(&self.0).map_err(|_| Errno::EINVAL)
     }
 }
 

@@ -134,6 +134,19 @@ pub(crate) struct Hooks {
     pub(crate) output: RawFd,
 }
 
+/// A root file system of tools, for a process that joins a container.
+#[derive(Debug)]
+pub(crate) struct Tools {
+    /// Detached files, each with its path.
+    pub(crate) files: Vec<(RawFd, CString)>,
+    /// Paths of the container that stay where they are.
+    pub(crate) kept: Vec<CString>,
+    /// Where the container's whole root is.
+    pub(crate) container: CString,
+    /// The options of its tmpfs.
+    pub(crate) options: Vec<(CString, CString)>,
+}
+
 /// The steps of the child.
 #[derive(Debug)]
 pub(crate) struct Program {
@@ -155,6 +168,7 @@ pub(crate) struct Program {
     pub(crate) loopback: bool,
     /// `None`: the root of the joined namespaces.
     pub(crate) root: Option<Root>,
+    pub(crate) tools: Option<Tools>,
     /// Path below /proc/sys, value, and whether it may be missing in the kernel.
     pub(crate) sysctls: Vec<(CString, CString, bool)>,
     pub(crate) hooks: Option<Hooks>,

@@ -16,6 +16,9 @@ use super::raw;
 /// Arguments before the program's own: the name that selects the reaper, and the number of the status socket.
 pub(crate) const ARGUMENTS: [&CStr; 2] = [c"orch-init", c"5"];
 
+/// With this command the reaper's child executes nothing and waits for SIGTERM: the container needs no program of its image.
+pub(crate) const IDLE: &CStr = c"orch-idle";
+
 /// The status socket's number, as in [`ARGUMENTS`].
 pub(super) const SOCKET: RawFd = 5;
 
@@ -94,6 +97,11 @@ fn execute(argv: *const *const c_char, envp: *const *const c_char, signals: u64)
     raw::close(SOCKET);
     // SAFETY: argv is the rest of the kernel's array; its first string is the command, which `before_main` found present (argc ≥ 3).
     let command = unsafe { CStr::from_ptr(*argv) };
+    if command == IDLE {
+        raw::close(STATUS);
+        while raw::wait_signal() != Ok(libc::SIGTERM) {}
+        raw::exit(0);
+    }
     let errno = execute_in_path(command, argv, envp);
     let failure = Failure { step: Step::Exec, errno, argument: 0 };
     let _ = raw::send_with_fd(STATUS, &Record::Failed(failure).encode(), None);

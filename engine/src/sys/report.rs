@@ -31,10 +31,11 @@ pub(crate) enum Step {
     Profile,
     Hook,
     Proc,
+    Tools,
 }
 
 impl Step {
-    const ALL: [Self; 25] = [
+    const ALL: [Self; 26] = [
         Self::Prepare,
         Self::Cgroup,
         Self::Join,
@@ -60,6 +61,7 @@ impl Step {
         Self::Profile,
         Self::Hook,
         Self::Proc,
+        Self::Tools,
     ];
 
     pub(crate) fn from_number(number: u8) -> Option<Self> {

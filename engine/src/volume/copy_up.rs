@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
@@ -72,6 +73,12 @@ pub(super) fn copy_up(layers: &[PathBuf], target: &str, data: &Path, how: Fill) 
             tree::copy(&from, &File::open(data)?.into())
         };
         copied().map_err(IoError::on("copy the image's content into", data))?;
+        return Ok(());
+    }
+    // An empty folder of root has nothing for a volume that a user has got, and must not take it back.
+    let is_given = data.metadata().is_ok_and(|folder| folder.uid() != 0);
+    let source: OwnedFd = source.into();
+    if is_given && meta.uid() == 0 && tree::names(&source).is_ok_and(|names| names.is_empty()) {
         return Ok(());
     }
     remove_tree(&new).map_err(IoError::on("remove", &new))?;

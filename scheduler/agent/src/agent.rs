@@ -82,6 +82,7 @@ impl Agent {
         dns.inherit(Inherited::take_over(&config.run_dir));
         let records = Records::open(&config.data_dir.join("agent"))?;
         let network = Networking::new(netd.cluster().underlay);
+        engine.remove_stand_ins();
         let mut state = observe::adopt(&engine, &netd, &records);
         let host_has_booted = boot::is_first_start(&config.data_dir.join("agent"));
         if host_has_booted {

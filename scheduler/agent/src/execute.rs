@@ -8,6 +8,7 @@ mod network;
 mod outcome;
 mod pre_start;
 mod sandbox;
+mod stand_in;
 mod volume;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use network::{create_network, remove_network};
 pub(crate) use network::{lower_network, repair_networks};
 use outcome::{finish, on_container, on_task};
 use sandbox::remove_sandbox;
+pub(crate) use stand_in::StandIn;
 use volume::{create_volume, has_its_data, remove_volume, stamp_volume};
 
 /// Executes an operation and stores its outcome in the state. Returns whether it has succeeded.

@@ -536,7 +536,8 @@ fn release(
     out: &mut NodePlan,
 ) {
     // The watcher of `x-idle` first refuses the connections that it holds.
-    if seen.sandbox && (!is_joined(task, by_id, observed) || task.idle_ms.is_some()) && !seen.is_watched {
+    let is_used = seen.is_watched || seen.stand_ins > 0;
+    if seen.sandbox && (!is_joined(task, by_id, observed) || task.idle_ms.is_some()) && !is_used {
         out.operations.push(Operation::RemoveSandbox(task.id.clone()));
     }
 }

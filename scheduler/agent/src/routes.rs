@@ -3,6 +3,7 @@
 mod build;
 mod changes;
 mod container;
+mod debug;
 mod egress;
 mod event;
 mod forward;
@@ -86,6 +87,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::WAIT_FOR_CONTAINER, container::wait)
         .serve(&routes::ATTACH, container::attach)
         .serve(&routes::EXEC, session::exec)
+        .serve(&routes::DEBUG, debug::debug)
         .serve(&routes::FORWARD_PORT, forward::forward)
         .serve(&routes::CONTAINER_CHANGES, changes::changes)
         .serve(&routes::EXPORT_CONTAINER, changes::export)

@@ -203,6 +203,8 @@ pub struct ObservedTask {
     pub is_in_grace_period: bool,
     /// Open sessions of `exec` and `attach`.
     pub sessions: usize,
+    /// Stand-ins of `debug`, which use its network namespace while its container does not run.
+    pub stand_ins: usize,
     /// When the kernel last killed one of its processes for lack of memory while it kept running, in milliseconds since the epoch.
     pub memory_kill_at: Option<u64>,
     /// Why its readiness condition is not met yet.

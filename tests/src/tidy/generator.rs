@@ -98,6 +98,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
         "changes only files of the user, or in a container",
         &[
             "exec",
+            "debug",
             "cp",
             "lock",
             "login",
@@ -106,6 +107,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "container exec",
             "container cp",
             "POST /v1/containers/{id}/exec",
+            "POST /v1/containers/{id}/debug",
             "PUT /v1/containers/{id}/archive",
             "POST /containers/{id}/exec",
             "POST /exec/*",

@@ -256,6 +256,30 @@ fn port_forward_reaches_an_unpublished_port_on_a_worker() {
 }
 
 #[test]
+fn debug_reaches_a_worker_with_the_rights_of_exec() {
+    let team = Team::new();
+    let on =
+        |role: &str| format!("image: busybox, init: true, deploy: {{placement: {{constraints: [node.role=={role}]}}}}");
+    let web = format!("web: {{{}, command: httpd -f -h /etc, hostname: site, x-ready: tcp}}", on("manager"));
+    let app = format!("app: {{{}, command: sleep infinity}}", on("worker"));
+    team.write("stack.yaml", &format!("name: shop\nservices: {{{web}, {app}}}\n"));
+    team.by("ann", &["up", "-d", "--wait"]).run().ok();
+    let page = ["debug", "app", "curl", "-s", "--retry", "20", "--retry-all-errors", "http://web/hostname"];
+    team.by("rea", &page).run().fails().says(&["role deploy"]);
+    team.by("sam", &page).run().ok().prints(&["site"]);
+    team.by("sam", &["debug", "--privileged", "app", "true"]).run().fails().says(&["`--privileged`"]);
+    team.by("sam", &["stop", "app"]).run().ok();
+    team.by("sam", &page).run().ok().prints(&["site"]).says(&["does not run"]);
+
+    team.write("other.yaml", &format!("name: other\nservices: {{{app}}}\n"));
+    team.by("ann", &["-f", "other.yaml", "up", "-d", "--wait"]).run().ok();
+    team.by("sam", &["-p", "other", "debug", "app", "true"])
+        .run()
+        .fails()
+        .says(&["only see and change the stacks shop"]);
+}
+
+#[test]
 fn doctor_checks_the_host_that_is_named() {
     let team = Team::new();
     team.by("ann", &["system", "doctor"]).run().says(&["checks of host host1"]).prints(&["ok   user: root"]);

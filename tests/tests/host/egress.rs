@@ -258,3 +258,31 @@ fn container_from_inspect_on_the_docker_socket_keeps_the_list() {
     };
     limited_on("host").code(125).says(&["cannot be combined"]);
 }
+
+#[test]
+fn debug_stays_within_the_list_also_while_the_container_is_stopped() {
+    let (host, _names) =
+        host_with(HostKind::from_environment(), "services: {app: {<<: *web, x-egress: ['outside.example:81']}}");
+    let call = |destination: &str| host.orch(&["debug", "app", "bash", "-c", &format!("cat </dev/tcp/{destination}")]);
+    for command in ["start", "stop"] {
+        host.orch(&[command]).ok();
+        call("outside.example/81").ok().prints(&["hello"]);
+        call("outside.example/82").fails().says(&["refused"]);
+        call("host.docker.internal/81").fails().says(&["refused"]);
+    }
+}
+
+#[test]
+fn container_reaches_its_host_by_name() {
+    for kind in [HostKind::Root, HostKind::Rootless] {
+        let services = "
+services:
+  app: {<<: *web, networks: [closed, default]}
+  inner: {<<: *web, networks: [closed]}
+networks: {closed: {internal: true}}";
+        let (host, _names) = host_with(kind, services);
+        calls(&host, "app", &[("host.docker.internal 81", "hello")]);
+        calls(&host, "inner", &[("host.docker.internal 81", "bad address")]);
+        host.orch(&["container", "run", "--rm", "busybox", "nc", "host.docker.internal", "81"]).ok().prints(&["hello"]);
+    }
+}

@@ -136,6 +136,11 @@ fn guide_of_postgres_runs_as_shown() {
 }
 
 #[test]
+fn guide_of_debugging_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/debug.md");
+}
+
+#[test]
 fn guide_of_git_runs_as_shown() {
     guide::run(&Host::with_busybox(), "docs/guides/git.md");
 }

@@ -1,4 +1,4 @@
-//! Arguments of `exec`, `run` and `attach`.
+//! Arguments of `exec`, `debug`, `run` and `attach`.
 
 use clap::Args;
 
@@ -22,6 +22,31 @@ pub struct Exec {
     /// Command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct DebugShell {
+    /// Set an environment variable; repeatable
+    #[arg(short = 'e', long, value_name = "KEY=VALUE")]
+    pub env: Vec<String>,
+    /// User that runs the command
+    #[arg(short = 'u', long, value_name = "USER[:GROUP]")]
+    pub user: Option<String>,
+    /// Working folder in the container
+    #[arg(short = 'w', long, value_name = "DIR")]
+    pub workdir: Option<String>,
+    /// Run with all capabilities and without a seccomp filter
+    #[arg(long)]
+    pub privileged: bool,
+    /// Replica number [default: the first that runs, or else the first]
+    #[arg(long, value_name = "N")]
+    pub index: Option<u32>,
+    /// Do not allocate a terminal
+    #[arg(short = 'T', long)]
+    pub no_tty: bool,
+    /// Service, then a command and its arguments instead of a shell
+    #[arg(required = true, trailing_var_arg = true, num_args = 1.., value_names = ["SERVICE", "COMMAND"])]
+    pub words: Vec<String>,
 }
 
 #[derive(Debug, Args)]

@@ -31,6 +31,8 @@ use super::transfer::pull;
 use crate::stack_file::{self, Loaded};
 
 const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+/// The exit code with which a node refuses a command that it has not found.
+pub(super) const COMMAND_NOT_FOUND: i32 = 127;
 
 pub async fn replica(
     settings: &Settings,
@@ -47,7 +49,7 @@ pub async fn replica(
         .min_by_key(|task| (task.one_off, task.slot));
     found.ok_or_else(|| {
         Failure::new(Exit::Failed, settings.dialect.not_running(service, index))
-            .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
+            .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them; `orch debug {service}` opens a shell in one that has stopped"))
             .into()
     })
 }
@@ -101,7 +103,17 @@ pub async fn exec(settings: &Settings, args: Exec) -> Result<Exit> {
     let task = replica(settings, &client, &stack, &args.service, args.index).await?;
     let tty = !args.no_tty && !args.options.detach && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let request = exec_request(&args.options, &args.command, tty, args.interactive && !args.options.detach);
-    exec_in(&client, &task.status.container, &request).await
+    let ended = exec_in(&client, &task.status.container, &request).await;
+    ended.map_err(|error| hint_at_debug(error, &args.service))
+}
+
+fn hint_at_debug(mut error: anyhow::Error, service: &str) -> anyhow::Error {
+    if let Some(ClientError::Refused(refusal)) = error.downcast_mut()
+        && refusal.exit_code == Some(COMMAND_NOT_FOUND)
+    {
+        refusal.hint = format!("`orch debug {service}` opens a shell with tools beside the container");
+    }
+    error
 }
 
 /// `attach`.

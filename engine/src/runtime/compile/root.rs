@@ -7,11 +7,13 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::fcntl::{OFlag, open, openat};
+use nix::sys::stat::{Mode, fchmod, mkdirat};
 
+use super::super::capabilities::overrides_permissions;
 use super::super::empty_mounts;
 use super::super::plan::{LaunchPlan, MountSource, PlannedMount, Propagation, RootPlan};
 use super::{Compiler, LaunchError, open_error, text};
@@ -19,7 +21,7 @@ use crate::cgroup::Cgroup;
 use crate::privilege::Privilege;
 use crate::sys::child::{Base, Entry, Op, OverlayOptions, Place, Root};
 use crate::sys::raw::{self, MountAttr};
-use crate::sys::{beneath, overlay_of_single_layers, own};
+use crate::sys::{beneath, inherit, overlay_of_single_layers, own};
 use crate::whiteout::{overlay_option, overlay_option_suffix};
 
 /// fsconfig(2) copies at most this many bytes of a string, including the NUL.
@@ -237,7 +239,7 @@ impl Compiler<'_> {
             }
             MountSource::Bind { source, subpath, create, recursive, replace, mapped, propagation } => {
                 if *create {
-                    make_source(source)?;
+                    make_source(source, plan.process.uid == 0 && !overrides_permissions(plan.process.capabilities))?;
                 }
                 let tree = self.bind(source, subpath, (*recursive, *propagation), attrs, *mapped)?;
                 let stat = raw::fstat(tree.as_raw_fd()).map_err(|errno| open_error("look at", source, errno))?;
@@ -319,7 +321,7 @@ impl Compiler<'_> {
 
 /// Overlayfs marks the directories of a volatile mount and refuses them afterwards, since power may have been cut meanwhile. That cannot
 /// be the case here: after a power cut such a container is removed, not started.
-fn forget_volatile(work: &Path) -> Result<(), LaunchError> {
+pub(crate) fn forget_volatile(work: &Path) -> Result<(), LaunchError> {
     match fs::remove_dir_all(work.join("work/incompat/volatile")) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
             Err(LaunchError::Overlay { what: format!("volatile={}", work.display()), source: e })
@@ -381,18 +383,36 @@ pub(crate) fn bind_tree(
     attrs: u64,
 ) -> Result<OwnedFd, LaunchError> {
     if create {
-        make_source(source)?;
+        make_source(source, false)?;
     }
     let tree = open_bind(source, subpath, recursive)?;
     set_attributes(&tree, source, (recursive, Propagation::Private), attrs)?;
     Ok(tree)
 }
 
-fn make_source(source: &Path) -> Result<(), LaunchError> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o755).create(source);
-    // It may be a file.
-    made.or_else(|error| if source.exists() { Ok(()) } else { Err(error) })
-        .map_err(|error| open_error("create the directory", source, error))
+/// Creates a missing source. With `is_for_plain_root`, the container's process is root but obeys permissions, so its group may write.
+fn make_source(source: &Path, is_for_plain_root: bool) -> Result<(), LaunchError> {
+    let missing: Vec<&Path> = source.ancestors().take_while(|path| !path.exists()).collect();
+    for path in missing.into_iter().rev() {
+        make_folder(path, is_for_plain_root).map_err(|error| open_error("create the directory", source, error))?;
+    }
+    Ok(())
+}
+
+fn make_folder(path: &Path, is_for_plain_root: bool) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+    let parent = open(parent, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
+    match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
+        Err(Errno::EEXIST) => return Ok(()),
+        made => made?,
+    }
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let made = openat(&parent, name, flags, Mode::empty())?;
+    if inherit::parents_owner(parent.as_raw_fd(), made.as_raw_fd()) && is_for_plain_root {
+        std::os::unix::fs::fchown(&made, None, Some(0))?;
+        fchmod(&made, Mode::from_bits_truncate(0o775))?;
+    }
+    Ok(())
 }
 
 /// Clones a path of the host as a detached tree.

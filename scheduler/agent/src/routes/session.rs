@@ -15,7 +15,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ExecRequest;
 use orch_api::stream::{Frame, Kind, PROTOCOL, read_frame, write_frame};
 use orch_engine::config::{ContainerId, ProcessConfig};
-use orch_engine::engine::{AttachEvent, AttachOptions, AttachSession, ExecOptions, ExecSession};
+use orch_engine::engine::{AttachEvent, AttachOptions, AttachSession, EngineError, ExecOptions, ExecSession};
 use orch_engine::logs::Stream;
 use orch_spec::id::TaskId;
 use orch_spec::task::DesiredTask;
@@ -79,21 +79,7 @@ pub(super) async fn exec(
     let detach = request.detach;
     let awake = crate::sleep::Session::begin(&shared, &container).await;
     let session = blocking(move || {
-        let process = ProcessConfig {
-            args: request.command,
-            env: request.env,
-            cwd: request.workdir,
-            user: request.user,
-            tty: request.tty,
-            stdin_open: request.stdin,
-            ..ProcessConfig::default()
-        };
-        let options =
-            ExecOptions { process, privileged: request.privileged, detach: request.detach, size: request.size };
-        let mut session = shared.engine.exec(&container, &options).map_err(|e| {
-            let detail = detail(&e);
-            if detail.exit_code.is_some() { detail } else { detail.with_exit_code(125) }
-        })?;
+        let mut session = shared.engine.exec(&container, &exec_options(request)).map_err(|e| not_started(&e))?;
         // The command is killed when its client disconnects, as with a closed terminal.
         session.kill_on_drop = !detach;
         Ok(session)
@@ -114,7 +100,26 @@ pub(super) async fn exec(
     Ok(switching())
 }
 
-async fn pump_exec(connection: Connection, mut session: ExecSession) {
+pub(super) fn exec_options(request: ExecRequest) -> ExecOptions {
+    let process = ProcessConfig {
+        args: request.command,
+        env: request.env,
+        cwd: request.workdir,
+        user: request.user,
+        tty: request.tty,
+        stdin_open: request.stdin,
+        ..ProcessConfig::default()
+    };
+    ExecOptions { process, privileged: request.privileged, detach: request.detach, size: request.size }
+}
+
+/// The answer to a command that has not started.
+pub(super) fn not_started(error: &EngineError) -> ErrorDetail {
+    let detail = detail(error);
+    if detail.exit_code.is_some() { detail } else { detail.with_exit_code(125) }
+}
+
+pub(super) async fn pump_exec(connection: Connection, mut session: ExecSession) {
     let (reader, writer) = tokio::io::split(connection);
     let (sender, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
     let writing = tokio::spawn(write_all(writer, frames));

@@ -48,6 +48,8 @@ routes! {
     ATTACH: POST "/v1/containers/{id}/attach", Json<AttachRequest> => Frames, Deploy, Enter, CalledNode;
     /// Runs a command in a container.
     EXEC: POST "/v1/containers/{id}/exec", Json<ExecRequest> => Frames, Deploy, Exec, CalledNode;
+    /// Runs a command with the tools of the node, or a shell if it is empty; in a copy of the container if that does not run.
+    DEBUG: POST "/v1/containers/{id}/debug", Json<ExecRequest> => Frames, Deploy, Exec, CalledNode;
     /// Connects to a TCP port within a container: input frames go to it, and output frames come from it.
     FORWARD_PORT: POST "/v1/containers/{id}/forward", Json<crate::node::ForwardRequest> => Frames, Deploy, Enter, CalledNode;
     /// The paths that differ between a container and its image.

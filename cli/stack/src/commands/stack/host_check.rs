@@ -10,8 +10,10 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_spec::lan::lan;
+use orch_spec::model::{MountSource, NamespaceMode, ServiceSpec};
 use orch_spec::problem::Problem;
 
+use crate::shown_warnings;
 use crate::stack_file::Loaded;
 
 /// Checks these services and their networks; `None` = all.
@@ -48,6 +50,8 @@ pub(crate) async fn check(
         warnings = unenforced::warnings(client, limits).await;
     }
     printer::warnings(&warnings);
+    let writers = services().filter(|(_, spec)| writes_as_caller(spec)).map(|(name, _)| name.as_str());
+    warn_of_subordinate_ids(client, loaded, &writers.collect::<Vec<_>>()).await;
     if parents.is_empty() && !services().any(|(_, spec)| spec.wants_cdi_devices()) {
         return Ok(());
     }
@@ -68,6 +72,37 @@ pub(crate) async fn check(
         problems.extend(missing.map(|(key, parent)| loaded.missing_parent(key, parent, &interfaces)));
     }
     refuse(settings, loaded, &problems)
+}
+
+/// Whether a service has the ID of the user who runs this command, and a folder of the host to write to.
+fn writes_as_caller(spec: &ServiceSpec) -> bool {
+    let caller = nix::unistd::getuid();
+    let uid = spec.user.as_ref().and_then(|user| user.split(':').next()?.parse().ok());
+    !caller.is_root()
+        && uid == Some(caller.as_raw())
+        && spec.userns_mode != NamespaceMode::KeepId
+        && spec.volumes.iter().any(|mount| !mount.read_only && matches!(mount.source, MountSource::Bind { .. }))
+}
+
+/// Without root, a user's own ID in a container is another one on the host. Says so once for these services.
+async fn warn_of_subordinate_ids(client: &Client, loaded: &Loaded, services: &[&str]) {
+    if services.is_empty() {
+        return;
+    }
+    let Ok(info) = client.call(&routes::INFO, [], &()).await else { return };
+    if !info.rootless || info.user_ids == Some(1) {
+        return;
+    }
+    let warning = |service: &&str| {
+        format!(
+            "service {service} cannot write to your files: without root, your ID in `user` is another one on the host; \
+             add `userns_mode: keep-id`"
+        )
+    };
+    let warnings: Vec<String> = services.iter().map(warning).collect();
+    if shown_warnings::are_new(&format!("users of stack {}", loaded.spec.name), warnings.clone()) {
+        printer::warnings(&warnings);
+    }
 }
 
 fn refuse(settings: &Settings, loaded: &Loaded, problems: &[Problem]) -> Result<()> {
