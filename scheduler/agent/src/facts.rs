@@ -8,6 +8,7 @@ use orch_engine::cdi::Registry;
 
 use crate::Shared;
 use crate::network::cluster;
+use crate::uname::hostname;
 
 /// The names under which emulators register with binfmt_misc, each with its architecture.
 const EMULATORS: [(&str, &str); 8] = [
@@ -101,11 +102,6 @@ pub(crate) fn low_disk(shared: &Shared) -> Option<String> {
         0 => format!("less than 1 % of {of} is free"),
         percent => format!("{percent} % of {of} is free"),
     })
-}
-
-/// This host's name.
-pub(crate) fn hostname() -> String {
-    nix::sys::utsname::uname().map(|host| host.nodename().to_string_lossy().into_owned()).unwrap_or_default()
 }
 
 /// `linux/amd64` and the like.

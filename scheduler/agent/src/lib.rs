@@ -58,6 +58,7 @@ mod shared;
 mod sleep;
 pub mod state;
 pub mod task;
+mod uname;
 mod units;
 mod unrecorded;
 mod view;

@@ -77,7 +77,7 @@ fn follow(shared: &Shared, config: &ContainerConfig, logging: &LoggingSpec) -> R
         stack: labelled(label::STACK),
         service: labelled(label::SERVICE),
         task: labelled(label::TASK),
-        host: crate::facts::hostname(),
+        host: crate::uname::hostname(),
         log_path: directory.join(orch_engine::logs::FILE_NAME).to_string_lossy().into_owned(),
     };
     shared.log_drivers.follow(&driver, origin, &directory, config.logging.max_file)

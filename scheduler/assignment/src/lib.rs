@@ -464,6 +464,14 @@ impl NameAssignment {
     /// serve it as a name that no client asks for, and never take it for a reverse name.
     pub const HOST_MARK: &str = "._host";
 
+    /// Marks the reverse name of a container's addresses. Without such an entry, that is the longest name without a dot that only they have.
+    pub const REVERSE_MARK: &str = "._reverse";
+
+    /// The entry that makes a container's name the reverse name of its addresses.
+    pub fn of_reverse(name: &str) -> String {
+        format!("{}{}", name.to_ascii_lowercase(), Self::REVERSE_MARK)
+    }
+
     /// A host name or short ID, as it is assigned.
     pub fn of_host(name: &str) -> String {
         format!("{}{}", name.trim_end_matches('.').to_ascii_lowercase(), Self::HOST_MARK)

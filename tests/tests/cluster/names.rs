@@ -15,6 +15,7 @@ services:
   local: {<<: *idle, hostname: 'on-{{.Node.Hostname}}', deploy: {mode: global}}
   twins: {<<: *idle, hostname: Twin.Example.Test, deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}}
   store: {<<: *idle, hostname: a-host-name-that-is-longer, container_name: keeper, networks: {default: {aliases: [shelf]}}}
+  direct: {<<: *idle, deploy: {endpoint_mode: dnsrr}, networks: {default: {aliases: [an-alias-that-is-longer]}}}
   usurper: {<<: *idle, hostname: store}
 networks: {default: {attachable: true}}
 ";
@@ -84,13 +85,14 @@ fn every_name_has_the_same_answer_on_all_nodes() {
 #[test]
 fn node_of_the_last_release_keeps_its_names_and_its_host_names_resolve_elsewhere() {
     let Some(former) = released::binary(released::LATEST) else { return };
-    let hosts = Hosts::new(2);
-    hosts.host(2).stop_agent();
-    hosts.host(2).set_program(Some(&former));
-    hosts.host(2).start_agent();
+    let hosts = Hosts::with_program(2, Some(&former));
     hosts.init();
     hosts.join(2, &hosts.token(&["worker"])).ok();
     let host = hosts.host(1);
+    host.stop_agent();
+    host.set_program(None);
+    host.start_agent();
+    hosts.wait_for_nodes(1);
     host.load("busybox");
     let service = |name: &str, role: &str| {
         let placement = format!("deploy: {{placement: {{constraints: [node.role=={role}]}}}}");

@@ -122,7 +122,7 @@ fn with_placeholders<'t>(shared: &Shared, task: &'t TaskAssignment) -> Cow<'t, T
     if !task.in_cluster || !texts.any(|text| text.contains("{{")) {
         return Cow::Borrowed(task);
     }
-    let node = NodeNames { id: shared.config.node.as_str(), hostname: &crate::facts::hostname() };
+    let node = NodeNames { id: shared.config.node.as_str(), hostname: &crate::uname::hostname() };
     let mut filled = task.clone();
     let spec = Arc::make_mut(&mut filled.spec);
     for text in spec.environment.values_mut().chain([&mut spec.hostname]).flatten() {

@@ -315,7 +315,7 @@ impl Fetch<'_> {
             return Ok(false);
         }
         if error.is_disk_full {
-            let (name, host) = (&self.name, crate::facts::hostname());
+            let (name, host) = (&self.name, crate::uname::hostname());
             let text = format!("image {name} could not be fetched: the disk of {host} is full: {}", error.text);
             return Err(FetchError { text, ..error });
         }

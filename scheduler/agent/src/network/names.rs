@@ -113,7 +113,7 @@ fn hostname(shared: &Shared, task: &TaskAssignment) -> Option<String> {
     if !task.in_cluster || !written.contains("{{") {
         return Some(written.clone());
     }
-    let node = NodeNames { id: shared.config.node.as_str(), hostname: &crate::facts::hostname() };
+    let node = NodeNames { id: shared.config.node.as_str(), hostname: &crate::uname::hostname() };
     Some(placeholder::fill(written, task, node))
 }
 

@@ -62,7 +62,7 @@ pub(super) async fn list(
     if elsewhere.is_empty() {
         return Ok(Json(own));
     }
-    let hostname = crate::facts::hostname();
+    let hostname = crate::uname::hostname();
     Ok(Json(merged(std::iter::once((hostname, own)).chain(elsewhere))))
 }
 

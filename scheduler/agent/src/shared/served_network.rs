@@ -22,7 +22,7 @@ pub(crate) struct ServedNetwork {
     /// Its records without any name.
     pub(crate) settings: NetworkRecords,
     own: OwnNames,
-    /// The assigned names that resolve to one address alone, the longest first. That is the container's own name if it has one, and its
+    /// The assigned names that resolve to one address alone, the marked and then the longest first. That is the container's own name if it has one, and its
     /// reverse name: clients verify that it resolves back to the address.
     sole_names: BTreeSet<SoleName>,
 }
@@ -56,6 +56,7 @@ impl ServedNetwork {
         let is_here = |it: &&NameAssignment| it.network == self.name;
         let names =
             change.items().filter(is_here).map(|it| &it.name).chain(differing(&former.forward, &self.own.forward));
+        let names = names.filter(|name| !name.ends_with(NameAssignment::REVERSE_MARK));
         let names = names.map(|name| name.strip_suffix(NameAssignment::HOST_MARK).unwrap_or(name));
         for name in BTreeSet::from_iter(names.map(|name| name.strip_suffix('.').unwrap_or(name))) {
             self.write_forward(records, assigned, name);
@@ -117,13 +118,17 @@ fn differing<'m, K: Ord, V: Eq>(one: &'m BTreeMap<K, V>, other: &'m BTreeMap<K, 
     one.keys().chain(other.keys()).filter(|key| one.get(key) != other.get(key))
 }
 
-fn sole_names(assigned: &NameAssignment) -> impl Iterator<Item = SoleName> {
+fn sole_names(assigned: &NameAssignment) -> Vec<SoleName> {
     let NameAssignment { name, addresses, .. } = assigned;
-    [true, false].into_iter().filter(|_| !name.contains('.')).filter_map(|is_ipv4| {
+    if let Some(name) = name.strip_suffix(NameAssignment::REVERSE_MARK) {
+        return addresses.iter().map(|address| (*address, Reverse(usize::MAX), name.to_owned())).collect();
+    }
+    let of_family = |is_ipv4| {
         let mut addresses = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4);
         let (Some(address), None) = (addresses.next(), addresses.next()) else { return None };
         Some((*address, Reverse(name.len()), name.clone()))
-    })
+    };
+    if name.contains('.') { Vec::new() } else { [true, false].into_iter().filter_map(of_family).collect() }
 }
 
 /// Adds the addresses of a name. A name without addresses is declared too, so that queries for it are not forwarded.

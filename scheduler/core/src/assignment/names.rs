@@ -101,20 +101,28 @@ fn rank(TaskInputs { task, stack, .. }: &TaskInputs) -> Option<Rank> {
     Some(if task.status.health == Health::Unhealthy { Rank::Running } else { Rank::Healthy })
 }
 
-/// The short ID and the host name of a task's container, for the other nodes: one row for each name and address while it runs.
+/// The short ID, the host name and the reverse name of a task's container, for the other nodes: one row for each name and address while it
+/// runs.
 fn host_rows(inputs: &TaskInputs) -> Rows {
     let mut rows = Rows::default();
     if !inputs.stack.is_cluster || rank(inputs).is_none() {
         return rows;
     }
-    let id = short_id(&inputs.task.status.container);
+    let task = &inputs.task;
+    let id = short_id(&task.status.container);
+    let has_usual_name = task.container_name == format!("{}-{}-{}", task.stack, task.service, task.slot);
     let hostname = hostname(inputs);
     for (endpoint, of_endpoint) in inputs.task.endpoints().iter().zip(&inputs.endpoints) {
         // On a network that a copy shares, the host name is its original's.
         let hostname = hostname.as_deref().filter(|_| !of_endpoint.is_shared_with_original);
         let addresses = [endpoint.ipv4.map(IpAddr::V4), endpoint.ipv6.map(IpAddr::V6)];
-        for name in id.into_iter().chain(hostname) {
-            let row = |address| Row::Name(NameAssignment::of_host(name), Some(address));
+        let mut names: Vec<String> = id.into_iter().chain(hostname).map(NameAssignment::of_host).collect();
+        // Most containers need no entry: their aliases have the virtual address, so their own name is the longest.
+        if !has_usual_name || of_endpoint.vips == [None; 2] || task.container_name.contains('.') {
+            names.push(NameAssignment::of_reverse(&task.container_name));
+        }
+        for name in names {
+            let row = |address| Row::Name(name.clone(), Some(address));
             rows.of_network(&endpoint.network).extend(addresses.into_iter().flatten().map(row));
         }
     }

@@ -120,11 +120,12 @@ fn names(container: &Reservation) -> impl Iterator<Item = Row> {
     names.flat_map(move |name| addresses.map(|address| Row::Name(name.to_ascii_lowercase(), address)))
 }
 
-/// Its short ID and its host name, for the other nodes.
+/// Its short ID, its host name and its reverse name, for the other nodes.
 fn host_names(id: &str, container: &Reservation) -> Vec<Row> {
     let addresses = [container.ipv4.map(IpAddr::V4), container.ipv6.map(IpAddr::V6)];
     let given = container.aliases.iter().filter(|name| is_host_name(name)).cloned();
-    let names = given.chain(short_id(id).map(NameAssignment::of_host));
+    let reverse = (!container.name.is_empty()).then(|| NameAssignment::of_reverse(&container.name));
+    let names = given.chain(short_id(id).map(NameAssignment::of_host)).chain(reverse);
     names.flat_map(|name| addresses.into_iter().flatten().map(move |it| Row::Name(name.clone(), Some(it)))).collect()
 }
 
