@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 
 use anyhow::Result;
 use orch_api::client::ClientError;
-use orch_api::error::Reason;
+use orch_api::request::lacks_route;
 use orch_api::routes;
 use orch_console::args::{DebugShell, ExecOptions, name_and_command};
 use orch_console::connect::connect;
@@ -41,7 +41,7 @@ pub async fn run(settings: &Settings, args: DebugShell) -> Result<Exit> {
 
 fn explain(error: ClientError) -> anyhow::Error {
     match error {
-        ClientError::Refused(refusal) if refusal.reason == Some(Reason::UnknownRoute) => {
+        error if lacks_route(&error) => {
             Failure::new(Exit::Failed, "the agent of the container's node is too old for `debug`")
                 .hint("upgrade orch on that node and on the managers")
                 .into()
