@@ -6,9 +6,9 @@ use std::fmt::Write;
 const FIRST: [&str; 10] = ["up", "down", "ps", "status", "why", "logs", "exec", "run", "build", "plan"];
 /// The others, which are only named.
 const GROUPS: [(&str, &str); 7] = [
-    ("Control the stack", "create start stop restart kill pause unpause rm scale wait watch attach debug cp"),
-    ("Look at the stack", "config ls images volumes port top stats egress events graph ui commit export"),
-    ("Releases, data, CI", "release rollback undo snapshot reset ci env report"),
+    ("Control the stack", "create start stop restart kill pause unpause rm scale wait watch attach cp"),
+    ("Look at the stack", "config ls images volumes port top stats egress events graph ui debug"),
+    ("Releases, data, CI", "release rollback undo snapshot reset commit export ci env report"),
     ("Registries", "pull push outdated lock search login logout"),
     ("Objects of this host", "container image volume network secret system"),
     ("Cluster", "cluster node service task job ingress notify context port-forward"),
