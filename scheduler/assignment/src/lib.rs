@@ -460,6 +460,23 @@ pub struct NameAssignment {
 }
 
 impl NameAssignment {
+    /// Marks a container's host name or short ID, which resolves only if nothing else has that name. With the dot, agents before 0.4.0
+    /// serve it as a name that no client asks for, and never take it for a reverse name.
+    pub const HOST_MARK: &str = "._host";
+
+    /// Marks the reverse name of a container's addresses. Without such an entry, that is the longest name without a dot that only they have.
+    pub const REVERSE_MARK: &str = "._reverse";
+
+    /// The entry that makes a container's name the reverse name of its addresses.
+    pub fn of_reverse(name: &str) -> String {
+        format!("{}{}", name.to_ascii_lowercase(), Self::REVERSE_MARK)
+    }
+
+    /// A host name or short ID, as it is assigned.
+    pub fn of_host(name: &str) -> String {
+        format!("{}{}", name.trim_end_matches('.').to_ascii_lowercase(), Self::HOST_MARK)
+    }
+
     /// Selects the entries of one name on one network, for [`SharedSet::range`].
     pub fn named(network: &NetworkName, name: &str) -> impl Fn(&Self) -> std::cmp::Ordering {
         move |it| (&it.network, it.name.as_str()).cmp(&(network, name))
