@@ -24,7 +24,7 @@ const DEFAULT_PORT: u16 = 80;
 pub(crate) const MAX_ROUTES: usize = 1000;
 /// Far more than the prefix of an application needs.
 const MAX_PATH_BYTES: usize = 1024;
-const KEYS: [&str; 13] = [
+pub(crate) const KEYS: [&str; 13] = [
     "host",
     "path",
     "strip_path",

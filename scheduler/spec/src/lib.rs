@@ -59,6 +59,7 @@ pub mod role;
 mod scalar;
 pub mod schedule;
 mod schema;
+pub use schema::stack_schema;
 pub mod short_text;
 pub mod signal;
 pub mod snapshot;

@@ -6,11 +6,13 @@
 
 mod build;
 mod deploy;
+mod json;
 mod service;
 #[cfg(test)]
 mod tests;
 mod top;
 
+pub use json::stack_schema;
 pub(crate) use top::{INCLUDE, SERVICE_KIND, STACK};
 
 use crate::node::Node;

@@ -33,6 +33,13 @@ pub struct Config {
     /// Output format: `yaml`, `json`, `kubernetes` (manifests) or `helm` (a chart, in the folder of `-o`)
     #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json", "kubernetes", "helm"])]
     pub format: Option<String>,
+    /// Print the JSON schema of stack files, for completion in editors; needs no stack file
+    #[arg(long, conflicts_with_all = [
+        "format", "with_secrets", "only-services", "only-images", "only-volumes", "only-networks", "only-profiles", "only-models",
+        "only-environment", "only-variables", "hash", "no_interpolate", "no_path_resolution", "no_normalize", "no_consistency",
+        "no_env_resolution", "resolve_image_digests", "lock_image_digests", "only",
+    ])]
+    pub schema: bool,
     /// Put the contents of secrets into the manifests or the chart
     #[arg(long)]
     pub with_secrets: bool,

@@ -24,6 +24,9 @@ pub fn may_ask_agent(args: &Config) -> bool {
 
 /// `config`.
 pub fn run(settings: &Settings, args: &Config) -> Result<Exit> {
+    if args.schema {
+        return write(args, &format!("{:#}\n", orch_spec::stack_schema()));
+    }
     let loaded = load(settings, args)?;
     print(settings, args, &loaded)
 }
@@ -109,10 +112,14 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
             other => return Err(Failure::usage(format!("--format {other}: use `yaml` or `json`")).into()),
         }
     };
+    write(args, &text)
+}
+
+fn write(args: &Config, text: &str) -> Result<Exit> {
     match &args.output {
         Some(path) => orch_console::output_file::write(path, text.as_bytes())
             .with_context(|| format!("write {}", path.display()))?,
-        None => printer::out(&text),
+        None => printer::out(text),
     }
     Ok(Exit::Done)
 }
