@@ -1,6 +1,6 @@
 //! An export in progress: its objects, the names that are taken, and its problems.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::code;
 use orch_spec::problem::Problem;
@@ -57,13 +57,21 @@ pub(crate) struct Draft {
     pub stack: String,
     objects: Vec<Object>,
     problems: Vec<Problem>,
+    /// The texts of [`Self::advise_once`].
+    advised: BTreeSet<String>,
     /// What each name stands for, and where the file has it.
     names: BTreeMap<(Kind, String), (String, Option<Span>)>,
 }
 
 impl Draft {
     pub(crate) fn new(stack: &str) -> Self {
-        Self { stack: name::value(stack), objects: Vec::new(), problems: Vec::new(), names: BTreeMap::new() }
+        Self {
+            stack: name::value(stack),
+            objects: Vec::new(),
+            problems: Vec::new(),
+            advised: BTreeSet::new(),
+            names: BTreeMap::new(),
+        }
     }
 
     /// Adds an object, unless it exists.
@@ -117,6 +125,13 @@ impl Draft {
     /// Warns, and says what to do.
     pub(crate) fn advise(&mut self, at: Place<'_>, text: impl Into<String>, hint: impl Into<String>) {
         self.report(Problem::warning(code::LOST_IN_KUBERNETES, text).at(at.span, "").hint(hint));
+    }
+
+    /// As [`Self::advise`], at the first place only: the remedy is the same for all.
+    pub(crate) fn advise_once(&mut self, at: Place<'_>, text: String, hint: &str) {
+        if self.advised.insert(text.clone()) {
+            self.advise(at, text, hint);
+        }
     }
 
     /// Warns of each of these keys below a place that is set.

@@ -1,6 +1,6 @@
 //! What an export reads, and places in it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::load::Source;
 use orch_spec::model::StackSpec;
@@ -32,6 +32,8 @@ pub struct Input<'a> {
     pub project: &'a dyn Project,
     /// The images that the caller knows, by their names in the stack.
     pub images: &'a BTreeMap<String, ImageSettings>,
+    /// The images for whose registries the caller has a login.
+    pub private_images: &'a BTreeSet<String>,
     /// Whether the result has the contents of secrets.
     pub with_secrets: bool,
 }

@@ -24,6 +24,7 @@ mod pod;
 mod port;
 mod probe;
 mod process;
+mod pull_secret;
 mod resource;
 mod security;
 mod service;
@@ -93,6 +94,8 @@ pub fn export(input: &Input<'_>) -> Export {
         port::services(pod, &mut draft);
         network::policy(pod, &mut draft);
     }
+    naming::judge_adapted(&stack, &pods, &mut draft);
+    pull_secret::warn(&stack, &mut draft);
     placement::keep_with_volumes(&mut pods, &mut draft);
     for pod in pods {
         workload::add(pod, &mut draft);

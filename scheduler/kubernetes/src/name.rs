@@ -48,6 +48,12 @@ pub(crate) fn label(text: &str) -> String {
     shortened(text, MAX_LABEL_BYTES)
 }
 
+/// The nearest name that a Service can have.
+pub(crate) fn service(text: &str) -> String {
+    let nearest = label(text);
+    if is_service(&nearest) { nearest } else { label(&format!("s{text}")) }
+}
+
 /// The nearest DNS label of at most this length.
 pub(crate) fn shortened(text: &str, length: usize) -> String {
     let plain = text.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use orch_spec::model::{LinkSpec, NetworkMode};
+use orch_spec::node::Node;
 
 use crate::draft::{Draft, Metadata};
 use crate::input::Place;
@@ -30,7 +31,7 @@ const COREFILE: &str = r". {
 fn given<'a>(stack: &'a Stack<'a>, group: &'a Group<'a>) -> Vec<(&'a str, &'a str, Place<'a>)> {
     let mut names = Vec::new();
     for service in &group.members {
-        names.push((service.key, service.key, service.at));
+        names.push((service.name.as_str(), service.key, service.at));
         for (network, attachment) in &service.spec.networks {
             let at = service.at.key("networks").key(network).key("aliases");
             names.extend(attachment.aliases.iter().enumerate().map(|(index, it)| (&**it, service.key, at.item(index))));
@@ -44,7 +45,7 @@ fn given<'a>(stack: &'a Stack<'a>, group: &'a Group<'a>) -> Vec<(&'a str, &'a st
     names
 }
 
-/// Reserves the names of all services and aliases. Programs have them in their settings, so none can be changed.
+/// Reserves the names of all services and aliases. An alias exists only for the settings of programs, so it cannot be changed.
 pub(crate) fn reserve(stack: &Stack<'_>, draft: &mut Draft) {
     for (name, owner, at) in stack.groups.iter().flat_map(|group| given(stack, group)) {
         // DNS ignores the case of letters.
@@ -52,12 +53,46 @@ pub(crate) fn reserve(stack: &Stack<'_>, draft: &mut Draft) {
         if name::is_service(&lower) {
             draft.reserve(Kind::Service, &lower, owner, at);
         } else {
-            let start = if name::is_service(&name::label(name)) { "" } else { "s" };
-            let hint =
-                format!("rename it to `{}`, also where other services use it", name::label(&format!("{start}{name}")));
-            let text = format!("Kubernetes does not allow the name `{name}`: {NAME_RULE}");
-            draft.refuse(at, text, hint);
+            refuse(name, at, draft);
         }
+    }
+}
+
+fn refuse(name: &str, at: Place<'_>, draft: &mut Draft) {
+    let hint = format!("rename it to `{}`, also where other services use it", name::service(name));
+    draft.refuse(at, format!("Kubernetes does not allow the name `{name}`: {NAME_RULE}"), hint);
+}
+
+/// A service whose name Kubernetes does not allow has the nearest one. Refuses that if a setting or a file has the former name.
+pub(crate) fn judge_adapted(stack: &Stack<'_>, pods: &[Pod<'_>], draft: &mut Draft) {
+    let mut texts: Vec<&str> = pods.iter().flat_map(|pod| &pod.texts).map(|(_, text)| text.as_str()).collect();
+    for service in stack.services() {
+        let commands = ["healthcheck", "pre_start", "post_start", "pre_stop"].map(|key| service.at.key(key).node);
+        for node in commands.into_iter().flatten() {
+            add_texts(node, &mut texts);
+        }
+    }
+    for service in stack.services().filter(|it| !it.name.eq_ignore_ascii_case(it.key)) {
+        let Service { key, name, at, .. } = service;
+        let is_name = |word: &str| word.trim_start_matches("tasks.").trim_end_matches('.').eq_ignore_ascii_case(key);
+        if texts.iter().flat_map(|text| name::words(text)).any(is_name) {
+            refuse(key, *at, draft);
+        } else {
+            let text = format!("service `{key}` is called `{name}` in Kubernetes, which does not allow its name");
+            draft.advise(
+                *at,
+                text,
+                "no setting of the stack has the former name; make sure that no image or secret has it",
+            );
+        }
+    }
+}
+
+fn add_texts<'a>(node: &'a Node, texts: &mut Vec<&'a str>) {
+    texts.extend(node.as_text());
+    let values = node.as_map().into_iter().flatten().map(|(_, entry)| &entry.node);
+    for inner in values.chain(node.as_list().into_iter().flatten()) {
+        add_texts(inner, texts);
     }
 }
 

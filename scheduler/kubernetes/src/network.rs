@@ -13,6 +13,8 @@ use crate::value::{EVERYTHING, Kind, Value, map};
 
 const ONE_NETWORK: &str = "all pods are on the cluster's network";
 const DNS_PORT: u16 = 53;
+/// Where resolvers are that are no pods: NodeLocal DNSCache, and the DNS servers of clouds.
+const LINK_LOCAL: &str = "169.254.0.0/16";
 
 fn label(network: &str) -> String {
     format!("network.orch/{}", name::value(network))
@@ -124,7 +126,9 @@ pub(crate) fn policy(pod: &mut Pod<'_>, draft: &mut Draft) {
     }
     let is_internal = networks.iter().all(|(_, is_internal)| *is_internal);
     let egress = if is_internal { Some(Vec::new()) } else { allowed(owner, draft) }.map(|rules| {
-        let dns = map! { "to" => [map! { "namespaceSelector" => EVERYTHING }], "ports" => tcp_and_udp(DNS_PORT) };
+        let resolvers =
+            [map! { "namespaceSelector" => EVERYTHING }, map! { "ipBlock" => map! { "cidr" => LINK_LOCAL } }];
+        let dns = map! { "to" => resolvers, "ports" => tcp_and_udp(DNS_PORT) };
         [vec![map! { "to" => peers.clone() }, (!peers.is_empty()).then_some(dns).into()], rules].concat()
     });
     if egress.is_some() && !pod.awaited_jobs.is_empty() {

@@ -107,11 +107,11 @@ fn judge(service: &Service<'_>, draft: &mut Draft) {
     let at = service.at;
     if service.image.is_none() {
         let text = format!("the ports, volumes and health check of image `{image}` are not known");
-        draft.advise(at.key("image"), text, "run `orch pull` or `orch build`, and export again");
+        draft.advise_once(at.key("image"), text, "run `orch pull` or `orch build`, and export again");
     }
     if build.is_some() {
         let text = format!("Kubernetes builds no images: it pulls `{image}`");
-        draft.advise(at.key("build"), text, "name a registry in `image`, and run `orch build` and `orch push`");
+        draft.advise_once(at.key("build"), text, "name a registry in `image`, and run `orch build` and `orch push`");
     }
     if let Some(PullPolicy::Every(_)) = pull_policy {
         draft.warn(at.key("pull_policy"), "Kubernetes has no interval for pulls: it checks the image at each start");

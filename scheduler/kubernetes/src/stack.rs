@@ -70,7 +70,7 @@ impl<'a> Stack<'a> {
                 continue;
             }
             let image = input.images.get(&service.image);
-            let service = Service { key, name: name::label(key), spec: service, image, at };
+            let service = Service { key, name: name::service(key), spec: service, image, at };
             let owner = network_owner(spec, key);
             let list = members.entry(owner).or_default();
             list.insert(if owner == key { 0 } else { list.len() }, service);

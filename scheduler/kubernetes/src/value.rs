@@ -37,6 +37,8 @@ pub(crate) enum Value {
 
 /// The selector that selects everything.
 pub(crate) const EVERYTHING: Value = Value::Literal("{}");
+/// As the default of a setting: its key is written only if the user of a chart gives it items.
+pub(crate) const NO_ITEMS: Value = Value::Literal("[]");
 
 impl Value {
     pub(crate) fn setting(group: &'static str, key: &str, default: impl Into<Self>) -> Self {

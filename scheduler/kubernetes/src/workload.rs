@@ -1,5 +1,6 @@
 //! A finished pod as a Deployment, DaemonSet, Job or CronJob.
 
+use orch_spec::ingress;
 use orch_spec::job::{self, JobSettings};
 use orch_spec::model::{
     DeploySpec, EffectiveRestart, FailureAction, NetworkMode, Ratio, RestartCondition, UpdateConfig, UpdateOrder,
@@ -11,6 +12,7 @@ use crate::draft::{Draft, Metadata, NAME_LABEL, STACK_LABEL};
 use crate::placement;
 use crate::pod::Pod;
 use crate::probe::seconds;
+use crate::pull_secret;
 use crate::stack::Service;
 use crate::value::{Kind, Value, map};
 
@@ -100,24 +102,40 @@ fn update(pod: &Pod<'_>, draft: &mut Draft) -> Value {
         ("max_failure_ratio", max_failure_ratio != Ratio(0)),
     ];
     draft.leave_out(at, "an update goes on when the new pods are ready, and waits while they are not", &keys);
+    let site = pod
+        .group
+        .members
+        .iter()
+        .find(|it| it.spec.routes().is_ok_and(|all| all.iter().any(|it| it.redirect.is_none())));
+    let mut stops_all = true;
     let strategy = if pod.claims.is_empty() {
         let step: Value = match parallelism.unwrap_or(1) {
             0 => "100%".into(),
             number => limited(number).into(),
         };
-        let (is_start_first, has_no_room) = (order == Some(UpdateOrder::StartFirst), placement::is_one_per_node(pod));
+        let is_start_first = order == Some(UpdateOrder::StartFirst);
+        let has_no_room = placement::is_one_per_node(pod);
         draft.leave_out(
             at,
             "a new pod cannot run beside the old one on its node",
             &[("order", is_start_first && has_no_room)],
         );
-        let (surge, unavailable) = if is_start_first && !has_no_room { (step, 0.into()) } else { (0.into(), step) };
+        // orch's ingress holds requests while no container is ready. An ingress controller answers 503.
+        let keeps_site = site.is_some() && order.is_none() && can_run_twice(pod);
+        let starts_first = (is_start_first || keeps_site) && !has_no_room;
+        let is_one_step = parallelism == Some(0) || parallelism.unwrap_or(1) >= owner.spec.replicas();
+        stops_all = !starts_first && is_one_step && kind == Kind::Deployment;
+        let (surge, unavailable) = if starts_first { (step, 0.into()) } else { (0.into(), step) };
         map! { "rollingUpdate" => map! { "maxSurge" => surge, "maxUnavailable" => unavailable } }
     } else {
         let keys = [("order", order == Some(UpdateOrder::StartFirst)), ("parallelism", parallelism.is_some())];
         draft.leave_out(at, "all pods with a claim stop before new ones start", &keys);
         map! { "type" => "Recreate" }
     };
+    if stops_all && let Some(site) = site {
+        let text = "the site is down during each update: its pods stop before new ones start";
+        draft.advise(site.at.key(ingress::KEY), text, "a pod without volumes and ports of the node can start first");
+    }
     let monitor = monitor.map(seconds);
     // The deadline of ten minutes must be longer than `minReadySeconds`.
     let deadline = monitor.filter(|_| kind == Kind::Deployment).map(|it| (it + 600).min(i32::MAX.into()));
@@ -126,6 +144,15 @@ fn update(pod: &Pod<'_>, draft: &mut Draft) -> Value {
         "minReadySeconds" => monitor,
         "progressDeadlineSeconds" => deadline,
     }
+}
+
+/// Whether a new pod can run beside the old one without the user's word: it shares nothing with its node, and has no lease.
+fn can_run_twice(pod: &Pod<'_>) -> bool {
+    let is_of_node =
+        |source: &Value| matches!(source, Value::Map(keys) if keys.iter().any(|(key, _)| key == "hostPath"));
+    pod.group.owner().spec.network_mode != NetworkMode::Host
+        && !pod.volumes.values().any(is_of_node)
+        && pod.group.members.iter().all(|it| it.spec.lease_ms().is_none())
 }
 
 /// A count as Kubernetes holds it.
@@ -201,6 +228,7 @@ fn template(mut pod: Pod<'_>, restart: Option<&str>, draft: &Draft) -> Value {
         "automountServiceAccountToken" => false,
         // Variables such as `REDIS_PORT=tcp://…` break programs that read a number there.
         "enableServiceLinks" => false,
+        "imagePullSecrets" => pull_secret::setting(pod.stack),
         "terminationGracePeriodSeconds" => pod.grace_seconds,
         "securityContext" => map! {
             // Kubernetes' default is no filter.

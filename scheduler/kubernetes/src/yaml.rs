@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use crate::value::Value;
+use crate::value::{NO_ITEMS, Value};
 
 /// Helm removes this text from what it has rendered.
 const NO_VALUE: &str = "<no value>";
@@ -46,6 +46,17 @@ fn node(out: &mut String, value: &Value, indent: usize, form: Form) {
     match value {
         Value::Map(entries) => {
             for (index, (key, value)) in entries.iter().enumerate() {
+                // Such an entry is never the first one, whose line has begun.
+                if let Value::Setting { group, key: name, default } = value
+                    && **default == NO_ITEMS
+                {
+                    if form == Form::Template {
+                        let items = lookup(group, name);
+                        let _ =
+                            writeln!(out, "{{{{- with {items} }}}}\n{pad}{key}: {{{{ toJson . }}}}\n{{{{- end }}}}");
+                    }
+                    continue;
+                }
                 let is_nested = matches!(value, Value::Map(_) | Value::List(_));
                 let gap = if is_nested { format!("\n{pad}  ") } else { " ".to_owned() };
                 let _ = write!(out, "{}{}:{gap}", if index == 0 { "" } else { &pad }, line(key));

@@ -10,7 +10,7 @@ services:
     image: known
     use_api_socket: true
     pid: service:my_db
-    environment: {SLOT: "{{.Task.Slot}}"}
+    environment: {SLOT: "{{.Task.Slot}}", DATABASE: "my_db:5432"}
     volumes: [{type: image, source: known, target: /data}]
     volumes_from: [my_db]
     x-ingress: {host: a.example.com, tls: none, allow: [10.0.0.0/8]}

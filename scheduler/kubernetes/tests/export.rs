@@ -73,6 +73,12 @@ fn exported(text: &str, with_secrets: bool) -> (Export, Loaded) {
         folder: "/project",
         project: &project,
         images: &images,
+        private_images: &spec
+            .services
+            .values()
+            .map(|it| it.image.clone())
+            .filter(|it| it.starts_with("private."))
+            .collect(),
         with_secrets,
     };
     (export(&input), loaded)
@@ -128,6 +134,64 @@ fn what_would_not_run_or_be_open_is_refused_with_its_place() {
 fn chart_keeps_texts_and_has_values() {
     let chart = exported(&stack("texts"), true).0.objects.unwrap().chart();
     compare("texts", &chart.iter().map(|(path, text)| format!("#### {path}\n{text}")).collect::<String>());
+}
+
+/// The manifests, which are empty after a refusal, and the messages of the problems.
+fn manifests_and_messages(services: &str) -> (String, Vec<String>) {
+    let export = exported(&format!("services: {{{services}}}\nvolumes: {{data: {{}}}}"), false).0;
+    let manifests = export.objects.map(|it| it.manifests()).unwrap_or_default();
+    (manifests, export.problems.into_iter().map(|it| it.message).collect())
+}
+
+#[test]
+fn name_is_adapted_unless_a_setting_has_it() {
+    let services = "celery_beat: {image: known}, laravel.test: {image: known, ports: ['80:80']}, 2fa: {image: known}";
+    let (manifests, messages) =
+        manifests_and_messages(&format!("{services}, web: {{image: known, depends_on: [2fa]}}"));
+    for name in ["celery-beat", "laravel-test", "laravel-test-published", "s2fa", "s2fa-started"] {
+        assert!(manifests.contains(&format!("kind: Service\nmetadata:\n  name: {name}\n")), "{name}: {manifests}");
+    }
+    assert!(!manifests.contains("celery_beat") && !manifests.contains("laravel.test"), "{manifests}");
+    assert_eq!(messages.iter().filter(|it| it.contains("is called")).count(), 3);
+    for setting in [
+        "environment: {URL: 'http://Celery_Beat:80/'}",
+        "command: [ping, celery_beat.]",
+        "healthcheck: {test: nc -z celery_beat 80}",
+        "pre_start: [{command: ping celery_beat}]",
+        "links: [celery_beat]",
+    ] {
+        let (manifests, messages) = manifests_and_messages(&format!("{services}, web: {{image: known, {setting}}}"));
+        let is_refused = messages.iter().any(|it| it.contains("does not allow the name `celery_beat`"));
+        assert!(manifests.is_empty() && is_refused, "{setting}: {messages:?}");
+    }
+    assert_eq!(manifests_and_messages("a_b: {image: known}, a-b: {image: known}").0, "");
+}
+
+#[test]
+fn site_starts_its_new_pod_first_or_is_said_to_be_down() {
+    for (setting, starts_first, is_down) in [
+        ("", true, false),
+        ("volumes: ['data:/data']", false, true),
+        ("volumes: ['/srv:/data']", false, true),
+        ("deploy: {x-stop-after-disconnect: true}", false, true),
+        ("deploy: {update_config: {order: stop-first}}", false, true),
+        ("deploy: {replicas: 2, update_config: {order: stop-first}}", false, false),
+    ] {
+        let (manifests, messages) =
+            manifests_and_messages(&format!("web: {{image: known, x-ingress: shop.example.com, {setting}}}"));
+        assert!(manifests.contains("kind: Ingress"), "{setting}: {messages:?}");
+        let warns = messages.iter().any(|it| it.contains("down during each update"));
+        assert_eq!((manifests.contains("maxUnavailable: 0"), warns), (starts_first, is_down), "{setting}");
+    }
+}
+
+#[test]
+fn pods_name_a_secret_for_private_images_and_each_image_is_warned_of_once() {
+    let (manifests, messages) = manifests_and_messages("a: {image: private.example/a}, b: {image: private.example/a}");
+    assert_eq!(manifests.matches("imagePullSecrets: [{name: registry-login}]").count(), 2);
+    let count = |words: &str| messages.iter().filter(|it| it.contains(words)).count();
+    assert_eq!([count("you have a login"), count("are not known")], [1, 1], "{messages:?}");
+    assert!(!manifests_and_messages("a: {image: known}").0.contains("imagePullSecrets"));
 }
 
 #[test]

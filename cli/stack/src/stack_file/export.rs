@@ -1,6 +1,6 @@
 //! Translates a loaded stack for Kubernetes, with the files of this machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -37,6 +37,7 @@ impl Loaded {
         &self,
         settings: &Settings,
         images: &BTreeMap<String, ImageSettings>,
+        private_images: &BTreeSet<String>,
         with_secrets: bool,
     ) -> Result<Objects, Failure> {
         let tree = self.inner.tree.as_ref().expect("a stack without errors has a tree");
@@ -48,7 +49,7 @@ impl Loaded {
             service.environment.retain(|variable, _| written.is_some_and(|all| all.get(variable).is_some()));
         }
         let folder = self.inner.project_directory.as_str();
-        let input = Input { spec: &spec, tree, files, folder, project: &Disk, images, with_secrets };
+        let input = Input { spec: &spec, tree, files, folder, project: &Disk, images, private_images, with_secrets };
         let export = orch_kubernetes::export(&input);
         let Some(objects) = export.objects else {
             let errors: Vec<&Problem> = export.problems.iter().filter(|problem| problem.is_error()).collect();

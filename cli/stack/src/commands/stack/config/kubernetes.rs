@@ -1,6 +1,6 @@
 //! `config --format kubernetes` and `--format helm`: the stack as manifests, or as a chart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -14,9 +14,9 @@ use orch_api::routes;
 use orch_console::args::Config;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
-use orch_console::{output_file, printer};
+use orch_console::{credentials, output_file, printer};
 use orch_kubernetes::{ImageSettings, images_to_inspect};
-use orch_oci::ImageConfig;
+use orch_oci::{ImageConfig, Reference};
 use orch_spec::load::Skip;
 use orch_spec::model::{HealthTest, Healthcheck, StackSpec};
 
@@ -45,7 +45,8 @@ pub async fn run(settings: &Settings, args: &Config) -> Result<Exit> {
             .into());
     }
     let images = images(settings, &loaded.spec).await;
-    let objects = loaded.to_kubernetes(settings, &images, args.with_secrets)?;
+    let private = private_images(&loaded.spec).await;
+    let objects = loaded.to_kubernetes(settings, &images, &private, args.with_secrets)?;
     if settings.quiet {
         return Ok(Exit::Done);
     }
@@ -131,6 +132,25 @@ async fn images(settings: &Settings, spec: &StackSpec) -> BTreeMap<String, Image
         images.insert(name, image);
     }
     images
+}
+
+/// The images in registries for which this machine has a login. Docker Hub's official images need none.
+async fn private_images(spec: &StackSpec) -> BTreeSet<String> {
+    let mut by_registry: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for name in images_to_inspect(spec).into_keys() {
+        if let Ok(reference) = Reference::parse(&name)
+            && !reference.canonical().starts_with("docker.io/library/")
+        {
+            by_registry.entry(reference.registry().to_owned()).or_default().push(name.clone());
+        }
+    }
+    let mut private = BTreeSet::new();
+    for names in by_registry.into_values() {
+        if !credentials::for_images(names.iter().map(String::as_str)).await.is_empty() {
+            private.extend(names);
+        }
+    }
+    private
 }
 
 fn settings_of(config: ImageConfig) -> ImageSettings {
