@@ -84,6 +84,39 @@ fn page_shows_and_changes_a_stack_and_finds_its_agent_again() {
     page.has_stayed_on_loopback_without_errors();
 }
 
+const LAPTOP: &str = r#"
+name: shop
+services:
+  migrate: {image: busybox, command: [echo, migrated]}
+  web:
+    image: busybox
+    init: true
+    command: [sh, -c, "echo serving; exec httpd -f"]
+    ports: ["8080:80", "127.0.0.1:5432:5432"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+"#;
+
+#[test]
+fn page_of_a_stack_has_its_ports_its_log_and_a_button_to_stop_it() {
+    let host = Host::with_busybox();
+    host.stack(LAPTOP);
+    host.up();
+    let ui = host.start(&["ui", "--no-open"]);
+    let page = Browser::open(&host, &browser::address(&ui));
+    page.click("shop");
+    page.shows(&["migrate-1 migrated", "web-1 serving", "127.0.0.1:5432→5432", "done"], &["0/1", "Loading"]);
+    let links = "[...document.querySelectorAll('a.site')].map(link => link.href).join()";
+    assert_eq!(page.evaluate(links), "http://localhost:8080/");
+    page.click("Stop");
+    page.press(ENTER);
+    host.becomes("web", "it has stopped", |it| it["state"] == "exited");
+    page.shows(&["stopped"], &["this host?"]);
+    page.click("Start");
+    page.press(ENTER);
+    host.becomes("web", "it runs", |it| it["state"] == "running");
+    page.has_stayed_on_loopback_without_errors();
+}
+
 /// The delay holds an update after its first replica.
 const SPREAD: &str = r#"
 name: shop

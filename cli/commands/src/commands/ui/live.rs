@@ -1,4 +1,4 @@
-//! The one stream of a tab: a line `{}` after each change, and the merged logs of the service that it shows. Browsers open only six
+//! The one stream of a tab: a line `{}` after each change, and the merged logs of the service or stack that it shows. Browsers open only six
 //! connections to a server, for all tabs together.
 
 use std::collections::BTreeSet;
@@ -17,24 +17,28 @@ use serde_json::{Value, json};
 
 /// Earlier lines of each container: five replicas fill the web UI's buffer.
 const TAIL_LINES: u64 = 1000;
+/// The same for a whole stack: fifty containers fill it.
+const STACK_TAIL_LINES: u64 = 100;
 
 struct Live {
     events: Lines<Event>,
     /// Changes of the service's stack, which name its new containers.
     changes: Option<Lines<StackChange>>,
-    /// The service and, for a job, its runs.
+    /// The service and, for a job, its runs; none = all.
     services: BTreeSet<String>,
     logs: Collector,
 }
 
-/// Opens the stream, without logs if `service` is empty. The stream ends when the agent is lost or the stack is removed.
+/// Opens the stream, with the logs of a service, of the whole stack if `service` is empty, or of none if `stack` is.
+/// The stream ends when the agent is lost or the stack is removed.
 pub(super) async fn open(client: &Client, stack: &str, service: String) -> Result<Response, ClientError> {
     let query = ClusterEventQuery { follow: true, ..ClusterEventQuery::default() };
     let events = client.call(&routes::EVENTS, [], &query).await?;
-    let changes = if service.is_empty() { None } else { Some(client.call(&routes::WATCH_STACK, [stack], &()).await?) };
+    let changes = if stack.is_empty() { None } else { Some(client.call(&routes::WATCH_STACK, [stack], &()).await?) };
     let mut logs = Collector::new(client.clone(), Style::default(), true);
     logs.waits_for_nodes = true;
-    let live = Live { events, changes, services: BTreeSet::from([service]), logs };
+    let services = if service.is_empty() { BTreeSet::new() } else { BTreeSet::from([service]) };
+    let live = Live { events, changes, services, logs };
     let items = stream::unfold(live, |mut live| async move { Some((live.next().await?, live)) });
     // The first line stands for the changes before the stream was open.
     let lines = stream::iter([json!({})]).chain(items).map(|item| std::io::Result::Ok(format!("{item}\n")));
@@ -67,10 +71,12 @@ impl Live {
             StackChange::Task { task, .. } => vec![*task],
             _ => return,
         };
-        let query =
-            LogQuery { follow: true, tail: Some(TAIL_LINES), until_end: FollowEnd::Removal, ..LogQuery::default() };
-        for task in
-            tasks.iter().filter(|task| self.services.contains(&task.service) && !task.status.container.is_empty())
+        let is_whole = self.services.is_empty();
+        let tail = if is_whole { STACK_TAIL_LINES } else { TAIL_LINES };
+        let query = LogQuery { follow: true, tail: Some(tail), until_end: FollowEnd::Removal, ..LogQuery::default() };
+        for task in tasks
+            .iter()
+            .filter(|task| (is_whole || self.services.contains(&task.service)) && !task.status.container.is_empty())
         {
             self.logs.add_query(&task.service, task.slot, &task.status.container, &query);
         }

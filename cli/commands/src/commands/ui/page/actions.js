@@ -51,19 +51,27 @@ export const rollbackButton = (stack, release) => button('Roll back', `${stack} 
   'All its services return to that version. Data stays as it is.', () => post(url`/v1/stacks/${stack}/rollback`, { release }),
   () => post(url`/v1/stacks/${stack}/rollback`, { release, dry_run: true }));
 
+const act = (stack, services, action) => () => post(url`/v1/stacks/${stack}/act`, { action, services });
+const isStopped = task => ['created', 'exited', 'failed'].includes(task.status.state);
+
+const startAndStop = (subject, stack, services, tasks, canStart = isStopped) => [
+  tasks.some(canStart) && button('Start', subject, 'Its stopped containers start, after those that they depend on.', act(stack, services, 'start')),
+  !tasks.every(isStopped) && button('Stop', subject, 'Its containers stop until they are started again.', act(stack, services, 'stop')),
+];
+
+// A migration that has completed is no reason for a button.
+export const stackButtons = (stack, tasks) => startAndStop(`stack ${stack}`, stack, [], tasks, task => task.desired === 'stopped');
+
 export function serviceButtons({ id, stack, name, job, mode, desired, tasks }, hasHistory) {
   const subject = `${stack}/${name}`;
   if (job) return button('Run', subject, 'A new run of the job starts now.', () => post(url`/v1/services/${id}/run`));
-  const act = action => () => post(url`/v1/stacks/${stack}/act`, { action, services: [name] });
   const replicas = h('label', 'Replicas ', h('input', { name: 'replicas', type: 'number', min: 0, required: true, value: desired }));
-  const isStopped = task => ['created', 'exited', 'failed'].includes(task.status.state);
   return [
-    tasks.length > 0 && button('Restart', subject, 'All its containers stop and start again, as by orch restart.', act('restart')),
+    tasks.length > 0 && button('Restart', subject, 'All its containers stop and start again, as by orch restart.', act(stack, [name], 'restart')),
     mode === 'replicated' && button('Scale', subject, replicas,
       form => post(url`/v1/stacks/${stack}/scale`, { services: { [name]: form.replicas.valueAsNumber } })),
     hasHistory && button('Roll back', subject, 'Its previous version replaces the containers. Data stays as it is.',
       () => post(url`/v1/services/${id}/rollback`)),
-    tasks.some(isStopped) && button('Start', subject, 'Its stopped containers start, after those that they depend on.', act('start')),
-    !tasks.every(isStopped) && button('Stop', subject, 'Its containers stop until they are started again.', act('stop')),
+    startAndStop(subject, stack, [name], tasks),
   ];
 }

@@ -69,7 +69,10 @@ export const routesCard = routes => card('Routes', table('routes', ['Address', '
 
 export const routesView = { draw: () => routesCard(state.routes) };
 
-export const problemNotices = problems => problems.map(({ message, hint }) => h('p.notice.bad', `${message}; see `, h('code', hint)));
+/** A problem of one service leads to its explanation, which ends with the next command. */
+export const problemNotices = problems => problems.map(({ message, hint, stack, services }) => h('p.notice.bad', services.length === 1
+  ? [`${message} `, h('a', { href: `${serviceAddress({ stack, name: services[0] })}/why` }, 'Why?')]
+  : [`${message}; see `, h('code', hint)]));
 
 export const snapshotsCard = snapshots => card('Snapshots', table('snapshots', ['Name', 'Stack', 'Taken', 'Cause', 'Size', 'Volumes'],
   snapshots.filter(({ name, stack, cause }) => state.matches(`${stack}/${name} ${cause}`)).reverse().map(snapshot => [

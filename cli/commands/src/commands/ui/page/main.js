@@ -35,7 +35,7 @@ function navigate() {
   const title = [stack || section, service].filter(Boolean).join('/');
   const id = `${section}/${stack}/${service}`;
   if (id !== current.id) {
-    current = { id, title, section, view: service ? serviceView(stack, service) : stack ? stackView(stack) : SECTIONS[section] };
+    current = { id, title, section, service, view: service ? serviceView(stack, service) : stack ? stackView(stack) : SECTIONS[section] };
     scrollTo(0, 0);
     follow();
   }
@@ -101,7 +101,7 @@ function header() {
   const { nodes, session, error } = state;
   const ready = nodes.filter(node => node.state === 'ready').length;
   const all = `${plural(nodes.length, 'node')} ready`;
-  const filters = current.view.log && (current.tab ?? 'logs') === 'logs' ? 'Filter the log' : 'Filter';
+  const filters = current.service && (current.tab ?? 'logs') === 'logs' ? 'Filter the log' : 'Filter';
   return h('header',
     h('a.brand', { href: '#/' }, h('img', { src: 'icon.svg', alt: '' }), 'orch'),
     h('span.target', session?.target, session?.read_only && ', read-only'),
@@ -128,7 +128,7 @@ function draw() {
   frame ??= requestAnimationFrame(() => {
     frame = null;
     const focused = document.activeElement;
-    const keys = [['/', 'filter'], ['j k', 'next, previous'], ['1–5', 'views'], ...current.view.log ? [['l c h e w s', 'tabs'], ['p', 'pause']] : []];
+    const keys = [['/', 'filter'], ['j k', 'next, previous'], ['1–5', 'views'], ...current.service ? [['l c h e w s', 'tabs']] : [], ...current.view.log ? [['p', 'pause']] : []];
     patch(document.getElementById('page'), [
       header(),
       connectionNotice(),
@@ -148,7 +148,7 @@ function onKey(event) {
     if (event.key !== 'Escape' && event.key !== 'Enter') return;
     event.target.blur();
     if (event.key === 'Escape') setFilter('');
-    else (document.querySelector('.log') ?? rows[0])?.focus();
+    else (current.service && document.querySelector('.log') || rows[0])?.focus();
   } else if (step) {
     rows[Math.max(0, rows.indexOf(document.activeElement) + step)]?.focus();
   } else {

@@ -19,6 +19,20 @@ export const siteLink = route => /^https?:\/\/[^*]/.test(route.url)
   ? h('a.site', { href: route.url, target: '_blank', rel: 'noreferrer' }, route.host + route.path.replace(/^\/$/, ''))
   : h('span.site', route.url);
 
+// Databases and queues, which a browser cannot show.
+const PORTS_WITHOUT_PAGES = new Set([22, 25, 1025, 1433, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017]);
+/** A published port, with its address unless it is open on all. It is a link if this browser can reach it. */
+export function portLink({ host_ip: ip, host_ports: [port], target, protocol }) {
+  const address = ip && ip !== '0.0.0.0' && ip !== '::' ? ip.replace(/.*:.*/, '[$&]') : '';
+  const text = `${address && `${address}:`}${port || 'any'}→${target}${protocol === 'tcp' ? '' : `/${protocol}`}`;
+  const server = state.session.target === 'this host' ? 'localhost' : state.session.target.match(/^(?:ssh|tcp):\/\/(?:.*@)?(\[.*\]|[^:/]+)/)?.[1];
+  const host = /^(127\.|\[::1\])/.test(address) ? server === 'localhost' && address : address || server;
+  if (!host || !port || protocol !== 'tcp' || PORTS_WITHOUT_PAGES.has(target)) return h('span.site.dim', text);
+  return h('a.site', { href: `${target === 443 ? 'https' : 'http'}://${host}:${port}/`, target: '_blank', rel: 'noreferrer' }, text);
+}
+
+export const loading = () => h('p.empty', { role: 'status' }, 'Loading…');
+
 export const badge = ({ tone, text }) => h(`span.badge.${tone}`, text);
 
 export const time = at => at ? h('time', { title: new Date(at).toString() }, relative(at)) : '';

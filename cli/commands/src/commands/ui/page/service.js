@@ -8,7 +8,7 @@ import { memorySize, plural } from './format.js';
 import { History } from './history.js';
 import { problemNotices } from './lists.js';
 import { Log } from './logs.js';
-import { badge, card, eventTable, serviceAddress, siteLink, square, squares, stackLink, table, tile, time } from './parts.js';
+import { badge, card, eventTable, loading, serviceAddress, siteLink, square, squares, stackLink, table, tile, time } from './parts.js';
 import { announce, readEvents, state } from './state.js';
 import { byTrouble, isTrouble, runSummary, updateSummary } from './status.js';
 
@@ -129,11 +129,11 @@ export function serviceView(stack, name) {
             : tile('Ready', `${service.ready} of ${service.desired}`, squares(tasks)),
           tile('Image', h('span.image', { title: service.image }, service.image), service.routes.map(siteLink)),
           usageTiles(service.id)),
-        problemNotices(service.problems),
+        tab !== 'why' && problemNotices(service.problems),
         updateCard(service),
         !job && tab !== 'why' && tasks.filter(isTrouble).slice(0, MAX_NOTICES).map(task =>
           h(`p.notice.${task.summary.tone}`, `${task.container_name}: ${task.summary.text} `, h('a', { href: `${address}/why` }, 'Why?'))),
-        h('section.card.tabs', h('nav', { 'aria-label': 'Service' }, TABS.map(title => tabLink(title))), content[tab]?.())),
+        h('section.card.tabs', h('nav', { 'aria-label': 'Service' }, TABS.map(title => tabLink(title))), content[tab] && (content[tab]() || loading()))),
       h('aside', { 'aria-label': 'Services' }, state.stacks.map(({ name }) =>
         [h('h3', stackLink(name)), state.services.filter(other => other.stack === name).map(sibling)])));
   }

@@ -1,13 +1,14 @@
 // The views of all stacks, and of one.
 
-import { rollbackButton } from './actions.js';
+import { rollbackButton, stackButtons } from './actions.js';
 import { get, optional, url } from './api.js';
 import { usageCells, usageTiles } from './charts.js';
 import { h } from './dom.js';
 import { plural } from './format.js';
 import { graph, readDependencies } from './graph.js';
 import { problemNotices, routesCard, snapshotsCard } from './lists.js';
-import { badge, card, empty, serviceAddress, siteLink, squares, stackLink, table, tile, time } from './parts.js';
+import { Log } from './logs.js';
+import { badge, card, empty, loading, portLink, serviceAddress, siteLink, squares, stackLink, table, tile, time } from './parts.js';
 import { state } from './state.js';
 import { byTrouble, isTrouble } from './status.js';
 
@@ -17,13 +18,13 @@ const problemsOf = name => state.problems.filter(problem => problem.stack === na
 
 function serviceRow(service) {
   const { job, tasks } = service;
-  const ports = service.ports.map(({ host_ports: [port], target }) => h('span.site.dim', `${port || 'any'}→${target}`));
+  const count = service.one_shot && service.summary.text === 'completed' ? h('span.count.dim', 'done') : h('span.count', `${service.ready}/${service.desired}`);
   return [
     service.id,
     h('a', { href: serviceAddress(service), title: service.image }, service.name),
     job ? h('span.dim', 'job', job.schedule?.next && [', next ', time(job.schedule.next)])
-      : [h('span.count', `${service.ready}/${service.desired}`), squares(tasks)],
-    badge(service.summary), ...usageCells(service.id), [service.routes.map(siteLink), ports],
+      : [count, squares(tasks)],
+    badge(service.summary), ...usageCells(service.id), [service.routes.map(siteLink), service.ports.map(portLink)],
   ];
 }
 
@@ -39,10 +40,10 @@ function backupAge({ repo, name, age_seconds, verified_at }) {
   return [name ? [`, ${noun} `, time(Date.now() - age_seconds * 1000)] : `, no ${noun} yet`, verified_at && [', verified ', time(verified_at)]];
 }
 
-const stackCard = stack => h('section.card.stack', { key: stack.name },
+const stackCard = (stack, buttons) => h('section.card.stack', { key: stack.name },
   h('h2', stackLink(stack.name), h('small.dim', stack.removing ? 'being removed' : plural(stack.services.length, 'service'),
     stack.copy && ', a copy', stack.expires_at && [', expires ', time(stack.expires_at)],
-    stack.backup && backupAge(stack.backup))),
+    stack.backup && backupAge(stack.backup)), buttons && h('div.buttons', buttons)),
   problemNotices(problemsOf(stack.name)),
   table('services', ['Service', 'Ready', 'State', 'Processor', 'Memory', 'Address'], stack.services.map(serviceRow), 'No services.'));
 
@@ -57,7 +58,7 @@ export const stacksView = {
         tile('Containers', running, `running in ${plural(state.stacks.length, 'stack')}`),
         usageTiles('all')),
       problemNotices(problemsOf('')),
-      stacks.length ? stacks.map(stackCard) : card('', empty('No stacks. orch up -d starts one, and it appears here.')),
+      stacks.length ? stacks.map(stack => stackCard(stack)) : card('', empty('No stacks. orch up -d starts one, and it appears here.')),
     ];
   },
 };
@@ -74,17 +75,19 @@ const releasesCard = (stack, releases) => card('Releases', table('releases', ['R
     place > 0 && result === 'ready' && rollbackButton(stack, number),
   ]), 'No releases.'));
 
-export const stackView = name => ({
+export const stackView = (name, log = new Log()) => ({
+  log, query: url`?stack=${name}`,
   read: () => Promise.all([readDependencies(servicesOf(name)), optional(url`/v1/snapshots?stack=${name}`, []), readReleases(name)]),
   draw([dependencies, snapshots, releases] = []) {
     const stack = state.stacks.find(stack => stack.name === name);
     if (!stack) return card('', h('p.empty', `There is no stack ${name}.`));
     const [services, routes] = [servicesOf(name), state.routes.filter(route => route.stack === name)];
     return [
-      stackCard(filtered(stack)),
+      stackCard(filtered(stack), stackButtons(name, services.flatMap(service => service.job ? [] : service.tasks))),
       services.length > 0 && card('Dependencies', graph(services, dependencies)),
       routes.length > 0 && routesCard(routes),
-      releases?.length > 0 && releasesCard(name, releases),
+      h('section.card.tabs', h('h2', 'Log'), log.draw()),
+      releases ? releases.length > 0 && releasesCard(name, releases) : card('Releases', loading()),
       snapshots?.length > 0 && snapshotsCard(snapshots),
     ];
   },

@@ -71,7 +71,7 @@ export function serviceSummary(service) {
   const isNoticeable = tone === 'bad' || tone === 'warn';
   if (!problem) return is(isNoticeable ? 'busy' : tone, text);
   const kind = problem.kind.replaceAll('-', ' ');
-  return is('bad', isNoticeable ? `${kind}: ${text}` : kind);
+  return is('bad', !isNoticeable ? kind : text.includes(kind) ? text : `${kind}: ${text}`);
 }
 
 function activity({ tasks, runs, job, update, routes, desired }) {
