@@ -6,7 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
-use orch_core::{Hint, Refusal, Unmet};
+use orch_core::{Clash, DataFault, Hint, Refusal, Unmet};
 
 use crate::error::ProposeError;
 
@@ -52,6 +52,8 @@ impl From<Refusal> for Refused {
             Refusal::Alive { .. } | Refusal::MayRun { .. } => Some(Reason::NodeIsUp),
             Refusal::Unmet(Unmet::OtherStack(_)) => Some(Reason::OtherStack),
             Refusal::Unmet(Unmet::OtherVersion(_)) => Some(Reason::OtherVersion),
+            Refusal::Clash(Clash::Port { .. }) => Some(Reason::PortPublished),
+            Refusal::Data(DataFault::Lasting { .. }) => Some(Reason::LastingData),
             _ => None,
         };
         let detail = ErrorDetail::new(refusal.code().into(), refusal.to_string()).with_reason(reason);

@@ -1,6 +1,7 @@
 //! The checks of `system doctor`: whether this host can run the agent. They are the attempts that the agent makes, as the same user.
 
 use std::path::Path;
+use std::process::Command;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use orch_api::error::chain;
@@ -56,6 +57,8 @@ pub(crate) fn routes(data_dir: std::path::PathBuf) -> axum::Router {
 /// Runs all checks. The process must have one thread: that of an ordinary user enters a user namespace.
 pub fn findings(data_dir: &Path) -> Vec<Finding> {
     let is_rootless = !nix::unistd::geteuid().is_root();
+    // In the user namespace, systemd would take this user for root.
+    let boot = start_at_boot(is_rootless);
     let user = match is_rootless.then(|| rootless::enter_for_checks(data_dir)).transpose() {
         Ok(warning) => user(is_rootless, warning.flatten()),
         Err(error) => return vec![failed("user", "not root", format!("{error:#}"))],
@@ -81,7 +84,28 @@ pub fn findings(data_dir: &Path) -> Vec<Finding> {
     if !is_rootless {
         list.extend(host_network());
     }
+    list.push(boot);
     list
+}
+
+fn start_at_boot(is_rootless: bool) -> Finding {
+    const UNSTARTED: &str = "no; after a reboot, containers stay down until the first command";
+    let name = "start at boot";
+    if !Path::new("/run/systemd/system").exists() {
+        return passed(name, format!("{UNSTARTED}, unless the host's init system runs `orch agent`"));
+    }
+    let mut systemctl = Command::new("systemctl");
+    if is_rootless {
+        systemctl.arg("--user");
+    }
+    let is_enabled = systemctl.args(["--quiet", "is-enabled", "orch"]).output().is_ok_and(|it| it.status.success());
+    let found = match (is_enabled, is_rootless) {
+        (true, false) => "yes, by systemd".to_owned(),
+        (true, true) => "at your login, by systemd; at boot after `loginctl enable-linger`".to_owned(),
+        (false, false) => format!("{UNSTARTED}; `systemctl enable --now orch` changes that"),
+        (false, true) => format!("{UNSTARTED}; `systemctl --user enable --now orch` changes that"),
+    };
+    passed(name, found)
 }
 
 fn user(is_rootless: bool, warning: Option<String>) -> String {

@@ -7,6 +7,7 @@ use std::ops::Range;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_spec::code;
 use orch_spec::problem::{Problem, Severity};
 use orch_spec::span::{FileId, Files};
 
@@ -16,8 +17,13 @@ const PROBLEMS_SHOWN_MAX: usize = 20;
 /// Prints problems to stderr, errors first.
 pub(crate) fn print(problems: &[&Problem], files: &Files, settings: &Settings) {
     let renderer = if settings.color_stderr { Renderer::styled() } else { Renderer::plain() };
-    let (errors, warnings): (Vec<&Problem>, Vec<&Problem>) =
+    let summary = unset_variables(problems);
+    let (errors, mut warnings): (Vec<&Problem>, Vec<&Problem>) =
         problems.iter().copied().partition(|problem| problem.is_error());
+    if let Some(summary) = &summary {
+        warnings.retain(|warning| warning.code != summary.code);
+        warnings.insert(0, summary);
+    }
     for problem in errors.iter().chain(&warnings).take(PROBLEMS_SHOWN_MAX) {
         printer::formatted_message(&render(problem, files, &renderer));
         printer::message("");
@@ -37,6 +43,18 @@ pub(crate) fn print(problems: &[&Problem], files: &Files, settings: &Settings) {
         touched.dedup();
         printer::message(&format!("{} in {}", count(errors.len(), "error"), count(touched.len().max(1), "file")));
     }
+}
+
+/// One warning in place of those of several unset variables.
+fn unset_variables(problems: &[&Problem]) -> Option<Problem> {
+    let unset = problems.iter().filter(|problem| problem.code == code::UNSET_VARIABLE);
+    let names: Vec<&str> = unset.map(|problem| problem.subject.as_str()).collect();
+    if names.len() < 2 {
+        return None;
+    }
+    let text = format!("{} variables are not set, so the empty text is used: {}", names.len(), names.join(", "));
+    let hint = "set them in `.env`, give defaults with `${NAME:-…}`, or write `$$` for a plain `$`";
+    Some(Problem::warning(code::UNSET_VARIABLE, text).hint(hint))
 }
 
 fn render(problem: &Problem, files: &Files, renderer: &Renderer) -> String {

@@ -4,7 +4,7 @@ pub(crate) mod build;
 pub(crate) mod transfer;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_api::control::{
     NetworkView, ServiceView, StackChange, StackView, TaskView, UpdateState, VolumeView, WaitView,
@@ -14,6 +14,9 @@ use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use writer::Phase;
 pub(crate) use writer::{ProgressWriter, Step};
+
+/// So many names fit a line.
+const MAX_LISTED_NAMES: usize = 5;
 
 /// The observed state of a stack: the sum of all changes of its watch stream.
 #[derive(Debug, Default)]
@@ -100,7 +103,7 @@ impl ObservedStack {
             }
             StackChange::TaskRemoved { id, container_name, .. } => {
                 self.tasks.remove(&id);
-                vec![done(format!("container {container_name}"), "Removed")]
+                vec![removal(done(format!("container {container_name}"), "Removed"))]
             }
             StackChange::Network { network, .. } => {
                 let known = self.networks.get(&network.name).is_some_and(|old| old.removing == network.removing);
@@ -180,6 +183,10 @@ pub(crate) enum WaitKind {
     Sibling,
     /// Other tasks of its job.
     Turn,
+    /// A service in its `depends_on`.
+    Dependency,
+    /// The removal of the container that it replaces.
+    Former,
     /// All others, also those of a newer agent.
     Other,
 }
@@ -190,6 +197,8 @@ impl WaitKind {
             "node" => Self::Node,
             "sibling" => Self::Sibling,
             "turn" => Self::Turn,
+            "dependency" => Self::Dependency,
+            "former" => Self::Former,
             _ => Self::Other,
         }
     }
@@ -197,6 +206,23 @@ impl WaitKind {
 
 fn done(resource: String, word: &str) -> Step {
     Step { resource, word: word.to_owned(), settled: true, failed: false, ..Step::default() }
+}
+
+fn removal(step: Step) -> Step {
+    Step { phase: Phase::Removal, ..step }
+}
+
+/// Why a task does not start, if that is the failure of a service that it depends on.
+pub(crate) fn failed_dependency(task: &TaskView) -> Option<&str> {
+    let awaits_service = task.waiting_on.iter().any(|wait| WaitKind::of(wait) == WaitKind::Dependency);
+    if awaits_service && !task.blocked.is_empty() { Some(&task.blocked) } else { None }
+}
+
+/// The first names, and the number of the others.
+pub(crate) fn short_list(names: BTreeSet<&str>) -> String {
+    let further = names.len().saturating_sub(MAX_LISTED_NAMES);
+    let first = Vec::from_iter(names.into_iter().take(MAX_LISTED_NAMES)).join(", ");
+    if further == 0 { first } else { format!("{first} and {further} more") }
 }
 
 /// State of a task in a word or short phrase.
@@ -208,6 +234,11 @@ pub(crate) fn task_step(task: &TaskView) -> Step {
     let delayed = |word: &str| Step { phase: Phase::Delayed, ..working(word) };
     let settled = |word: &str| Step { settled: true, ..working(word) };
     let failed = |word: &str| Step { failed: true, ..settled(word) };
+    let passing = |word: &str| Step { is_passing: true, ..working(word) };
+    // The command's error has the cause.
+    if failed_dependency(task).is_some() {
+        return failed("Error: a dependency has failed");
+    }
     if !task.blocked.is_empty() {
         return failed(&format!("Error: {}", task.blocked));
     }
@@ -219,19 +250,28 @@ pub(crate) fn task_step(task: &TaskView) -> Step {
         TaskState::Starting | TaskState::Running | TaskState::Paused | TaskState::Restarting | TaskState::Failed
             if removing =>
         {
-            working("Removing")
+            removal(working("Removing"))
         }
         TaskState::Running | TaskState::Paused if task.desired == DesiredTask::Stopped => working("Stopping"),
         TaskState::Pending => match task.waiting_on.first() {
-            Some(wait) => delayed(&format!("Waiting for {}", wait.text)),
-            None => working("Waiting"),
+            Some(wait) => {
+                let kind = WaitKind::of(wait);
+                let dependency = if kind == WaitKind::Dependency { wait.on.clone() } else { String::new() };
+                Step {
+                    is_passing: kind == WaitKind::Former,
+                    dependency,
+                    ..delayed(&format!("Waiting for {}", wait.text))
+                }
+            }
+            None => passing("Waiting"),
         },
         TaskState::Preparing if !status.note.is_empty() => working(&sentence(&status.note)),
-        TaskState::Assigned | TaskState::Preparing => working("Creating"),
-        TaskState::Created => {
-            Step { phase: Phase::Created, settled: task.desired == DesiredTask::Created, ..working("Created") }
+        TaskState::Assigned | TaskState::Preparing => passing("Creating"),
+        TaskState::Created if task.desired == DesiredTask::Created => {
+            Step { phase: Phase::Created, ..settled("Created") }
         }
-        TaskState::Starting => Step { phase: Phase::Started, ..working("Starting") },
+        TaskState::Created => Step { phase: Phase::Created, ..passing("Created") },
+        TaskState::Starting => Step { phase: Phase::Started, ..passing("Starting") },
         TaskState::Running | TaskState::Paused if task.again => {
             // The container keeps running until other replicas of its service are available.
             match task.waiting_on.iter().find(|wait| WaitKind::of(wait) == WaitKind::Sibling) {
@@ -249,12 +289,12 @@ pub(crate) fn task_step(task: &TaskView) -> Step {
         },
         TaskState::Paused => settled("Paused"),
         TaskState::Restarting => delayed(&format!("Restarting ({})", code(task))),
-        TaskState::Stopping | TaskState::Exited if removing => working("Removing"),
+        TaskState::Stopping | TaskState::Exited if removing => removal(working("Removing")),
         TaskState::Stopping => working("Stopping"),
         TaskState::Exited if task.desired == DesiredTask::Stopped => settled("Stopped"),
         TaskState::Exited => Step { failed: code(task) != 0, ..settled(&format!("Exited ({})", code(task))) },
         TaskState::Failed => failed(&format!("Error: {}", status.error)),
-        TaskState::Removed => settled("Removed"),
+        TaskState::Removed => removal(settled("Removed")),
     }
 }
 

@@ -85,6 +85,10 @@ pub enum Reason {
     Damaged,
     /// The agent exits, and may have made the change before. Repeat the request with the same name.
     AgentExits,
+    /// Another service publishes a port already.
+    PortPublished,
+    /// A time to live would remove data that exists already.
+    LastingData,
     /// Any reason of a later version.
     #[serde(other)]
     Other,

@@ -258,10 +258,13 @@ pub async fn check_expiry(
         return Ok(());
     }
     let all = [named, kept].concat().join(", ");
-    let text =
-        format!("stack {} has volumes ({all}), and a time to live would remove data that was meant to stay", spec.name);
+    let text = format!(
+        "stack {} has volumes ({all}), and `ci` or `--ttl` would remove data that was meant to stay",
+        spec.name
+    );
     Err(ErrorDetail::new(ErrorCode::Conflict, text)
-        .with_hint("`--copy NAME` runs a second stack with volumes of its own"))
+        .with_reason(Some(crate::error::Reason::LastingData))
+        .with_hint("`--copy NAME` or `--copy auto` runs a second stack with volumes of its own"))
 }
 
 /// The paths that the images of this name declare as volumes, on any node.

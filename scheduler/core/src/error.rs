@@ -353,6 +353,8 @@ pub enum Clash {
         wants: String,
         /// The container that publishes it.
         has: String,
+        /// Both are of a service with the same name in two stacks, which are probably checkouts of one project.
+        is_twin: bool,
     },
     /// A port range without a free port.
     #[error("no free port in {first}-{last}/{protocol} for {wants}")]
@@ -703,6 +705,11 @@ impl Missing {
 impl Clash {
     fn hint(&self) -> Option<String> {
         Some(match self {
+            Self::Port { is_twin: true, .. } => {
+                "for a second checkout of a project, `--copy auto` or ORCH_COPY=auto gives it the same ports on an address of its own; \
+                 or publish another port"
+                    .to_owned()
+            }
             Self::Port { .. } => "publish another port, or a range such as `8080-8089:80`".to_owned(),
             Self::Route { .. } => {
                 "choose another host or path; `up --remove-orphans` frees those of a renamed service".to_owned()

@@ -245,6 +245,8 @@ pub(crate) const PROVED_VERSIONS: u32 = 28;
 pub(crate) const SECRET_ORIGINS: u32 = 28;
 /// A snapshot records the IDs of the images that its services mount or use in `pre_start` steps.
 pub(crate) const FURTHER_IMAGE_IDS: u32 = 28;
+/// The warning of an image that was taken back says what has taken it back.
+pub(crate) const WORDS_OF_REPETITION: u32 = 28;
 /// `undo` returns to the snapshot from before a `down -v` or `rm -v`, and no release pushes that snapshot out.
 pub(crate) const DOWN_SNAPSHOTS: u32 = 28;
 /// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.

@@ -95,7 +95,7 @@ codes! {
     UNKNOWN_OPTION = 305, "A mount option is not known and has no effect.";
     SEVERAL_FILES = 306, "Several files with usual names lie in the same folder; the first of `stack.yaml`, `compose.yaml`, `compose.yml`, `docker-compose.yml`, `docker-compose.yaml` and `stack.yml` is used.";
     OPTIONAL_MISSING = 307, "Something that the file marks as optional is missing.";
-    SELECTION = 308, "The command line names a service that the stack does not have.";
+    SELECTION = 308, "The command line names a service or a profile that the stack does not have.";
     SHELL_OPERATOR = 309, "A command is started without a shell, so `&&`, `;`, `|`, `<` and `>` do nothing in it. Start a shell that reads them: `command: [sh, -c, \"first && second\"]`.";
     DROPPED_IN_A_COPY = 310, "Only one stack can have a fixed subnet, address or interface name, so a copy (`--copy`) gets others. Programs that have these numbers in their settings should use the names of services.";
     LOST_IN_KUBERNETES = 311, "The export to Kubernetes leaves a setting out, or the setting acts differently there, or it needs something from you. docs/kubernetes.md lists the cases.";

@@ -227,6 +227,7 @@ impl Interpolation<'_> {
                         let span = self.inside(node.span, template, *start, *end);
                         self.report.add(
                             Problem::warning(code::UNSET_VARIABLE, format!("variable `{name}` is not set"))
+                                .about(&**name)
                                 .at(span, "the empty text is used")
                                 .hint(format!(
                                     "set it, give a default with `${{{name}:-…}}`, or write `$$` for a plain `$`"

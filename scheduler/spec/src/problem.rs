@@ -37,13 +37,16 @@ pub struct Problem {
     pub notes: Vec<String>,
     /// What to do.
     pub hint: Option<String>,
+    /// The name that it is about, for a summary of many problems of its kind. May be empty.
+    pub subject: String,
 }
 
 impl Problem {
     /// An error.
     pub fn error(code: Code, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { severity: Severity::Error, code, message, labels: Vec::new(), notes: Vec::new(), hint: None }
+        let subject = String::new();
+        Self { severity: Severity::Error, code, message, labels: Vec::new(), notes: Vec::new(), hint: None, subject }
     }
 
     /// A warning.
@@ -69,6 +72,13 @@ impl Problem {
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
+        self
+    }
+
+    /// The same with the name that it is about.
+    #[must_use]
+    pub fn about(mut self, subject: impl Into<String>) -> Self {
+        self.subject = subject.into();
         self
     }
 

@@ -54,6 +54,9 @@ pub struct UpOptions {
     /// Do not warn of orphans.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ignore_orphans: bool,
+    /// Do not warn that the stack keeps its time to live.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_ttl: bool,
     /// Another command needs these services, so they do not get a version again that was taken back.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub incidental: bool,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_api::error::{ErrorCode, ErrorDetail};
+use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_core::plan::Verb;
 use orch_core::stack_data::FolderChange;
 use orch_core::{ApplyStack, Command, ConsequenceFault, Finding, Initiator, PathContent, Refusal, State, data_binds};
@@ -43,9 +43,10 @@ pub(super) async fn check(server: &Server, data: &Data, up: &ApplyStack) -> Resu
         server.control.read(|state| check_change(state, stack, change, &found))?;
     }
     if let Some(path) = left.iter().find(|path| !nodes_with_data(&found, path).is_empty()) {
-        let text = format!("stack {stack} has files in {path}, and a time to live is only for data that may be lost");
+        let text =
+            format!("stack {stack} has files in {path}, and `ci` and `--ttl` are only for data that may be lost");
         let hint = "move the files away, or list the folder in `x-snapshots.include` and use `--copy NAME`";
-        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
+        return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint).with_reason(Some(Reason::LastingData)));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ pub const SETUP: &str = "tests/setup";
 const CALLS: &[&str] = &["Command::new(\"", "run(\"", "Place::Host, \"", "Place::Neighbour, \""];
 
 /// Programs that orch calls only where a service of their package runs.
-const OPTIONAL: &[&str] = &["busctl"];
+const OPTIONAL: &[&str] = &["busctl", "systemctl"];
 
 /// Programs that Rust files start by name, each with one of the files that do.
 #[must_use]

@@ -185,7 +185,7 @@ fn written_folder_or_file_goes_to_no_second_checkout_copy_or_time_to_live() {
     up("bob", &[]).code(1).says(&["/ann/pg", "would mount the empty"]);
     host.orch(&["-p", "shop", "down", "-t", "0"]).ok();
     up("bob", &[]).code(1).says(&["would mount the empty"]);
-    up("ann", &["--ttl", "1h"]).code(1).says(&["/ann/pg", "time to live"]);
+    up("ann", &["--ttl", "1h"]).code(1).says(&["/ann/pg", "`--ttl` are only for data that may be lost"]);
 
     host.write("ann/stack.yaml", &shop(1, "volumes: ['./pg/f:/data']", ""));
     up("ann", &[]).ok();

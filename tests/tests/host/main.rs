@@ -7,6 +7,7 @@ mod attributes;
 mod backups;
 mod build_contexts;
 mod build_trouble;
+mod calm_output;
 mod complete_backups;
 mod compose_compatibility;
 mod contexts;

@@ -130,7 +130,7 @@ fn up_after_undo_builds_the_repaired_migration_or_says_what_it_repeats() {
     host.write("migrate", "rm -f /data/f");
     host.orch(&["up", "--wait", "--build", "--snapshot"]).ok();
     host.orch(&["undo"]).ok();
-    host.orch(&["up", "--wait"]).ok().says(&["service migrate repeats release 2"]);
+    host.orch(&["up", "--wait"]).ok().says(&["service migrate gets the image of release 2 again"]);
     host.orch(&["undo"]).ok();
     host.write("migrate", ": repaired");
     host.orch(&["up", "--wait"]).ok().says(&["the image of migrate was taken back"]);

@@ -148,7 +148,7 @@ fn time_to_live_spares_an_anonymous_volume_that_the_third_release_has_left() {
     host.up();
     host.exec("db", "echo kept >/data/f");
     host.down();
-    let refusal = "at /data of db), and a time to live would remove data that was meant to stay";
+    let refusal = "at /data of db), and `ci` or `--ttl` would remove data that was meant to stay";
     host.orch(&["ci", "--", "true"]).fails().says(&[refusal]);
 
     host.stop_agent();

@@ -11,8 +11,8 @@ pub struct Why {
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = ["text", "json"])]
     pub format: String,
-    /// A service of this stack, or STACK/SERVICE
-    pub service: String,
+    /// A service of this stack, or STACK/SERVICE; default: list the problems of this stack
+    pub service: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ServiceView, StackChange};
+use orch_api::control::{ServiceView, StackChange, TaskView};
 use orch_api::error::ErrorCode;
 use orch_api::history::FormerLogQuery;
 use orch_api::node::{FollowEnd, LogQuery};
@@ -19,6 +19,7 @@ use orch_console::settings::Settings;
 use orch_spec::task::DesiredTask;
 use tokio::time::Instant;
 
+use super::stack::act;
 use super::stack::collector::{Collector, Style};
 use super::stack::reconnect::Watch;
 use crate::progress::ObservedStack;
@@ -84,8 +85,22 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
     let reads_history = settings.dialect == Dialect::Orch && (query.since.is_some() || query.until.is_some());
     let mut collector = Collector::new(client.clone(), style, args.select.follow);
     let view = client.call(&routes::STACK, [stack], &()).await;
+    let has_names = !args.services.is_empty();
+    let mut containers = Vec::new();
+    for name in std::mem::take(&mut args.services) {
+        match view.as_ref().ok().and_then(|view| act::container(view, &name)) {
+            Some(task) => containers.push(task.clone()),
+            None => args.services.push(name),
+        }
+    }
     if reads_history {
-        add_history(&client, &mut collector, stack, &args, &query).await?;
+        if !has_names || !args.services.is_empty() {
+            add_history(&client, &mut collector, stack, (&args.services, args.index), &query).await?;
+        }
+        for task in containers.iter().filter(|task| !task.one_off && !args.services.contains(&task.service)) {
+            let replica = (std::slice::from_ref(&task.service), Some(task.slot));
+            add_history(&client, &mut collector, stack, replica, &query).await?;
+        }
     }
     let view = match view {
         Err(ClientError::Refused(refusal))
@@ -97,7 +112,7 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
         view => view?,
     };
     for service in &args.services {
-        if let Err(unknown) = super::stack::act::check_services(&view, std::slice::from_ref(service))
+        if let Err(unknown) = act::check_services(&view, std::slice::from_ref(service))
             && !(reads_history && has_history(&client, stack, Some(service)).await)
         {
             return Err(unknown.into());
@@ -110,11 +125,12 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
     };
     let runs: Vec<String> = view.services.iter().filter(is_run).map(|service| service.name.clone()).collect();
     args.services.extend(runs);
-    let wanted = |service: &str, slot: u32| {
-        (args.services.is_empty() || args.services.iter().any(|name| name == service))
-            && args.index.is_none_or(|index| index == slot)
+    let wanted = |task: &TaskView| {
+        let is_of_service = !has_names || args.services.contains(&task.service);
+        is_of_service && args.index.is_none_or(|index| index == task.slot)
+            || containers.iter().any(|named| named.container_name == task.container_name)
     };
-    for task in view.tasks.iter().filter(|task| wanted(&task.service, task.slot) && !task.status.container.is_empty()) {
+    for task in view.tasks.iter().filter(|task| wanted(task) && !task.status.container.is_empty()) {
         collector.add_query(&task.service, task.slot, &task.status.container, &query);
     }
     if !args.select.follow {
@@ -134,7 +150,7 @@ pub async fn print_stack_logs(settings: &Settings, stack: &str, mut args: Logs) 
                 if removed {
                     break;
                 }
-                let tasks = || observed.tasks.values().filter(|task| wanted(&task.service, task.slot));
+                let tasks = || observed.tasks.values().filter(|task| wanted(task));
                 for task in tasks().filter(|task| !task.status.container.is_empty()) {
                     let query = &LogQuery { follow: true, until_end: FollowEnd::Removal, ..LogQuery::default() };
                     collector.add_query(&task.service, task.slot, &task.status.container, query);
@@ -161,12 +177,12 @@ async fn add_history(
     client: &Client,
     collector: &mut Collector,
     stack: &str,
-    args: &Logs,
+    (services, slot): (&[String], Option<u32>),
     query: &LogQuery,
 ) -> Result<()> {
     let query = FormerLogQuery {
-        services: (!args.services.is_empty()).then(|| args.services.join(",")),
-        slot: args.index,
+        services: (!services.is_empty()).then(|| services.join(",")),
+        slot,
         tail: query.tail,
         since: query.since.clone(),
         until: query.until.clone(),

@@ -4,6 +4,7 @@ pub mod act;
 pub(super) mod apply;
 mod as_compose;
 mod attached;
+mod causes;
 pub mod change;
 pub mod ci;
 pub mod collector;

@@ -1,5 +1,7 @@
 //! `status`, and the problems below other listings. The managers judge; no command has a verdict of its own.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::error::Reason;
@@ -12,6 +14,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 
+use crate::progress::short_list;
 use crate::stack_file;
 
 /// `status`.
@@ -19,6 +22,16 @@ pub async fn run(settings: &Settings, args: &Status) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let is_selected = settings.project_name.is_some() || !settings.files.is_empty() || settings.copy.is_some();
     let stack = if is_selected { Some(stack_file::name(settings)?) } else { None };
+    report(settings, &format, stack, args.confirm).await
+}
+
+/// Prints the problems of a stack, or of all.
+pub(super) async fn report(
+    settings: &Settings,
+    format: &Format,
+    stack: Option<String>,
+    confirms: bool,
+) -> Result<Exit> {
     let mut problems = Vec::new();
     let mut warnings = Vec::new();
     if let Some(client) = connect_existing(settings)? {
@@ -35,12 +48,12 @@ pub async fn run(settings: &Settings, args: &Status) -> Result<Exit> {
             client.call(&routes::STACK, [stack], &()).await?;
             problems.retain(|problem| problem.stack == *stack);
         }
-        if args.confirm {
+        if confirms {
             problems = confirm(settings, &client, problems).await?;
         }
     }
-    if format != Format::Table || settings.quiet {
-        printer::listing(&format, settings.quiet, &problems, &[], |_| Vec::new(), |problem| problem.object.clone())?;
+    if *format != Format::Table || settings.quiet {
+        printer::listing(format, settings.quiet, &problems, &[], |_| Vec::new(), |problem| problem.object.clone())?;
     } else if problems.is_empty() {
         printer::line(&stack.map_or("no problems".to_owned(), |stack| format!("stack {stack} has no problems")));
     } else {
@@ -78,10 +91,23 @@ pub async fn problems(client: &Client) -> Vec<ProblemView> {
     client.call(&routes::PROBLEMS, [], &()).await.unwrap_or_default()
 }
 
-/// Prints a line for each problem below a listing.
+/// Prints one line about the problems below a listing.
 pub fn warn<'p>(problems: impl IntoIterator<Item = &'p ProblemView>) {
-    for problem in problems {
-        printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint));
+    match Vec::from_iter(problems)[..] {
+        [] => {}
+        [problem] => {
+            printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint))
+        }
+        ref several => {
+            let mut subjects = BTreeSet::new();
+            for problem in several {
+                let names =
+                    if problem.services.is_empty() { std::slice::from_ref(&problem.object) } else { &problem.services };
+                subjects.extend(names.iter().map(String::as_str));
+            }
+            let subjects = printer::inert(&short_list(subjects));
+            printer::message(&format!("warning: {} problems, with {subjects}; see `orch status`", several.len()));
+        }
     }
 }
 

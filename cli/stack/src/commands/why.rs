@@ -19,12 +19,13 @@ use orch_console::args::Why;
 use orch_console::cells::{shown_state, timestamp};
 use orch_console::connect::connect;
 use orch_console::exit::Exit;
-use orch_console::printer;
+use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 use serde::Serialize;
 
 use super::{named_service, status};
+use crate::stack_file;
 
 /// Containers that are explained. Replicas usually fail for the same reason.
 const MAX_CONTAINERS: usize = 3;
@@ -42,6 +43,10 @@ pub struct Explanation {
     desired: u32,
     problems: Vec<ProblemView>,
     containers: Vec<Container>,
+    /// The keys of its networks.
+    networks: Vec<String>,
+    /// The services of the stack with which it shares no network.
+    unreachable: Vec<String>,
     /// The last release that has changed the service, before the last exit if there is one.
     release: Option<story::Release>,
     /// The next command to type for this service; empty if there is none.
@@ -88,8 +93,13 @@ struct Container {
 
 /// `why`.
 pub async fn run(settings: &Settings, args: &Why) -> Result<Exit> {
+    let Some(name) = &args.service else {
+        let format = if args.format == "json" { Format::Json } else { Format::Table };
+        // As for a service, an answer is a success.
+        return status::report(settings, &format, stack_file::name_if_any(settings)?, false).await.map(|_| Exit::Done);
+    };
     let client = connect(settings)?;
-    let (view, service) = named_service::find(settings, &client, &args.service).await?;
+    let (view, service) = named_service::find(settings, &client, name).await?;
     let explanation = explain(&client, &view, &service).await.map_err(status::needs_newer_agent)?;
     if args.format == "json" {
         printer::json(&explanation)?;
@@ -110,6 +120,10 @@ pub async fn explain(client: &Client, view: &StackView, service: &ServiceView) -
     let releases = client.call(&routes::RELEASES, [&view.name], &()).await.unwrap_or_default();
     let mut tasks = tasks_of(view, service);
     problems.retain(|problem| story::concerns(problem, service, &tasks));
+    for problem in &mut problems {
+        story::narrow(problem, &service.name);
+    }
+    let (networks, unreachable) = story::networks(view, &service.name);
     let restarted_at = |task: &TaskView| if task.status.restarts > 0 { task.status.started_at } else { None };
     tasks.sort_by_key(|task| (is_well(task), Reverse(restarted_at(task))));
     let troubled = tasks.iter().filter(|task| !is_well(task)).count();
@@ -122,6 +136,8 @@ pub async fn explain(client: &Client, view: &StackView, service: &ServiceView) -
         desired: service.desired,
         problems,
         containers,
+        networks,
+        unreachable,
         completes: service.job.is_some() || service.one_shot,
         further: troubled.saturating_sub(MAX_CONTAINERS),
         ..Explanation::default()

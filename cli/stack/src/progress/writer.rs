@@ -27,6 +27,10 @@ pub struct Step {
     pub failed: bool,
     /// What the word says, as far as the writer acts on it.
     pub phase: Phase,
+    /// One of the short states on a container's way to its start.
+    pub is_passing: bool,
+    /// The service that the container waits for; empty if there is none.
+    pub dependency: String,
 }
 
 /// See [`Step::phase`].
@@ -38,6 +42,8 @@ pub enum Phase {
     Started,
     /// A container waits for something, or for its restart.
     Delayed,
+    /// A container is being removed, or is gone.
+    Removal,
     #[default]
     Other,
 }
@@ -73,6 +79,10 @@ pub(crate) struct ProgressWriter {
     changed: Option<BTreeSet<String>>,
     /// The state that a container passes before its start, by the plan and in Compose's words. That state may be over before it is seen.
     passed: BTreeMap<String, &'static str>,
+    /// The containers that the plan replaces.
+    recreated: BTreeSet<String>,
+    /// The resources whose work has a line in a log, each with the dependency that the line is about, or the empty text.
+    logged: BTreeSet<(String, String)>,
     /// Other output scrolls by, so no line is redrawn.
     is_beside_logs: bool,
 }
@@ -93,6 +103,8 @@ impl ProgressWriter {
             template: "{spinner} {msg} {elapsed}",
             changed: None,
             passed: BTreeMap::new(),
+            recreated: BTreeSet::new(),
+            logged: BTreeSet::new(),
             is_beside_logs: false,
         }
     }
@@ -123,7 +135,9 @@ impl ProgressWriter {
             }
         }
         let changed = Some(plan.operations.iter().map(|op| op.resource.clone()).collect());
-        Self { changed, passed, ..self }
+        let recreations = plan.operations.iter().filter(|op| op.action == OperationAction::Recreate);
+        let recreated = recreations.map(|op| op.resource.clone()).collect();
+        Self { changed, passed, recreated, ..self }
     }
 
     /// Prints the steps of a plan that may be over before the stack is watched: new networks and volumes, and restarts.
@@ -182,7 +196,11 @@ impl ProgressWriter {
         self.last.insert(step.resource.clone(), step.word.clone());
         match self.mode {
             Progress::Quiet => {}
-            Progress::Plain => printer::message(&shown.text(self.dialect)),
+            Progress::Plain => {
+                if let Some(step) = self.for_log(shown) {
+                    printer::message(&step.text(self.dialect));
+                }
+            }
             Progress::Json => printer::formatted_message(&shown.json().to_string()),
             Progress::Tty if !self.is_beside_logs => self.draw(&shown),
             Progress::Tty if shown.settled => {
@@ -193,6 +211,26 @@ impl ProgressWriter {
             }
             Progress::Tty => {}
         }
+    }
+
+    /// What a log shows of a step: one line when the work on a container begins, one for each dependency, and the states that last.
+    fn for_log(&mut self, mut step: Step) -> Option<Step> {
+        // Programs read the lines of Compose.
+        if self.dialect.is_compose() {
+            return Some(step);
+        }
+        let is_recreated = self.recreated.contains(&step.resource);
+        let is_passing = step.is_passing || is_recreated && step.phase == Phase::Removal;
+        if !is_passing && step.dependency.is_empty() {
+            return Some(step);
+        }
+        if !self.logged.insert((step.resource.clone(), step.dependency.clone())) {
+            return None;
+        }
+        if is_passing && is_recreated {
+            "Recreating".clone_into(&mut step.word);
+        }
+        Some(step)
     }
 
     /// The symbol of a final state.

@@ -129,7 +129,9 @@ fn read_all(settings: &Settings) -> Option<Read> {
     });
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
     let is_named = loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden;
-    let problems = loaded.problems.iter().filter(|problem| problem.is_error() || problem.code == code::UNSET_VARIABLE);
+    let is_shown =
+        |problem: &&Problem| problem.is_error() || [code::UNSET_VARIABLE, code::SELECTION].contains(&problem.code);
+    let problems = loaded.problems.iter().filter(is_shown);
     Some(Read {
         outline: Outline {
             services: services.collect(),

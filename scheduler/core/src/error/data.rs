@@ -33,7 +33,7 @@ pub enum DataFault {
     Address { stack: String, other: String, address: std::net::Ipv4Addr },
     #[error("service {service} cannot {what}: stack {stack} is a copy")]
     NotInCopy { service: String, stack: String, what: String },
-    #[error("{what}, and a time to live would remove data that was meant to stay")]
+    #[error("{what}, and `ci` or `--ttl` would remove data that was meant to stay")]
     Lasting { what: String },
     #[error("volume {volume} has files, and `driver_opts` would hide them")]
     Hidden { volume: String },
@@ -105,7 +105,7 @@ impl Hint for DataFault {
             Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),
             Self::IsNoCopy { .. } | Self::Address { .. } => "give the copy another name with --copy".to_owned(),
             Self::NotInCopy { .. } => "put the change into the stack file: `orch up --copy` adapts it".to_owned(),
-            Self::Lasting { .. } => "`--copy NAME` runs a second stack with volumes of its own".to_owned(),
+            Self::Lasting { .. } => "`--copy NAME` or `--copy auto` runs a second stack with volumes of its own".to_owned(),
         })
     }
 }

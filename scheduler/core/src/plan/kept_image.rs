@@ -137,6 +137,9 @@ pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, planned: &Re
         && let Some(number) = taken_back(draft, name, image_id)
         && had_same_volumes(number)
     {
-        draft.warn(format!("service {name} repeats release {number}, which was taken back: it gets that image again"));
+        let warning = format!(
+            "service {name} gets the image of release {number} again, which a rollback or a restore has replaced by an older one"
+        );
+        draft.warn(former::repetition_warning(state, name, number).unwrap_or(warning));
     }
 }

@@ -97,7 +97,12 @@ fn ports(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<Vec<Mes
         let Some(published) = free else {
             let wants = format!("service {service}");
             return Err(match holder(first, &given) {
-                Some(has) if first == last => Clash::Port { port: first, protocol, wants, has },
+                Some(has) if first == last => {
+                    let has_port = |record: &Service| record.mesh_ports.iter().any(|it| it.published == first);
+                    let is_twin =
+                        other_services(draft, service).any(|(name, _, record)| name == service && has_port(record));
+                    Clash::Port { port: first, protocol, wants, has, is_twin }
+                }
                 _ => Clash::PortRange { first, last, protocol, wants },
             }
             .into());
@@ -121,7 +126,7 @@ fn check_own(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<(),
             if record.mesh_ports.iter().any(clashes) {
                 let wants = format!("service {service}");
                 let has = format!("service {name} of stack {stack}");
-                return Err(Clash::Port { port: range.start, protocol, wants, has }.into());
+                return Err(Clash::Port { port: range.start, protocol, wants, has, is_twin: name == service }.into());
             }
         }
     }

@@ -165,7 +165,7 @@ pub(super) fn record_settings(
     if former::records_nothing(draft.state) {
         return Ok(());
     }
-    record_time_to_live(draft, spec, options.ttl_ms);
+    record_time_to_live(draft, spec, options);
     draft.stack.data.shares_binds |= options.share_binds;
     record_exclusions(draft, spec, restored.is_some());
     record_secret_origins(draft, spec);
@@ -254,15 +254,16 @@ fn skip_held_runs(draft: &mut Draft<'_>) {
     }
 }
 
-fn record_time_to_live(draft: &mut Draft<'_>, spec: &StackSpec, ttl_ms: Option<u64>) {
+fn record_time_to_live(draft: &mut Draft<'_>, spec: &StackSpec, options: &UpOptions) {
     let has_one = draft.stack.data.expires_at.is_some();
-    match ttl_ms {
+    match options.ttl_ms {
         Some(ttl_ms) => {
             if !has_one {
                 draft.stack.data.expiring_since = draft.state.index;
             }
             draft.stack.data.expires_at = Some(draft.moment.now_ms.saturating_add(ttl_ms));
         }
+        None if has_one && options.ignore_ttl => {}
         None if has_one => {
             draft.warn(format!("stack {} keeps its time to live, and is then removed with its volumes", spec.name));
         }

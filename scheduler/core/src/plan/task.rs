@@ -469,8 +469,9 @@ fn settle_claims(claims: &mut Claims<'_>) -> Result<(), Refusal> {
             let wants = task.container_name.clone();
             return Err(match holder(first) {
                 Some(has) if first == last => {
+                    let is_twin = has.stack != task.stack && has.service == task.service && !task.one_off;
                     let has = has.container_name.clone();
-                    Clash::Port { port: first, protocol, wants, has }
+                    Clash::Port { port: first, protocol, wants, has, is_twin }
                 }
                 _ => Clash::PortRange { first, last, protocol, wants },
             }

@@ -1,6 +1,6 @@
 //! The problems of releases.
 
-use orch_spec::task::DesiredTask;
+use orch_spec::task::{DesiredTask, StatusReason};
 
 use super::{Now, Problem, ProblemKind, service, why};
 use crate::state::{Crash, Release, ReleaseResult, RolloutState, Stack, State, Task};
@@ -66,6 +66,14 @@ fn failed(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
         release.unproved.iter().filter(|it| is_behind(state, (stack, release), it, now)).cloned().collect();
     if services.is_empty() {
         return None;
+    }
+    // The remedy for a port that another program has is on the host.
+    let lacks_port = |name: &String| {
+        state.service_tasks(&stack.name, name).any(|task| task.status.reason == Some(StatusReason::PortInUse))
+    };
+    if let Some(name) = services.iter().find(|name| lacks_port(name)) {
+        let hint = why(&stack.name, name);
+        return Some(Problem { services, ..problem(stack, release, hint)? });
     }
     let can_go_back = releases.last_ready().is_some() && !present.is_deploying();
     let hint = match &services[..] {

@@ -473,7 +473,7 @@ fn rollback_finds_the_last_ready_release_after_any_number_of_attempts() {
     roll_back(&mut fleet, None).expect("release 1 is kept");
     assert_eq!(running(&fleet, "web")[0].1, "web:1");
     let warnings = up(&mut fleet, &site("m:1", "broken")).warnings;
-    assert!(warnings.iter().any(|it| it.starts_with("service web repeats release 2")), "{warnings:?}");
+    assert!(warnings.iter().any(|it| it.starts_with("service web gets the image of release 2 again")), "{warnings:?}");
 }
 
 #[test]

@@ -18,6 +18,7 @@ impl Loader<'_> {
             // Without a list this is the profile with an empty name: `profiles: ["${DEBUG}"]` is on when nothing is chosen, as in Compose.
             active = project.environment.get("COMPOSE_PROFILES").unwrap_or("").split(',').map(str::trim).collect();
         }
+        self.warn_of_unknown_profiles(&active, project);
         let named =
             with_dependencies_in_their_profiles(stack, self.request.services.iter().chain(&self.request.enabled));
         let mut inactive = BTreeMap::new();
@@ -56,6 +57,21 @@ impl Loader<'_> {
             }
         }
         inactive
+    }
+
+    /// `COMPOSE_PROFILES` may be set for many projects, so a name in it counts only if it looks like a typing mistake.
+    fn warn_of_unknown_profiles(&mut self, active: &[&str], project: &Project) {
+        let known = &project.profiles;
+        let variable = project.environment.get("COMPOSE_PROFILES").unwrap_or("");
+        for name in active.iter().filter(|name| !["", "*"].contains(name) && !known.iter().any(|it| it == *name)) {
+            let suggestion = suggest(name, known.iter().map(String::as_str));
+            if suggestion.is_none() && variable.split(',').any(|it| it.trim() == *name) {
+                continue;
+            }
+            let all = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            let problem = Problem::warning(code::SELECTION, format!("no service has the profile `{name}`"));
+            self.report.add(problem.hint(suggestion.unwrap_or_else(|| format!("profiles of the file: {all}"))));
+        }
     }
 
     /// Whether the command acts on a service: it is named, or a named one needs it. Only mistakes in these make the command fail.

@@ -14,6 +14,7 @@ use orch_api::routes;
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_dockerfile::ignore::Ignore;
+use orch_spec::model::MountSource;
 
 use super::{BuildWhen, Builds, StackBuilds};
 use crate::build::request::BuildOptions;
@@ -28,7 +29,7 @@ impl StackBuilds<'_> {
             self.built().map(|(name, _)| name.clone()).filter(|name| !self.fresh.borrow().contains(name)).collect();
         // To compare them, the files of this machine would have to be sent. Their times must do.
         if settings.remote.is_some() {
-            let edited = join_all(services.iter().map(|name| self.may_be_edited(client, name))).await;
+            let edited = join_all(services.iter().map(|name| self.may_be_edited(client, name, &|_| false))).await;
             let names = services.iter().zip(edited).filter(|(_, is_edited)| *is_edited != Some(false));
             let names = Vec::from_iter(names.map(|(name, _)| name.as_str())).join(", ");
             if !names.is_empty() {
@@ -36,13 +37,13 @@ impl StackBuilds<'_> {
             }
             return;
         }
-        let stale = join_all(services.iter().map(|name| self.is_stale(client, name))).await;
-        let names: Vec<&str> = services
-            .iter()
-            .zip(stale)
-            .filter(|(_, is_stale)| *is_stale == Some(true))
-            .map(|(name, _)| name.as_str())
-            .collect();
+        let needs_build = async |name: &String| {
+            self.is_stale(client, name).await == Some(true)
+                && self.has_only_mounted_edits(client, name).await != Some(true)
+        };
+        let stale = join_all(services.iter().map(needs_build)).await;
+        let names: Vec<&str> =
+            services.iter().zip(stale).filter(|(_, is_stale)| *is_stale).map(|(name, _)| name.as_str()).collect();
         match names.as_slice() {
             [] => {}
             [name] => printer::message(&format!(
@@ -81,8 +82,36 @@ impl StackBuilds<'_> {
         found
     }
 
-    /// Whether a file of a service's build context was written after its image got its name; `None` = unknown.
-    async fn may_be_edited(&self, client: &Client, service: &str) -> Option<bool> {
+    /// Whether all edits of a service's sources reach its containers by bind mounts; `None` = unknown.
+    async fn has_only_mounted_edits(&self, client: &Client, service: &str) -> Option<bool> {
+        let spec = self.loaded.spec.services.get(service)?;
+        let build = spec.build_spec()?;
+        let mut mounted = Vec::new();
+        for mount in &spec.volumes {
+            if let MountSource::Bind { path, .. } = &mount.source {
+                mounted.push(Path::new(path));
+            }
+        }
+        if mounted.is_empty() {
+            return Some(false);
+        }
+        let context = Path::new(&build.context);
+        let (dockerfile, _) = super::sources::dockerfile(service, &build).ok()?;
+        let mut inputs = copied_before_run(&dockerfile);
+        inputs.retain(|source| !context.join(source).is_dir());
+        let inputs = Ignore::from_patterns(&inputs).ok()?;
+        let is_covered = |path: &Path| {
+            let whole = context.join(path);
+            mounted.iter().any(|source| whole.starts_with(source)) && !inputs.excludes(path.as_os_str().as_bytes())
+        };
+        // Without an edit, something else has changed, such as a base image.
+        let has_edits = self.may_be_edited(client, service, &|_| false).await?;
+        Some(has_edits && !self.may_be_edited(client, service, &is_covered).await?)
+    }
+
+    /// Whether a source of a service was written after its image got its name; `None` = unknown. Skips the files of the build context
+    /// for which `is_skipped` is true.
+    async fn may_be_edited(&self, client: &Client, service: &str, is_skipped: &dyn Fn(&Path) -> bool) -> Option<bool> {
         let spec = self.loaded.spec.services.get(service)?;
         let build = &spec.build_spec().filter(|build| build.additional_contexts.is_empty())?;
         let query = ImagesQuery { name: vec![spec.image.clone()] };
@@ -91,7 +120,7 @@ impl StackBuilds<'_> {
         let folder = Path::new(&build.context);
         let ignore = super::sources::ignore_file(build).map(|(_, text)| text).unwrap_or_default();
         let has_new_dockerfile = is_newer(&folder.join(&build.dockerfile), built).unwrap_or(false);
-        Some(has_new_dockerfile || has_newer_file(folder, &Ignore::parse(&ignore).ok()?, built).ok()?)
+        Some(has_new_dockerfile || has_newer_file(folder, &Ignore::parse(&ignore).ok()?, is_skipped, built).ok()?)
     }
 
     /// Whether the sources of a service have changed since its image was built; `None` = unknown.
@@ -113,17 +142,43 @@ impl StackBuilds<'_> {
     }
 }
 
+/// The sources of `COPY` and `ADD` that a `RUN` follows. It may install from them what no mount has, as from `requirements.txt`.
+fn copied_before_run(dockerfile: &str) -> Vec<String> {
+    let mut sources = Vec::new();
+    let mut before_run = 0;
+    for line in dockerfile.replace("\r\n", "\n").replace("\\\n", " ").lines() {
+        let mut words =
+            line.split([' ', '\t', '[', ']', '"', ',']).filter(|word| !word.is_empty() && !word.starts_with("--"));
+        match words.next().map(str::to_ascii_uppercase).as_deref() {
+            Some("RUN") => before_run = sources.len(),
+            Some("COPY" | "ADD") => {
+                // The last word is the destination.
+                words.next_back();
+                sources.extend(words.map(str::to_owned));
+            }
+            _ => {}
+        }
+    }
+    sources.truncate(before_run);
+    sources
+}
+
 fn is_newer(path: &Path, time: SystemTime) -> io::Result<bool> {
     Ok(path.symlink_metadata()?.modified()? > time)
 }
 
 /// Whether a build context has a file or folder that was written after this time. `git status` writes to `.git`, so that is left out.
-fn has_newer_file(context: &Path, ignore: &Ignore, time: SystemTime) -> io::Result<bool> {
+fn has_newer_file(
+    context: &Path,
+    ignore: &Ignore,
+    is_skipped: &dyn Fn(&Path) -> bool,
+    time: SystemTime,
+) -> io::Result<bool> {
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
         let whole = context.join(&folder);
         // A file may have been removed or renamed.
-        if !ignore.excludes(folder.as_os_str().as_bytes()) && is_newer(&whole, time)? {
+        if !ignore.excludes(folder.as_os_str().as_bytes()) && !is_skipped(&folder) && is_newer(&whole, time)? {
             return Ok(true);
         }
         for entry in whole.read_dir()? {
@@ -131,7 +186,7 @@ fn has_newer_file(context: &Path, ignore: &Ignore, time: SystemTime) -> io::Resu
             let path = folder.join(entry.file_name());
             let name = path.as_os_str().as_bytes();
             if !entry.file_type()?.is_dir() {
-                if !ignore.excludes(name) && is_newer(&entry.path(), time)? {
+                if !ignore.excludes(name) && !is_skipped(&path) && is_newer(&entry.path(), time)? {
                     return Ok(true);
                 }
             } else if entry.file_name() != ".git" && (!ignore.excludes(name) || ignore.may_include_below(name)) {

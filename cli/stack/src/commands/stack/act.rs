@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use orch_api::client::Client;
-use orch_api::control::StackView;
+use orch_api::control::{StackView, TaskView};
 use orch_api::node::WaitQuery;
 use orch_api::routes;
 use orch_console::args::{self, Kill, Restart, Rm, Start, Stop, Wait};
@@ -116,37 +116,45 @@ async fn deliver(Act { settings, client, stack, change, .. }: Act<'_>, signal: &
     Ok(())
 }
 
-/// Running tasks of these services.
-pub async fn running(client: &Client, stack: &str, services: &[String]) -> Result<Vec<orch_api::control::TaskView>> {
+/// Running tasks of these services or containers.
+pub async fn running(client: &Client, stack: &str, names: &[String]) -> Result<Vec<TaskView>> {
     let view = client.call(&routes::STACK, [stack], &()).await?;
-    check_services(&view, services)?;
-    Ok(view
-        .tasks
-        .into_iter()
-        .filter(|task| services.is_empty() || services.contains(&task.service))
-        .filter(|task| matches!(task.status.state, TaskState::Running | TaskState::Paused))
-        .collect())
+    let tasks = named_tasks(&view, names)?.into_iter();
+    Ok(tasks.filter(|task| matches!(task.status.state, TaskState::Running | TaskState::Paused)).cloned().collect())
 }
 
-/// Tasks of a service that have a container, running ones first, without those of `run`.
-pub async fn with_container(client: &Client, stack: &str, service: &str) -> Result<Vec<orch_api::control::TaskView>> {
+/// Tasks of a service that have a container, running ones first, without those of `run`. Or the one container of this name.
+pub async fn with_container(client: &Client, stack: &str, name: &str) -> Result<Vec<TaskView>> {
     let view = client.call(&routes::STACK, [stack], &()).await?;
-    check_services(&view, &[service.to_owned()])?;
-    let has = |task: &orch_api::control::TaskView| {
-        task.service == service && !task.one_off && !task.status.container.is_empty()
-    };
-    let mut tasks: Vec<_> = view.tasks.into_iter().filter(has).collect();
+    let has = |task: &&TaskView| (!task.one_off || task.service != name) && !task.status.container.is_empty();
+    let mut tasks: Vec<_> = named_tasks(&view, &[name.to_owned()])?.into_iter().filter(has).cloned().collect();
     tasks.sort_by_key(|task| (!matches!(task.status.state, TaskState::Running | TaskState::Paused), task.slot));
     Ok(tasks)
+}
+
+/// The tasks of these services, and those of the containers with these names, as `ps` shows them. No names = all.
+pub(crate) fn named_tasks<'v>(view: &'v StackView, names: &[String]) -> Result<Vec<&'v TaskView>, Failure> {
+    let (containers, services): (Vec<String>, Vec<String>) =
+        names.iter().cloned().partition(|name| container(view, name).is_some());
+    check_services(view, &services)?;
+    let is_named = |task: &&TaskView| services.contains(&task.service) || containers.contains(&task.container_name);
+    Ok(view.tasks.iter().filter(|task| names.is_empty() || is_named(task)).collect())
+}
+
+/// The task of the container with this name, unless a service has the name, too.
+pub(crate) fn container<'v>(view: &'v StackView, name: &str) -> Option<&'v TaskView> {
+    if has_service(view, name) { None } else { view.tasks.iter().find(|task| task.container_name == name) }
+}
+
+/// A service that only `run` has used has tasks, but no record.
+fn has_service(view: &StackView, name: &str) -> bool {
+    view.services.iter().any(|known| known.name == name) || view.tasks.iter().any(|task| task.service == name)
 }
 
 /// Rejects services that the stack does not have.
 pub(crate) fn check_services(view: &StackView, services: &[String]) -> Result<(), Failure> {
     for service in services {
-        // A service that only `run` has used has tasks, but no record.
-        if !view.services.iter().any(|known| known.name == *service)
-            && !view.tasks.iter().any(|task| task.service == *service)
-        {
+        if !has_service(view, service) {
             let names: Vec<&str> = view.services.iter().map(|known| known.name.as_str()).collect();
             return Err(Failure::new(Exit::Failed, format!("no such service: {service}")).hint(format!(
                 "services of stack {}: {}",

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Result;
-use orch_api::client::Client;
+use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyRequest, ApplyResponse, Goal, UpOptions, VolumeCreate};
+use orch_api::error::{ErrorCode, Reason};
 use orch_api::routes;
 use orch_console::args::{Building, UpCommon, UpData};
 use orch_console::exit::Failure;
@@ -122,8 +123,15 @@ pub(crate) async fn apply_with_data(
     let send = async || {
         client.check_volumes_for_released_agent(&request.spec, &request.options).await?;
         client.check_paths_for_released_agent(request).await?;
-        super::data::apply(settings, client, request, data).await
+        let answer = super::data::apply(settings, client, request, data).await;
+        if matches!(&answer, Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::ImageMissing) {
+            refuse_early(client, request).await?;
+        }
+        answer
     };
+    if images.begins_with_builds() {
+        refuse_early(client, request).await?;
+    }
     let response: ApplyResponse = match images.provide(settings, client, send).await {
         Err(error) if compose_project::take_over(client, request, &error).await? => send().await?,
         response => response?,
@@ -134,6 +142,20 @@ pub(crate) async fn apply_with_data(
         create_unused_volumes(client, &request.spec).await?;
     }
     Ok(response)
+}
+
+/// Before images are built or pulled, returns the refusals that no image can change. Others come with the request itself.
+async fn refuse_early(client: &Client, request: &ApplyRequest) -> Result<(), ClientError> {
+    let Err(ClientError::Refused(refusal)) = client.call(&routes::PLAN_STACK, [&request.spec.name], request).await
+    else {
+        return Ok(());
+    };
+    if !matches!(refusal.reason, Some(Reason::PortPublished | Reason::LastingData)) {
+        return Ok(());
+    }
+    // The port may be that of a project of Compose which the stack takes over.
+    let takeover = compose_project::plan(client, request, &ClientError::Refused(refusal.clone()).into()).await;
+    if matches!(takeover, Ok(None)) { Err(ClientError::Refused(refusal)) } else { Ok(()) }
 }
 
 /// Creates the volumes on a single host that no service mounts: a node creates only those of its containers.

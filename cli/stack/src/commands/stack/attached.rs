@@ -224,11 +224,12 @@ pub(super) async fn run(
     if !output.observed.gone && output.own_tasks().next().is_none() {
         printer::message(&format!("stack {stack} has no containers to run"));
     }
-    output.finish().await;
     let last = if let RequestResult::Reached { exit_code } = result { exit_code } else { None };
+    let failure = follow::faults(result).map(|faults| follow::failure_in(&output.observed, faults, settings.dialect));
+    output.finish().await;
     match signalled.or(last).or(decided) {
         Some(code) => Ok(Exit::Code(code)),
-        None => follow::outcome(result).map(|()| Exit::Done),
+        None => failure.map_or(Ok(Exit::Done), |failure| Err(failure.into())),
     }
 }
 

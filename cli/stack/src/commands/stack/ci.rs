@@ -2,7 +2,9 @@
 //!
 //! The stack has a short time to live, which this process renews. So the stack goes even if this process is killed.
 
+use std::io::IsTerminal;
 use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -18,6 +20,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_spec::request::{Change, DownOptions, Effect, Goal, Orphans, Selection, Services};
+use tokio::process::Child;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep};
 
@@ -32,6 +35,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait for the stack of a killed `ci` to go.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(20);
 const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The default of `stop_grace_period`.
+const MIN_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Docker's code for a container that did not start.
 const SERVICE_FAILED: Exit = Exit::Code(125);
 
@@ -117,7 +122,7 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         _ = signals.next() => Err(Failure::new(Exit::Failed, "interrupted").into()),
     };
     if let Err(error) = removed {
-        printer::message(&format!("warning: stack {stack} is left to its time to live: {error:#}"));
+        printer::message(&format!("warning: stack {stack} is left to remove itself: {error:#}"));
     }
     Ok(exit)
 }
@@ -198,20 +203,53 @@ async fn run_command(
         let code = if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 };
         Failure::new(Exit::Code(code), format!("cannot run {}: {error}", program.display()))
     })?;
-    loop {
-        let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
-        tokio::select! {
-            status = child.wait() => {
-                let status = status?;
-                return Ok(Exit::Code(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1)));
-            }
-            signal = signals.next() => {
-                if let Some(pid) = pid {
-                    let _ = kill(pid, signal);
-                }
-            }
+    wait_for(&mut child, signals, grace_period(loaded, args)).await
+}
+
+/// How long a command may take to end after a signal: as long as the slowest service, unless `--timeout` says otherwise.
+fn grace_period(loaded: &Loaded, args: &Ci) -> Duration {
+    match args.common.timeout {
+        Some(seconds) => u64::try_from(seconds).map_or(Duration::MAX, Duration::from_secs),
+        None => {
+            let of_services = loaded.spec.services.values().map(|service| service.stop_timeout().to_std());
+            of_services.fold(MIN_GRACE_PERIOD, Duration::max)
         }
     }
+}
+
+/// Waits for the command, and passes signals on to it. Kills it after the grace period, or at a second signal: the first process of a
+/// container ignores a signal that it does not handle.
+async fn wait_for(child: &mut Child, signals: &mut Signals, grace_period: Duration) -> Result<Exit> {
+    let first = loop {
+        let signal = tokio::select! {
+            status = child.wait() => return Ok(exit_of(status?)),
+            signal = signals.next() => signal,
+        };
+        if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
+            let _ = kill(Pid::from_raw(pid), signal);
+        }
+        // A debugger or a client of a database goes on after Ctrl-C.
+        if signal != Signal::SIGINT || !std::io::stdin().is_terminal() {
+            break signal;
+        }
+    };
+    if grace_period == Duration::MAX {
+        printer::message(&format!("stopping after {first}; a second signal kills the command"));
+    } else {
+        printer::message(&format!("stopping after {first}; the command has {} s to end", grace_period.as_secs()));
+    }
+    tokio::select! {
+        status = child.wait() => return Ok(exit_of(status?)),
+        () = sleep(grace_period) => {}
+        _ = signals.next() => {}
+    }
+    printer::message("the command has not ended: killing it");
+    child.kill().await?;
+    Ok(Exit::Code(128 + first as i32))
+}
+
+fn exit_of(status: ExitStatus) -> Exit {
+    Exit::Code(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1))
 }
 
 /// Removes the stack that this command has made at a log index. The data is removed too, so the containers get no time to write it.

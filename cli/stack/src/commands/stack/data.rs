@@ -64,6 +64,8 @@ pub(crate) async fn apply(
     }
     crate::commands::versions::require_agent_for(client, &request.spec).await?;
     let mut request = request.clone();
+    // The time to live is that of the `ci` around this command.
+    request.options.ignore_ttl = std::env::var_os(crate::commands::build::CI_VARIABLE).is_some();
     // `run`, `create`, `scale` and `watch` apply the changes of the file, too.
     if data.snapshot || request.spec.snapshot_policy().before_up {
         request.new_snapshot = !settings.dry_run && client.leader_shows_snapshots(stack).await?;

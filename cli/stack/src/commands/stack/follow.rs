@@ -10,6 +10,7 @@ use orch_api::control::{ApplyResponse, Reachability, StackChange, TaskView};
 use orch_api::node::LogQuery;
 use orch_api::request::Expectation;
 use orch_api::routes;
+use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
@@ -17,6 +18,7 @@ use orch_spec::request::{Fault, Goal, RequestResult, Services};
 use orch_spec::task::{Health, StatusReason, TaskState};
 use tokio::time::Instant;
 
+use super::causes;
 use super::last_lines::{self, LAST_LINES_MAX, LastLines};
 use super::reconnect::Request;
 use crate::commands::ingress;
@@ -126,7 +128,13 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
         last_lines.print(&observed, stack, since).await;
     }
     print_failed_tasks(client, &observed, &faults, shows_logs).await;
-    Err(with_way_back(client, what, failure(faults)).await.into())
+    let lacks_port =
+        observed.tasks.values().any(|task| what.touches(task) && task.status.reason == Some(StatusReason::PortInUse));
+    let failure = failure_in(&observed, faults, settings.dialect);
+    if lacks_port {
+        return Err(failure.hint("free the port, or publish another one; then repeat the command").into());
+    }
+    Err(with_way_back(client, what, failure).await.into())
 }
 
 /// Prints the output of the tasks that have faults, after that of the unhealthy tasks that they may wait for.
@@ -212,11 +220,16 @@ pub fn outcome(result: RequestResult) -> Result<()> {
 
 /// The failure of a command whose request has these faults.
 pub fn failure(faults: Vec<Fault>) -> Failure {
+    failure_in(&ObservedStack::default(), faults, Dialect::Orch)
+}
+
+/// As [`failure`], and names a cause only once, however many containers of the stack wait for it.
+pub(super) fn failure_in(observed: &ObservedStack, faults: Vec<Fault>, dialect: Dialect) -> Failure {
     let exit = faults.iter().find_map(|fault| fault.exit_code).map_or(Exit::Failed, Exit::Code);
     let of_tasks = faults.iter().filter(|fault| fault.task.is_some());
     let services = of_tasks.filter_map(|fault| Some((fault.service.clone()?, fault.text.clone()))).collect();
-    let service = faults.first().and_then(|fault| fault.service.clone());
-    let mut texts = faults.into_iter().map(|fault| fault.text);
+    let mut texts = causes::lines(&faults, &observed.tasks, dialect).into_iter();
+    let service = faults.into_iter().next().and_then(|fault| fault.service);
     let first = texts.next().unwrap_or_default();
     Failure { services, service, ..Failure::new(exit, first).details(texts.collect()) }
 }

@@ -176,7 +176,6 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         }
         Err(e) => return Err(e.into()),
     };
-    super::act::check_services(&view, &args.services)?;
     let tasks = chosen_tasks(&view, &args)?;
     // Commands and labels must be requested from the nodes; only Compose's table shows a command.
     let containers: Vec<ContainerView> = match format {
@@ -259,10 +258,8 @@ fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>>
     let alive = |state: TaskState| {
         !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
     };
-    Ok(view
-        .tasks
-        .iter()
-        .filter(|task| args.services.is_empty() || args.services.contains(&task.service))
+    Ok(super::act::named_tasks(view, &args.services)?
+        .into_iter()
         .filter(|task| !orphans.contains(&task.service.as_str()))
         .filter(|task| {
             args.all
@@ -389,12 +386,10 @@ pub async fn images(settings: &Settings, args: Images) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
     let view = client.call(&routes::STACK, [&stack], &()).await?;
-    super::act::check_services(&view, &args.services)?;
+    let tasks = super::act::named_tasks(&view, &args.services)?;
     let known = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
-    let mut rows: Vec<ImageRow> = view
-        .tasks
-        .iter()
-        .filter(|task| args.services.is_empty() || args.services.contains(&task.service))
+    let mut rows: Vec<ImageRow> = tasks
+        .into_iter()
         .map(|task| {
             let id = if task.status.image_id.is_empty() { task.image_id.clone() } else { task.status.image_id.clone() };
             let image = known.iter().find(|image| image.id == id);
@@ -475,10 +470,13 @@ pub async fn port(settings: &Settings, args: Port) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
     let view = client.call(&routes::STACK, [&stack], &()).await?;
-    super::act::check_services(&view, std::slice::from_ref(&args.service))?;
+    let named = super::act::named_tasks(&view, std::slice::from_ref(&args.service))?;
     let runs = |task: &&TaskView| matches!(task.status.state, TaskState::Running | TaskState::Paused);
-    let mut tasks = view.tasks.iter().filter(|task| task.service == args.service).filter(runs);
-    let ports = tasks.find(|task| task.slot == args.index).map(|task| published_ports(&view, task)).unwrap_or_default();
+    let mut tasks = named.into_iter().filter(runs);
+    let ports = tasks
+        .find(|task| task.slot == args.index || task.service != args.service)
+        .map(|task| published_ports(&view, task))
+        .unwrap_or_default();
     let Some(port) = ports.iter().find(|port| port.target == number && port.protocol == protocol) else {
         let index = args.index;
         let service = &args.service;

@@ -44,6 +44,10 @@ pub(super) async fn hint(client: &Client, stack: &str, index: u64) -> Option<Str
     if releases.first().is_some_and(|present| present.returns_to == Some(ready)) {
         return with_data.map(|undo| format!("`orch undo` returns to the data of {}, too", age(&undo)));
     }
+    // A rollback would take back the release of another command.
+    if releases.first().is_some_and(|present| present.number != own.number) {
+        return None;
+    }
     let with_data =
         with_data.map(|undo| format!("`orch undo` returns to release {ready} with its data of {}; ", age(&undo)));
     let word = if has_failed { "has failed" } else { "is not ready" };

@@ -118,6 +118,11 @@ impl<'a> Images<'a> {
         }
     }
 
+    /// Whether [`Self::provide`] builds images before it sends the request.
+    pub(crate) fn begins_with_builds(&self) -> bool {
+        self.builds.as_ref().is_some_and(|builds| !builds.first().is_empty())
+    }
+
     /// Prints a hint if the sources of built images have changed.
     pub(crate) async fn report_stale(&self, settings: &Settings, client: &Client) {
         if let Some(builds) = &self.builds {

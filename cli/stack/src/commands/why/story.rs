@@ -1,6 +1,6 @@
 //! The conclusions of `why`: the cause of an exit, dead ports, the release before the trouble, and the next step. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use orch_api::control::{ServiceView, StackView, TaskView};
@@ -45,6 +45,28 @@ pub(super) fn concerns(problem: &ProblemView, service: &ServiceView, tasks: &[&T
             .any(|task| task.hostname == problem.object || task.hostname.is_empty() && !task.node.is_empty()),
         _ => problem.stack == service.stack && problem.services.contains(&service.name),
     }
+}
+
+/// A release that has failed for several services has the reason of only one, which may be another.
+pub(super) fn narrow(problem: &mut ProblemView, service: &str) {
+    if problem.kind == "release-failed" && problem.services.len() > 1 {
+        problem.message = format!(
+            "the last release of stack {} has failed for {} services, {service} among them",
+            problem.stack,
+            problem.services.len()
+        );
+    }
+}
+
+/// The networks of a service, and the services that are only on others.
+pub(super) fn networks(view: &StackView, service: &str) -> (Vec<String>, Vec<String>) {
+    let mut by_service: BTreeMap<&str, BTreeSet<&String>> = BTreeMap::new();
+    for task in view.tasks.iter().filter(|task| !task.one_off && !task.networks.is_empty()) {
+        by_service.entry(&task.service).or_default().extend(task.networks.keys());
+    }
+    let Some(own) = by_service.get(service) else { return Default::default() };
+    let apart = by_service.iter().filter(|(_, networks)| networks.is_disjoint(own));
+    (own.iter().map(|key| (*key).clone()).collect(), apart.map(|(name, _)| (*name).to_owned()).collect())
 }
 
 /// The cause of an exit, for people.

@@ -12,6 +12,10 @@ impl Explanation {
     pub fn lines(&self) -> Vec<String> {
         let mut lines = vec![self.headline()];
         lines.extend(self.problems.iter().map(|problem| format!("{}: {}", problem.kind, problem.message)));
+        if !self.unreachable.is_empty() {
+            let others = self.unreachable.join(", ");
+            lines.push(format!("networks: {}; it shares none with {others}", self.networks.join(", ")));
+        }
         for container in &self.containers {
             lines.push(String::new());
             add_container(container, &mut lines);
