@@ -52,6 +52,13 @@ fn getting_started_runs_as_shown() {
 }
 
 #[test]
+fn recipes_run_as_shown() {
+    let host = Host::with_busybox();
+    guide::run(&host, "docs/recipes.md");
+    host.leaves_no_trace();
+}
+
+#[test]
 fn guide_of_watch_runs_as_shown() {
     guide::run(&Host::with_busybox(), "docs/guides/watch.md");
 }
