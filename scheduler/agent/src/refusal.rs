@@ -133,9 +133,12 @@ pub(crate) fn image_detail(error: &ImageError) -> ErrorDetail {
     match error {
         ImageError::NotFound { .. } => ErrorDetail::new(ErrorCode::NotFound, text)
             .with_hint("`orch image ls` lists the images here; `orch image load` and `orch image import` add images"),
-        ImageError::InUse { .. } => {
-            ErrorDetail::new(ErrorCode::InUse, text).with_hint("remove its containers first, or use -f")
-        }
+        ImageError::InUse(_, holders) => ErrorDetail::new(ErrorCode::InUse, text).with_hint(match holders.first() {
+            Some(Holder::Container(_) | Holder::NewContainer(_)) => "remove its containers first, or use -f",
+            Some(Holder::Snapshots(_)) => "`orch snapshot ls --all` lists the snapshots; remove them first, or use -f",
+            Some(Holder::Service(_) | Holder::Rollback(_)) => "take the stack down first, or use -f",
+            _ => "use -f to remove its name anyway",
+        }),
         ImageError::SeveralNames { .. } => {
             ErrorDetail::new(ErrorCode::Conflict, text).with_reason(Reason::SeveralNames)
         }

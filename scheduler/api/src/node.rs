@@ -481,6 +481,9 @@ pub struct ImageView {
     /// A rollback, a job, a hook or a service without containers needs it: `prune` keeps it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needed: bool,
+    /// The first thing that needs it, for people: `a snapshot of stack shop`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub needed_by: String,
     /// `name@sha256:…`, as registries know it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub digests: Vec<String>,

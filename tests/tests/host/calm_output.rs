@@ -157,6 +157,17 @@ fn edits_that_a_mount_covers_need_no_build() {
     }
 }
 
+#[test]
+fn image_of_a_snapshot_names_its_holder() {
+    let host = Host::with_busybox();
+    host.stack(TESTED);
+    host.up();
+    host.orch(&["snapshot", "create", "good"]).ok();
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["image", "ls"]).ok().prints(&["a snapshot of stack s"]);
+    host.orch(&["image", "rm", "busybox"]).fails().says(&["a snapshot of stack s", "`orch snapshot ls --all`"]);
+}
+
 const TESTED: &str = "
 name: s
 services:

@@ -136,8 +136,12 @@ async fn ls(settings: &Settings, client: &Client, format: &str, no_trunc: bool) 
 
 fn cells(image: &ImageView, no_trunc: bool, on_nodes: bool) -> Vec<String> {
     let names = if image.references.is_empty() { "<none>".to_owned() } else { image.references.join(", ") };
-    let used =
-        if image.needed && image.containers == 0 { "a service".to_owned() } else { image.containers.to_string() };
+    let used = match image.needed_by.as_str() {
+        _ if !image.needed || image.containers > 0 => image.containers.to_string(),
+        // An older agent names no holder.
+        "" => "a service".to_owned(),
+        holder => holder.to_owned(),
+    };
     let mut cells = vec![names, short(&image.id, no_trunc), image.created.clone(), size(image.size), used];
     if on_nodes {
         cells.push(image.nodes.join(", "));

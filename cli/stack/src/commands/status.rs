@@ -17,6 +17,9 @@ use orch_console::settings::Settings;
 use crate::progress::short_list;
 use crate::stack_file;
 
+/// One broken service has two problems at most: its own, and that of its release.
+const MAX_WARNINGS: usize = 2;
+
 /// `status`.
 pub async fn run(settings: &Settings, args: &Status) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
@@ -91,24 +94,24 @@ pub async fn problems(client: &Client) -> Vec<ProblemView> {
     client.call(&routes::PROBLEMS, [], &()).await.unwrap_or_default()
 }
 
-/// Prints one line about the problems below a listing.
+/// Prints the problems below a listing, or one line about many.
 pub fn warn<'p>(problems: impl IntoIterator<Item = &'p ProblemView>) {
-    match Vec::from_iter(problems)[..] {
-        [] => {}
-        [problem] => {
-            printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint))
+    let problems = Vec::from_iter(problems);
+    if problems.len() <= MAX_WARNINGS {
+        for problem in problems {
+            printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint));
         }
-        ref several => {
-            let mut subjects = BTreeSet::new();
-            for problem in several {
-                let names =
-                    if problem.services.is_empty() { std::slice::from_ref(&problem.object) } else { &problem.services };
-                subjects.extend(names.iter().map(String::as_str));
-            }
-            let subjects = printer::inert(&short_list(subjects));
-            printer::message(&format!("warning: {} problems, with {subjects}; see `orch status`", several.len()));
-        }
+        return;
     }
+    let mut subjects = BTreeSet::new();
+    for problem in &problems {
+        if problem.services.is_empty() {
+            subjects.insert(problem.object.as_str());
+        }
+        subjects.extend(problem.services.iter().map(String::as_str));
+    }
+    let subjects = printer::inert(&short_list(subjects));
+    printer::message(&format!("warning: {} problems, with {subjects}; see `orch status`", problems.len()));
 }
 
 /// Explains the answer of an agent that lacks a route.

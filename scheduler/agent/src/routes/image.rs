@@ -34,6 +34,7 @@ pub(super) fn view(shared: &Shared, image: &Image) -> ImageView {
         created: image.created.clone().unwrap_or_default(),
         containers: u32::try_from(containers).unwrap_or(u32::MAX),
         needed: false,
+        needed_by: String::new(),
         digests: image.digests.clone(),
         confirmed_digests: shared.engine.images().registry_digests(image.id),
         nodes: Vec::new(),
@@ -50,10 +51,10 @@ pub(super) async fn list(
         let images = inner.engine.images().list()?;
         let listed = |image: &Image| {
             let view = view(&inner, image);
-            ImageView {
-                needed: view.containers == 0 && !inner.engine.images().holders(image.id, &needs).is_empty(),
-                ..view
-            }
+            let holders =
+                if view.containers == 0 { inner.engine.images().holders(image.id, &needs) } else { Vec::new() };
+            let needed_by = holders.first().map(ToString::to_string).unwrap_or_default();
+            ImageView { needed: !holders.is_empty(), needed_by, ..view }
         };
         Ok(images.iter().map(listed).collect())
     })
@@ -80,6 +81,9 @@ fn merged(nodes: impl Iterator<Item = (String, Vec<ImageView>)>) -> Vec<ImageVie
             known.nodes.push(hostname.clone());
             known.containers += image.containers;
             known.needed |= image.needed;
+            if known.needed_by.is_empty() {
+                known.needed_by = image.needed_by;
+            }
             for (all, more) in [
                 (&mut known.references, image.references),
                 (&mut known.digests, image.digests),
