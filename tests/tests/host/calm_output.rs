@@ -165,7 +165,10 @@ fn image_of_a_snapshot_names_its_holder() {
     host.orch(&["snapshot", "create", "good"]).ok();
     host.orch(&["down", "-v"]).ok();
     host.orch(&["image", "ls"]).ok().prints(&["a snapshot of stack s"]);
-    host.orch(&["image", "rm", "busybox"]).fails().says(&["a snapshot of stack s", "`orch snapshot ls --all`"]);
+    let mut remove = vec!["image", "rm"];
+    let names = host.images();
+    remove.extend(names.iter().map(String::as_str));
+    host.orch(&remove).fails().says(&["a snapshot of stack s", "`orch snapshot ls --all`"]);
 }
 
 const TESTED: &str = "
