@@ -30,7 +30,7 @@ const STATS_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn top(settings: &Settings, args: Services) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
-    let mut tasks = act::running(&client, &stack, &args.services).await?;
+    let mut tasks = act::listed_running(settings, &client, &stack, &args.services).await?;
     tasks.retain(|task| !task.status.sleeping);
     if !settings.dialect.is_compose() {
         for task in tasks {
@@ -69,7 +69,7 @@ pub async fn stack(settings: &Settings, args: Stats) -> Result<Exit> {
     if let Some(since) = &args.since {
         return super::usage_history::show(&client, &stack, since, &args).await;
     }
-    let mut tasks = act::running(&client, &stack, &args.services).await?;
+    let mut tasks = act::listed_running(settings, &client, &stack, &args.services).await?;
     tasks.retain(|task| !task.status.sleeping);
     let containers: Vec<String> = tasks.into_iter().map(|task| task.status.container).collect();
     let mut stopped = Vec::new();

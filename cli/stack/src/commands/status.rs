@@ -1,5 +1,7 @@
 //! `status`, and the problems below other listings. The managers judge; no command has a verdict of its own.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::error::Reason;
@@ -12,13 +14,27 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 
+use crate::progress::short_list;
 use crate::stack_file;
+
+/// One broken service has two problems at most: its own, and that of its release.
+const MAX_WARNINGS: usize = 2;
 
 /// `status`.
 pub async fn run(settings: &Settings, args: &Status) -> Result<Exit> {
     let format = Format::parse(&args.list.format)?;
     let is_selected = settings.project_name.is_some() || !settings.files.is_empty() || settings.copy.is_some();
     let stack = if is_selected { Some(stack_file::name(settings)?) } else { None };
+    report(settings, &format, stack, args.confirm).await
+}
+
+/// Prints the problems of a stack, or of all.
+pub(super) async fn report(
+    settings: &Settings,
+    format: &Format,
+    stack: Option<String>,
+    confirms: bool,
+) -> Result<Exit> {
     let mut problems = Vec::new();
     let mut warnings = Vec::new();
     if let Some(client) = connect_existing(settings)? {
@@ -35,12 +51,12 @@ pub async fn run(settings: &Settings, args: &Status) -> Result<Exit> {
             client.call(&routes::STACK, [stack], &()).await?;
             problems.retain(|problem| problem.stack == *stack);
         }
-        if args.confirm {
+        if confirms {
             problems = confirm(settings, &client, problems).await?;
         }
     }
-    if format != Format::Table || settings.quiet {
-        printer::listing(&format, settings.quiet, &problems, &[], |_| Vec::new(), |problem| problem.object.clone())?;
+    if *format != Format::Table || settings.quiet {
+        printer::listing(format, settings.quiet, &problems, &[], |_| Vec::new(), |problem| problem.object.clone())?;
     } else if problems.is_empty() {
         printer::line(&stack.map_or("no problems".to_owned(), |stack| format!("stack {stack} has no problems")));
     } else {
@@ -78,11 +94,24 @@ pub async fn problems(client: &Client) -> Vec<ProblemView> {
     client.call(&routes::PROBLEMS, [], &()).await.unwrap_or_default()
 }
 
-/// Prints a line for each problem below a listing.
+/// Prints the problems below a listing, or one line about many.
 pub fn warn<'p>(problems: impl IntoIterator<Item = &'p ProblemView>) {
-    for problem in problems {
-        printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint));
+    let problems = Vec::from_iter(problems);
+    if problems.len() <= MAX_WARNINGS {
+        for problem in problems {
+            printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint));
+        }
+        return;
     }
+    let mut subjects = BTreeSet::new();
+    for problem in &problems {
+        if problem.services.is_empty() {
+            subjects.insert(problem.object.as_str());
+        }
+        subjects.extend(problem.services.iter().map(String::as_str));
+    }
+    let subjects = printer::inert(&short_list(subjects));
+    printer::message(&format!("warning: {} problems, with {subjects}; see `orch status`", problems.len()));
 }
 
 /// Explains the answer of an agent that lacks a route.

@@ -225,11 +225,7 @@ async fn view_or_empty(
         }
         Err(e) => return Err(e.into()),
     };
-    if super::act::check_services(&view, services).is_err() {
-        let in_file = stack_file::known_services(settings).map(|(_, known)| known).unwrap_or_default();
-        let others: Vec<String> = services.iter().filter(|name| !in_file.contains(*name)).cloned().collect();
-        super::act::check_services(&view, &others)?;
-    }
+    super::act::check_listed(settings, &view, services)?;
     Ok(view)
 }
 
@@ -244,7 +240,7 @@ async fn view_to_list(
         return view_or_empty(settings, client, stack, services).await;
     }
     let view = client.call(&routes::STACK, [stack], &()).await?;
-    super::act::check_services(&view, services)?;
+    super::act::check_listed(settings, &view, services)?;
     Ok(view)
 }
 
@@ -289,10 +285,8 @@ fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>>
     let alive = |state: TaskState| {
         !matches!(state, TaskState::Exited | TaskState::Created | TaskState::Removed | TaskState::Failed)
     };
-    Ok(view
-        .tasks
-        .iter()
-        .filter(|task| args.services.is_empty() || args.services.contains(&task.service))
+    Ok(super::act::tasks_of(view, &args.services)
+        .into_iter()
         .filter(|task| !orphans.contains(&task.service.as_str()))
         .filter(|task| {
             args.all
@@ -436,11 +430,10 @@ pub async fn images(settings: &Settings, args: Images) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
     let view = view_to_list(settings, &client, &stack, &args.services).await?;
+    let tasks = super::act::tasks_of(&view, &args.services);
     let known = client.call(&routes::IMAGES, [], &ImageListQuery::default()).await?;
-    let mut rows: Vec<ImageRow> = view
-        .tasks
-        .iter()
-        .filter(|task| args.services.is_empty() || args.services.contains(&task.service))
+    let mut rows: Vec<ImageRow> = tasks
+        .into_iter()
         .map(|task| {
             let id = if task.status.image_id.is_empty() { task.image_id.clone() } else { task.status.image_id.clone() };
             let image = known.iter().find(|image| image.id == id);
@@ -520,10 +513,13 @@ pub async fn port(settings: &Settings, args: Port) -> Result<Exit> {
     let stack = stack_file::name(settings)?;
     let client = connect(settings)?;
     let view = client.call(&routes::STACK, [&stack], &()).await?;
-    super::act::check_services(&view, std::slice::from_ref(&args.service))?;
+    let named = super::act::named_tasks(&view, std::slice::from_ref(&args.service))?;
     let runs = |task: &&TaskView| matches!(task.status.state, TaskState::Running | TaskState::Paused);
-    let mut tasks = view.tasks.iter().filter(|task| task.service == args.service).filter(runs);
-    let ports = tasks.find(|task| task.slot == args.index).map(|task| published_ports(&view, task)).unwrap_or_default();
+    let mut tasks = named.into_iter().filter(runs);
+    let ports = tasks
+        .find(|task| task.slot == args.index || task.service != args.service)
+        .map(|task| published_ports(&view, task))
+        .unwrap_or_default();
     let Some(port) = ports.iter().find(|port| port.target == number && port.protocol == protocol) else {
         let index = args.index;
         let service = &args.service;
