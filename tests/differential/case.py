@@ -129,6 +129,19 @@ def can_be_awaited(service: dict[str, Any], dependency: dict[str, Any]) -> bool:
     return condition != "service_healthy" or "healthcheck" in service
 
 
+def awaited(stack: Stack, name: str) -> set[str]:
+    """The services that must complete before this one starts, also through other services."""
+    services = completed(stack)["services"]
+
+    def below(dependent: str) -> Iterator[str]:
+        for other, keys in services.get(dependent, {}).get("depends_on", {}).items():
+            if keys["condition"] == "service_completed_successfully":
+                yield other
+            yield from below(other)
+
+    return set(below(name))
+
+
 def completed(stack: Stack) -> Stack:
     """The whole file: with images and declarations, and without dependencies that cannot be met."""
     services = {name: {"image": IMAGE, **copy.deepcopy(keys)} for name, keys in sorted(stack["services"].items())}

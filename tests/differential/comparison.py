@@ -7,8 +7,10 @@ from typing import Any
 ABSENT = "absent"
 # What a container or network went through during the command. It says nothing of the next command, unlike the other aspects.
 CHANGE = "change"
+# The dependencies whose completion a container has not awaited. It, too, is about one command.
+EARLY = "started before the end of"
 # In this order a cause comes before its effects, so the first difference names the kind.
-ASPECTS = ("exists", "service", "state", CHANGE, "exit code", "health", "version", "networks", "mounts", "internal", "data")
+ASPECTS = ("exists", "service", "state", CHANGE, EARLY, "exit code", "health", "version", "networks", "mounts", "internal", "data")
 # Their values are few and the same in all cases, so they can be part of a kind.
 PLAIN_ASPECTS = ("exists", "state", CHANGE, "exit code", "health")
 SORTS = ("container", "one-off", "network", "volume", "anonymous volumes")
@@ -38,7 +40,7 @@ class Difference:
 
     def lasts(self) -> bool:
         """Whether the next command would begin with different states."""
-        return self.sort != "command" and self.aspect != CHANGE
+        return self.sort != "command" and self.aspect not in (CHANGE, EARLY)
 
     def __str__(self) -> str:
         subject = " ".join(filter(None, (self.sort, self.name)))

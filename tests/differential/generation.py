@@ -29,7 +29,7 @@ VERBS: dict[str, tuple[int, dict[str, float]]] = {
     "pause": (1, {}),
     "unpause": (1, {}),
     "rm": (2, {"-s": 0.6, "-v": 0.4}),
-    "down": (2, {"-v": 0.4, "--remove-orphans": 0.4}),
+    "down": (3, {"-v": 0.6, "--remove-orphans": 0.4}),
     "scale": (2, {"--no-deps": 0.3}),
     "run": (3, {"--rm": 0.5, "-d": 0.3, "--no-deps": 0.3}),
     "exec": (3, {"--index=2": 0.1}),
@@ -55,8 +55,9 @@ class Dice:
 def new_service(dice: Dice, earlier: dict[str, Any]) -> dict[str, Any]:
     """It depends only on earlier services, so there are no circles."""
     service: dict[str, Any] = {}
-    if dice.chance(0.22):
-        service["command"] = dice.pick(["succeed"] * 5 + ["fail"] * 3 + ["missing"])
+    # The first service is the one that most others depend on.
+    if dice.chance(0.2 if earlier else 0.45):
+        service["command"] = dice.pick(["succeed"] * 3 + ["slow"] * 4 + ["once"] * 3 + ["fail"] * 2 + ["missing"])
     else:
         # Only here: a health check or a restart policy would race with a command that ends.
         if dice.chance(0.3):
@@ -117,7 +118,7 @@ def new_command(dice: Dice, stack: Stack, number: int, verb: str) -> Command:
     for first, second in CONFLICTS:
         if first in options and second in options:
             options.remove(second)
-    services = sorted({dice.pick(names) for _ in range(dice.pick([0, 0, 0, 1, 1, 2]))})
+    services = sorted({dice.pick(names) for _ in range(dice.pick([0, 0, 0, 1, 1, 1, 2]))})
     if verb in ("up", "create") and dice.chance(0.15):
         options.append(f"--scale={dice.pick(services or names)}={dice.pick(range(4))}")
     program: tuple[str, ...] = ()
@@ -141,14 +142,15 @@ def generate(seed: int) -> Case:
     stack, steps = first, []
     # Most commands do nothing without containers.
     likely = "up"
-    for number in range(dice.pick(range(6, 11))):
+    for number in range(dice.pick(range(5, 10))):
         if number and dice.chance(0.3):
             edit = new_edit(dice, stack, number, next(names))
             if fits(stack, edit):
                 stack, likely = after(stack, edit), "up" if dice.chance(0.6) else ""
                 steps.append(edit)
         command = new_command(dice, stack, number, likely if likely and dice.chance(0.85) else dice.pick(verbs))
-        steps.append(command)
+        # A script that runs twice: the second command meets what the first has left.
+        steps += [command] * (2 if dice.chance(0.2) else 1)
         likely = {"down": "up", "pause": "unpause" if dice.chance(0.7) else ""}.get(command.verb, "")
     return Case(first, tuple(steps))
 

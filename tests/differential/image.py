@@ -1,4 +1,4 @@
-"""The one image: the host's busybox and four scripts."""
+"""The one image: the host's busybox and a few scripts."""
 
 import io
 import tarfile
@@ -8,6 +8,10 @@ SCRIPTS = {
     "succeed": "exit 0",
     # Not 1, so that it differs from a failure of the command line.
     "fail": "exit 3",
+    # Long enough that a dependent which does not wait starts before its end.
+    "slow": "sleep 1",
+    # A migration that breaks later: the container's layer remembers the first start.
+    "once": "[ -e /etc/ran ] && exit 3\n: >/etc/ran",
     "write": 'for folder in /data/*; do : >"$folder/$1"; done',
 }
 # Those below `data` belong to the container's layer unless a volume is mounted there.

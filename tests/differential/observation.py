@@ -9,10 +9,12 @@ import signal
 import socket
 import tarfile
 import time
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from comparison import CHANGE, Things
+from case import Stack, awaited
+from comparison import CHANGE, EARLY, Things
 
 # Twice the interval of a health check, and some more. What has not settled by then is compared as it is.
 SETTLE_SECONDS = 6
@@ -74,6 +76,19 @@ def is_settled(container: dict[str, Any]) -> bool:
     will_recover = health == "unhealthy" and "succeed" in (config.get("Healthcheck") or {}).get("Test", [])
     # Only `serve` stays, and it would ignore a stop before it has set its trap.
     return "serve" in (config["Cmd"] or []) and catches_sigterm(state["Pid"]) and health != "starting" and not will_recover
+
+
+def overtaken(container: dict[str, Any], others: list[dict[str, Any]], stack: Stack) -> list[str]:
+    """The services that the container must await, and that were slow and had not ended when it started."""
+
+    def moment(of: dict[str, Any], event: str) -> datetime:
+        return datetime.fromisoformat(of["State"][event])
+
+    def service(of: dict[str, Any]) -> str:
+        return str(of["Config"]["Labels"].get(LABEL + "service"))
+
+    slow = (other for other in others if other["Config"]["Cmd"] == ["slow"] and service(other) in awaited(stack, service(container)))
+    return sorted({service(other) for other in slow if moment(container, "StartedAt") < moment(other, "FinishedAt")})
 
 
 class Observer:
@@ -145,17 +160,21 @@ class Observer:
             aspects["health"] = (state.get("Health") or {}).get("Status")
         return aspects
 
-    def observe(self, has_data: bool) -> Things:
+    def observe(self, stack: Stack, has_data: bool) -> Things:
         """Call it once after each command. Without `has_data` it saves the archives, the most costly requests."""
         self.commands += 1
         things: Things = {}
         current, mounted = {}, set()
-        for container in self.settled_containers():
+        containers = self.settled_containers()
+        for container in containers:
             labels = container["Config"]["Labels"]
             sort, name = "container", self.short(container["Name"])
             if labels.get(LABEL + "oneoff") == "True":
                 sort, name = "one-off", f"{labels.get(LABEL + 'service')} of command {self.birth(container['Id'])}"
             things[sort, name] = {**self.aspects(name, container), "data": self.files_in(container) if has_data else []}
+            has_started = things[sort, name][CHANGE] != "untouched" and container["State"]["Status"] != "created"
+            if has_started:
+                things[sort, name][EARLY] = overtaken(container, containers, stack)
             current[name] = container
             mounted |= {mount.get("Name") for mount in container["Mounts"] or []}
         self.previous = current

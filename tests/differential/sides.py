@@ -30,10 +30,10 @@ class Side:
     docker: list[str]
     compose: list[str]
     environment: dict[str, str]
-    # The engine's root folder as this process sees it; `socket` and `file` are as the engine and its client see them.
+    # The engine's root folder as this process sees it; `socket` is as the engine sees it.
     root: Path
     socket: str
-    file: str
+    file: Path
     # orch keeps a record of a stack, which only its own `down` removes.
     keeps_stacks: bool = False
     plays: int = 0
@@ -52,7 +52,7 @@ class Side:
                 return None, ""
             finally:
                 if process.returncode is None:
-                    # The whole group: Compose is a child of the docker command.
+                    # The whole group: a command may have children.
                     os.killpg(process.pid, signal.SIGKILL)
 
     def play(self, case: Case) -> Iterator[Result]:
@@ -63,10 +63,10 @@ class Side:
         has_data = False
         try:
             for _, stack, command in case.commands():
-                (self.root / self.file.lstrip("/")).write_text(f"name: {project}\n{text_of(stack)}")
-                code, output = self.call(*self.compose, "-f", self.file, *command.words())
+                self.file.write_text(f"name: {project}\n{text_of(stack)}")
+                code, output = self.call(*self.compose, "-f", str(self.file), *command.words())
                 has_data = has_data or "write" in command.program
-                yield Result(code, observer.observe(has_data), error_in(output).replace(project, "STACK") if code else "")
+                yield Result(code, observer.observe(stack, has_data), error_in(output).replace(project, "STACK") if code else "")
         finally:
             if self.keeps_stacks:
                 self.call(*self.compose, "-p", project, "down", "-v", "-t", "0")
@@ -88,7 +88,8 @@ def root_of_dockerd() -> Path:
 
 
 @contextlib.contextmanager
-def docker(peer: Path) -> Iterator[Side]:
+def docker(peer: Path, compose: Path, work: Path) -> Iterator[Side]:
+    """The peer brings the engine. Its own Compose may be old, so `compose` is a separate program."""
     client = [str(peer / "docker.sh")]
     # /run is a tmpfs of this run, also in the peer's root.
     environment = plain_environment(Path("/run"))
@@ -96,7 +97,9 @@ def docker(peer: Path) -> Iterator[Side]:
         sys.exit("the peer's Docker already runs outside of the sandbox: stop it with its down.sh")
     try:
         subprocess.run([peer / "docker-up.sh"], env=environment, stdout=subprocess.DEVNULL, check=True)
-        side = Side(client, [*client, "compose"], environment, root_of_dockerd(), "/run/docker.sock", "/run/compose.yaml")
+        root = root_of_dockerd()
+        with_host = ["env", f"DOCKER_HOST=unix://{root}/run/docker.sock", str(compose)]
+        side = Side(client, with_host, environment, root, "/run/docker.sock", work / "compose.yaml")
         side.prepare()
         try:
             yield side
@@ -115,7 +118,7 @@ def orch(binary: Path, work: Path) -> Iterator[Side]:
     variables = {"ORCH_DATA_DIR": str(work / "data"), "ORCH_RUN_DIR": "/run/orch", "ORCH_INSTANCE": "differential"}
     environment = {**plain_environment(work), **variables}
     side = Side([str(work / "docker")], [str(work / "docker-compose")], environment, Path("/"), "/run/orch/docker.sock",
-                str(work / "compose.yaml"), keeps_stacks=True)
+                work / "compose.yaml", keeps_stacks=True)
     subprocess.run([binary, "system", "docker-socket", "on"], env=environment, stdout=subprocess.DEVNULL, check=True)
     side.prepare()
     yield side

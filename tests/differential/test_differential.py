@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import documented
-from case import Case, Command, Edit, Rename, completed, repaired, text_of
+from case import Case, Command, Edit, Rename, awaited, completed, repaired, text_of
 from comparison import Result, Things, differences, kind_of
 from generation import VERBS, generate, without
 from shrinking import shrink
@@ -31,7 +31,7 @@ class Generation(unittest.TestCase):
     def test_seeds_keep_their_sequences(self) -> None:
         # A change of the generator changes this sum, and the meaning of every seed that was noted.
         text = "".join(str(generate(seed)) for seed in range(100))
-        self.assertEqual(hashlib.sha256(text.encode()).hexdigest()[:16], "bc9f2601b388d222")
+        self.assertEqual(hashlib.sha256(text.encode()).hexdigest()[:16], "488b4e30cca75dd0")
 
     def test_every_step_fits_its_file(self) -> None:
         for seed in range(200):
@@ -54,6 +54,11 @@ class Files(unittest.TestCase):
     def test_no_service_waits_for_the_end_of_a_server(self) -> None:
         waits = {"depends_on": {"a": {"condition": "service_completed_successfully"}}}
         self.assertNotIn("depends_on", completed({"services": {"a": {}, "b": waits}})["services"]["b"])
+
+    def test_completion_is_awaited_through_other_services(self) -> None:
+        waits = {"depends_on": {"a": {"condition": "service_completed_successfully"}}}
+        stack = {"services": {"a": {"command": "slow"}, "b": waits, "c": {"depends_on": {"b": {}}}}}
+        self.assertEqual([awaited(stack, name) for name in "abc"], [set(), {"a"}, {"a"}])
 
     def test_dependencies_follow_a_renamed_service(self) -> None:
         [(_, stack, _)] = Case({"services": {"a": {}, "b": {"depends_on": {"a": {}}}}}, (Rename("a", "c"), UP)).commands()
