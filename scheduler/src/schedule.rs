@@ -10,8 +10,6 @@ use orch_core::{Command, StartRun, State};
 use crate::control::Control;
 use crate::error::ProposeError;
 
-/// A run that was missed, because there was no leader or the host was off, is made up for up to an hour later. Of several, only the latest.
-const MISSED_RUN_LIMIT_MS: u64 = 3_600_000;
 /// Longest sleep while there is a schedule: the clock may be set meanwhile.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Shortest time between two reads of all schedules, however often the state changes.
@@ -28,8 +26,8 @@ pub fn due(state: &State, now: u64) -> (Vec<StartRun>, Option<u64>) {
         for (name, service) in jobs {
             let spec = &state.revision(service.revision).spec;
             let Some(schedule) = spec.is_scheduled().then(|| spec.schedule()).flatten() else { continue };
-            let from = service.scheduled_until.max(now.saturating_sub(MISSED_RUN_LIMIT_MS));
-            if let Some(time) = schedule.last(from, now) {
+            let is_busy = stack.runs(name).any(|(_, run)| run.is_active());
+            if let Some(time) = schedule.due(service.scheduled_until, now, is_busy) {
                 runs.push(StartRun { stack: stack.name.clone(), job: name.clone(), scheduled_at: Some(time) });
             }
             next = next.into_iter().chain(schedule.next(now.max(service.scheduled_until))).min();

@@ -1,14 +1,14 @@
 //! Loads the stack file with the file system and environment of this process, and prints its problems.
 
+mod disk;
 mod export;
 mod locked;
 pub mod outline;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use anyhow::Result;
 use orch_console::exit::{Exit, Failure};
@@ -21,6 +21,7 @@ use orch_spec::node::{Node, Value};
 use orch_spec::problem::Problem;
 use orch_spec::{Variable, code};
 
+use self::disk::Disk;
 use crate::{diagnostics, shown_warnings};
 
 /// A stack file without errors.
@@ -251,42 +252,6 @@ fn at_node(problem: Problem, node: Option<&Node>) -> Problem {
     }
 }
 
-/// The file system and standard input.
-struct Disk;
-
-impl Source for Disk {
-    fn read(&self, path: &str, limit: usize) -> Result<Vec<u8>, ReadError> {
-        if path == "-" {
-            // A command may load its file several times.
-            static INPUT: OnceLock<Result<Vec<u8>, ReadError>> = OnceLock::new();
-            return INPUT.get_or_init(|| bounded(std::io::stdin().lock(), limit)).clone();
-        }
-        let error = |e: std::io::Error| match e.kind() {
-            std::io::ErrorKind::NotFound => ReadError::Missing,
-            _ => ReadError::Other(e.to_string()),
-        };
-        let file = std::fs::File::open(path).map_err(error)?;
-        let metadata = file.metadata().map_err(error)?;
-        if metadata.is_dir() {
-            return Err(ReadError::Other("it is a folder".to_owned()));
-        }
-        if metadata.is_file() && metadata.len() > limit as u64 {
-            return Err(ReadError::TooLarge(limit));
-        }
-        bounded(file, limit)
-    }
-
-    fn is_file(&self, path: &str) -> bool {
-        std::fs::metadata(path).is_ok_and(|found| found.is_file())
-    }
-}
-
-fn bounded(from: impl Read, limit: usize) -> Result<Vec<u8>, ReadError> {
-    let mut bytes = Vec::new();
-    from.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(|e| ReadError::Other(e.to_string()))?;
-    if bytes.len() > limit { Err(ReadError::TooLarge(limit)) } else { Ok(bytes) }
-}
-
 /// The variables of this process that are UTF-8. A stack file cannot contain others.
 fn text_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -434,7 +399,9 @@ fn complete(settings: &Settings, mut loaded: orch_spec::load::Loaded) -> Result<
 fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: News) {
     let quiet = |problem: &&Problem| problem.is_error() || !settings.quiet;
     let mut problems: Vec<&Problem> = loaded.problems.iter().filter(quiet).collect();
-    let is_without_effect = |problem: &&&Problem| !problem.is_error() && problem.code == code::NOT_CARRIED_OUT;
+    let is_without_effect = |problem: &&&Problem| {
+        !problem.is_error() && [code::NOT_CARRIED_OUT, code::COMMENT_AS_VALUE].contains(&problem.code)
+    };
     let messages: Vec<String> =
         problems.iter().filter(is_without_effect).map(|problem| problem.message.clone()).collect();
     if news == News::Only

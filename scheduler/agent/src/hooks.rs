@@ -27,6 +27,12 @@ const PRE_STOP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often to check whether a running hook must be interrupted, because its task is killed or removed.
 const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long the engine may need to learn that a container has exited, after that has ended a hook.
+const EXIT_NOTICE_TIME: Duration = Duration::from_secs(2);
+
+/// From this exit code on, a hook has not ended by itself: it was killed, or could not start.
+const FIRST_FORCED_CODE: i32 = 125;
+
 /// Hooks of a container whose output is kept.
 const KEPT_OUTPUTS: usize = 16;
 
@@ -39,7 +45,18 @@ pub(crate) fn post_start(shared: &Arc<Shared>, task: &TaskAssignment, container:
         return Ok(());
     }
     let may_continue = || shared.lock().task(&task.id).is_some_and(|task| task.desired == DesiredTask::Running);
-    task.spec.post_start.iter().try_for_each(|hook| run(shared, container, hook, "post_start", &may_continue))
+    let note = |failure: Option<String>| {
+        if let Some(seen) = shared.lock().observed.tasks.get_mut(&task.id) {
+            seen.hook_failure = failure;
+        }
+    };
+    note(None);
+    let mut hooks = task.spec.post_start.iter();
+    let result = hooks.try_for_each(|hook| run(shared, container, hook, "post_start", &may_continue));
+    if may_continue() {
+        note(result.clone().err());
+    }
+    result
 }
 
 /// Runs the `pre_stop` hooks, unless the container is to be killed.
@@ -51,7 +68,7 @@ pub(crate) fn pre_stop(shared: &Arc<Shared>, id: &TaskId, container: &ContainerI
     };
     let may_continue =
         || begun.elapsed() < PRE_STOP_TIMEOUT && shared.lock().task(id).is_some_and(|task| !killed(task));
-    let spec = shared.lock().task(id).filter(|task| !task.one_off).map(|task| task.spec.clone());
+    let spec = shared.lock().task(id).map(|task| task.spec.clone());
     for hook in spec.iter().flat_map(|spec| &spec.pre_stop) {
         if !may_continue() {
             return;
@@ -83,6 +100,7 @@ fn run(
     let mut session = match shared.engine.exec(container, &options) {
         Ok(session) => session,
         Err(EngineError::Phase { .. }) => return Ok(()),
+        Err(_) if exits_within(shared, container, EXIT_NOTICE_TIME) => return Ok(()),
         Err(e) => return Err(format!("{name} `{command}`: {}", chain(&e))),
     };
     session.kill_on_drop = true;
@@ -99,9 +117,15 @@ fn run(
         Some(0) => Ok(()),
         // The hook ended because its container exited.
         Some(_) if !shared.engine.inspect(container).is_ok_and(|info| info.state.phase.is_alive()) => Ok(()),
+        Some(FIRST_FORCED_CODE..) if exits_within(shared, container, EXIT_NOTICE_TIME) => Ok(()),
         Some(code) => Err(format!("{name} `{command}` exited with code {code}: {}", output.trim_end())),
         None => Err(format!("{name} `{command}` was interrupted")),
     }
+}
+
+/// Whether a container exits in this time, or is gone. The command of `run` often ends before its hooks do.
+fn exits_within(shared: &Shared, container: &ContainerId, time: Duration) -> bool {
+    !shared.engine.wait(container, Some(time)).is_ok_and(|state| state.phase.is_alive())
 }
 
 /// Keeps the output of a hook for those who follow the container's log.

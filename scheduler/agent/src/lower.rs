@@ -520,6 +520,7 @@ pub fn files(task: &TaskAssignment) -> Vec<InjectedFile> {
     let is_aliased = task.spec.userns_mode == NamespaceMode::KeepId && Privilege::current().is_in_user_namespace;
     task.files
         .iter()
+        .filter(|file| orch_spec::model::step::split(&file.target).is_none())
         .map(|file| InjectedFile {
             target: file.target.clone(),
             content: file.content.0.clone(),

@@ -191,6 +191,8 @@ pub struct ObservedTask {
     pub check_error: String,
     /// The latest output of its hooks, oldest first, each with the time of the hook's end in ns since 1970.
     pub hook_output: VecDeque<(i64, String)>,
+    /// Why a `post_start` hook of this run has failed. It is known before the container stops, unlike the error of the record.
+    pub hook_failure: Option<String>,
     /// The control plane that had it created; empty for a standalone container.
     pub cluster: String,
     /// The TCP ports that its image exposes, once a route needs them.
@@ -454,9 +456,9 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
     }
 }
 
-/// Whether `post_start` hooks are part of its start. As with Compose, containers of `run` have none.
+/// Whether `post_start` hooks are part of its start.
 pub(crate) fn has_start_hooks(task: &TaskAssignment) -> bool {
-    !task.one_off && !task.spec.post_start.is_empty()
+    !task.spec.post_start.is_empty()
 }
 
 pub(crate) fn state(desired: &TaskAssignment, seen: &ObservedTask, now: u64) -> TaskState {

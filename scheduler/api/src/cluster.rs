@@ -15,6 +15,8 @@ pub const PORT: u16 = 7373;
 
 /// The newest rule of the state machine that version 0.2.0 knows.
 pub const RULES_OF_0_2: u32 = 26;
+/// The newest rule that version 0.3 knows.
+pub const RULES_OF_0_3: u32 = 27;
 
 /// The cluster as one of its nodes sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -249,6 +249,12 @@ pub(crate) const FURTHER_IMAGE_IDS: u32 = 28;
 pub(crate) const DOWN_SNAPSHOTS: u32 = 28;
 /// The answer to a repeated request has its plan, and the commands of one request are numbered by their subjects.
 pub(crate) const REPEATED_PLANS: u32 = 28;
+/// A request waits for a migration that it starts again, and a task for the migrations of its dependencies.
+pub(crate) const REPEATED_MIGRATIONS: u32 = 28;
+/// Jobs have `triggers`. `pre_start` steps have the keys of a container, and also run before the containers of `run`.
+pub(crate) const COMPOSE_JOBS: u32 = 28;
+/// `down -v` with names can remove the named volumes of these services.
+pub(crate) const VOLUMES_OF_SERVICES: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

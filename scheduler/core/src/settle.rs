@@ -305,6 +305,11 @@ impl Settling<'_> {
             }
         }
         let mut affected: BTreeSet<&String> = record.dependents.get(&task.service).into_iter().flatten().collect();
+        // A migration also holds back the services behind its dependents.
+        let mut unseen = if self.state.is_awaited(task) { Vec::from_iter(affected.clone()) } else { Vec::new() };
+        while let Some(service) = unseen.pop() {
+            unseen.extend(record.dependents.get(service).into_iter().flatten().filter(|it| affected.insert(it)));
+        }
         affected.insert(&task.service);
         // The stop order passes through exited tasks, which any service may have.
         let mut needed: Vec<&String> = record.needs.get(&task.service).into_iter().flatten().collect();

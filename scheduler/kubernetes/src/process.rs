@@ -109,8 +109,8 @@ pub(crate) fn lifecycle(service: &Service<'_>, draft: &mut Draft) -> Value {
 fn handler(hooks: &[HookSpec], at: Place<'_>, draft: &mut Draft) -> Value {
     let mut commands = Vec::new();
     for (index, hook) in hooks.iter().enumerate() {
-        // Only `pre_start` has `image` and `per_replica`.
-        let HookSpec { command, user, privileged, working_dir, environment, image: _, per_replica: _ } = hook;
+        // Only `pre_start` has `image`, `per_replica` and keys of its own.
+        let HookSpec { command, user, privileged, working_dir, environment, image: _, per_replica: _, own: _ } = hook;
         let keys = [
             ("user", user.is_some()),
             ("privileged", *privileged),

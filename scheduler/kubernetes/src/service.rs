@@ -57,6 +57,11 @@ fn image(service: &Service<'_>, key: &str) -> Value {
 fn pre_start(service: &Service<'_>, mounts: &Mounts, resources: &Value, pod: &mut Pod<'_>, draft: &mut Draft) {
     for (index, hook) in service.spec.pre_start.iter().enumerate() {
         let (spec, at) = (service.spec.of_step(hook), service.at.key("pre_start").item(index));
+        if hook.own.is_some() {
+            let hint =
+                "keep only `command`, `image`, `environment`, `user`, `working_dir` and `privileged`, or make it a job";
+            draft.refuse(at, "the export gives a step no mounts, limits or options of its own", hint);
+        }
         if !hook.per_replica {
             let hint = "make sure that it can run several times at once, or make it a job";
             draft.advise(at, "this step runs before every pod, not once for the service", hint);

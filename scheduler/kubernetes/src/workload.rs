@@ -148,6 +148,10 @@ fn job(pod: Pod<'_>, draft: &mut Draft) -> Value {
         "activeDeadlineSeconds" => deadline.map(seconds),
         "template" => template(pod, Some(restart), draft),
     };
+    if owner.spec.has_triggers() && owner.spec.schedule().is_none_or(|it| !it.others.is_empty()) {
+        let hint = "give the job one schedule, or a profile that leaves it out of the export";
+        draft.refuse(owner.at.key("triggers"), "a CronJob has exactly one schedule", hint);
+    }
     let Some(schedule) = owner.spec.schedule() else {
         let at = owner.at.key(job::KEY);
         draft.leave_out(at, "a Job has one run", &[("keep_runs", at.key("keep_runs").node.is_some())]);

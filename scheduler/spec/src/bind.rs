@@ -19,6 +19,7 @@ pub(crate) const CONTENT_KEY: &str = "x-#value";
 /// Makes a spec out of a tree.
 pub(crate) struct Binder<'a> {
     pub(crate) report: &'a mut Report,
+    pub(crate) files: &'a crate::span::Files,
     pub(crate) source: &'a dyn Source,
     pub(crate) environment: &'a Environment,
     pub(crate) read_contents: bool,

@@ -521,6 +521,7 @@ impl<'a> Check<'a> {
 pub(crate) fn place(path: &[Step]) -> String {
     let sections = [
         ("services", "service"),
+        ("jobs", "job"),
         ("networks", "network"),
         ("volumes", "volume"),
         ("secrets", "secret"),

@@ -53,6 +53,7 @@ codes! {
     REQUIRED_VARIABLE = 21, "The file demands a variable by `${NAME:?message}` that is not set (or is empty).";
     UNSET_VARIABLE = 22, "A variable is not set, so the empty text is used. Set it in the environment or in `.env`, or give a default: `${NAME:-default}`. Write a literal `$` as `$$`.";
     ENV_FILE_SYNTAX = 23, "Lines of an environment file are `KEY=VALUE`; values may be quoted.";
+    COMMENT_AS_VALUE = 24, "In a line such as `KEY=  # note` of an environment file, orch reads an empty value, and Compose reads `# note`. A database that Compose has set up may have that text as its password. Quotes make both agree: `KEY=\"\"  # note`, or `KEY=\"# note\"`.";
     EXTENDS = 30, "`extends` names a service of this file, or one of another file by `{file: …, service: …}`.";
     EXTENDS_CYCLE = 31, "Services extend each other in a cycle.";
     INCLUDE_CYCLE = 32, "Files include each other in a cycle.";

@@ -16,6 +16,13 @@ pub(crate) struct Assignment {
     pub(crate) range: Range<usize>,
 }
 
+/// The comment in a line such as `KEY=  # note`. orch reads an empty value there, and Compose takes the comment as the value.
+pub(crate) fn comment_as_value(line: &str) -> Option<&str> {
+    let (_, value) = line.split_once(['=', ':'])?;
+    let comment = value.trim_start();
+    (comment.starts_with('#') && value[..value.len() - comment.len()].ends_with(' ')).then(|| comment.trim_end())
+}
+
 /// What is wrong with a file, and where.
 #[derive(Debug, PartialEq)]
 pub(crate) struct DotenvError {

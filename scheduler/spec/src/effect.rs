@@ -21,6 +21,10 @@ pub(crate) fn warn(report: &mut Report, stack: &Node, selinux: bool) {
         effects.logging(name, &entry.node);
         effects.mounts(name, &entry.node);
         effects.watch(&entry.node);
+        for step in entry.node.get("pre_start").map(Node::items).unwrap_or_default() {
+            effects.namespaces(name, step);
+            effects.security(name, step);
+        }
     }
     for (name, entry) in named(stack, "networks") {
         effects.network(name, &entry.node);

@@ -225,6 +225,7 @@ impl Interpolation<'_> {
                 for (name, start, end) in &expansion.unset {
                     if self.report.first_unset(name) {
                         let span = self.inside(node.span, template, *start, *end);
+                        self.report.note_unset_use(name, span);
                         self.report.add(
                             Problem::warning(code::UNSET_VARIABLE, format!("variable `{name}` is not set"))
                                 .at(span, "the empty text is used")
@@ -259,6 +260,7 @@ impl Interpolation<'_> {
             }
             Err(TemplateError::Required { name, message, start, end }) => {
                 let span = self.inside(node.span, template, start, end);
+                self.report.note_unset_use(&name, span);
                 let empty = environment.get(&name).is_some();
                 let tail = if message.is_empty() { String::new() } else { format!(": {message}") };
                 self.report.add(

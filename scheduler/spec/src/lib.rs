@@ -25,6 +25,7 @@ mod effect;
 pub mod egress;
 mod environment;
 pub mod extension;
+mod fold;
 mod impossible;
 mod interpolate;
 pub mod trust;

@@ -11,8 +11,10 @@ mod discover;
 mod environment;
 mod extends;
 mod include;
+mod jobs;
 mod read;
 mod select;
+mod steps;
 
 pub use crate::source::{MAX_CONTENT, ReadError, Source};
 pub use discover::{OVERRIDE_FILE_NAMES, STACK_FILE_NAMES, is_true};
@@ -31,7 +33,7 @@ use crate::paths::Base;
 use crate::problem::{Problem, Report};
 use crate::schema::{Merge, STACK};
 use crate::span::{FileId, Files, Span};
-use crate::{bind, consistency, effect, impossible, key_check, lan, normalize};
+use crate::{bind, consistency, effect, fold, impossible, key_check, lan, normalize};
 use std::collections::BTreeMap;
 
 /// A stack file larger than this is a mistake: the largest known ones are below 100 KiB.
@@ -344,6 +346,8 @@ impl<'a> Loader<'a> {
         if !self.request.skip.consistency {
             impossible::refuse(&mut self.report, tree, is_selected, self.request.read_contents);
             lan::refuse(&mut self.report, tree);
+            jobs::check(&mut self.report, tree);
+            steps::refuse(&mut self.report, tree);
         }
     }
 
@@ -357,6 +361,7 @@ impl<'a> Loader<'a> {
     ) -> StackSpec {
         let mut binder = bind::Binder {
             report: &mut self.report,
+            files: &self.files,
             source: self.source,
             environment: &project.environment,
             read_contents: self.request.read_contents,
@@ -408,7 +413,7 @@ impl<'a> Loader<'a> {
                 if let Some(stack) = &mut stack {
                     apply_marks(stack, &document);
                 }
-                self.apply_extends(&mut document, &path, scope);
+                fold::with_jobs_as_services(&mut document, |document| self.apply_extends(document, &path, scope));
                 strip_marks(&mut document);
                 key_check::warn_at_top(&mut self.report, &document);
                 let mut check = Check::new(&mut self.report, &self.files);
@@ -462,6 +467,7 @@ impl<'a> Loader<'a> {
 
     /// Done once for a group of files, before it is merged into another group or the whole.
     fn finish_model(&mut self, tree: &mut Node, scope: &Scope) {
+        fold::fold(&mut self.report, tree);
         normalize::defaults(tree);
         if !self.request.skip.values {
             let mut check = Check::new(&mut self.report, &self.files);

@@ -18,6 +18,7 @@ mod own_keys;
 mod runtime;
 mod service;
 pub mod sparse;
+pub mod step;
 mod view;
 
 pub use crate::value::{ByteSize, ContentBytes, Data, DataMap, Duration, NanoCpus, Ratio, ValueError};
@@ -39,7 +40,7 @@ pub use network::{
 pub use runtime::UnknownRuntime;
 pub use service::{
     Dependency, DependencyCondition, DeviceSpec, ExposeSpec, GrantSpec, HealthTest, Healthcheck, HookSpec, LinkSpec,
-    LoggingSpec, NamespaceMode, PullPolicy, SeccompProfile, SecurityOptions, ServiceSpec, Ulimit,
+    LoggingSpec, NamespaceMode, PullPolicy, SeccompProfile, SecurityOptions, ServiceSpec, StepKeys, Ulimit,
 };
 
 use crate::extension::{Extensions, StackKeys};

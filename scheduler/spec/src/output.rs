@@ -8,17 +8,24 @@ use std::fmt::Write as _;
 
 /// The tree as JSON with sorted keys. With `escaped`, `$` is doubled so that the text can be loaded again.
 pub fn to_json(tree: &Node, escaped: bool) -> Json {
-    json(tree, escaped, &[])
+    json(&as_written(tree), escaped, &[])
+}
+
+/// The tree with its jobs, and the mounts of `pre_start` steps, where a file has them.
+fn as_written(tree: &Node) -> Node {
+    let mut tree = tree.clone();
+    crate::fold::unfold(&mut tree);
+    tree
 }
 
 /// The tree as YAML with sorted keys, `name` and `services` first, `$` doubled so that it can be loaded again.
 pub fn to_yaml(tree: &Node) -> String {
-    yaml(tree, true)
+    yaml(&as_written(tree), true)
 }
 
 /// The same of a tree that was read without interpolation: variables stay as they are written.
 pub fn to_yaml_with_variables(tree: &Node) -> String {
-    yaml(tree, false)
+    yaml(&as_written(tree), false)
 }
 
 fn yaml(tree: &Node, escaped: bool) -> String {

@@ -151,6 +151,9 @@ impl Base<'_> {
                 self.absolute(mount.get_mut("source"));
             }
         }
+        for step in items(service.get_mut("pre_start")) {
+            self.service(step);
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::code::Code;
 use crate::span::Span;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How bad a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +88,8 @@ pub(crate) struct Report {
     /// The places of the values whose anchors an alias uses.
     pub(crate) aliased: BTreeSet<Span>,
     unset_variables: BTreeSet<String>,
+    /// Where the stack file uses variables that are not set.
+    unset_uses: BTreeMap<String, Vec<Span>>,
 }
 
 impl Report {
@@ -108,6 +110,21 @@ impl Report {
     /// True for the first time that this variable is found to be unset.
     pub(crate) fn first_unset(&mut self, name: &str) -> bool {
         self.unset_variables.insert(name.to_owned())
+    }
+
+    /// Notes the place of a problem about a variable that is not set.
+    pub(crate) fn note_unset_use(&mut self, name: &str, span: Span) {
+        self.unset_uses.entry(name.to_owned()).or_default().push(span);
+    }
+
+    /// The problems at these places, for the first caller only.
+    pub(crate) fn take_about_variable(&mut self, name: &str) -> Vec<&mut Problem> {
+        let Some(places) = self.unset_uses.remove(name) else { return Vec::new() };
+        let is_about_it = |problem: &&mut Problem| {
+            [crate::code::UNSET_VARIABLE, crate::code::REQUIRED_VARIABLE].contains(&problem.code)
+                && problem.labels.first().is_some_and(|label| places.contains(&label.span))
+        };
+        self.problems.iter_mut().filter(is_about_it).collect()
     }
 
     pub(crate) fn has_errors(&self) -> bool {

@@ -114,7 +114,7 @@ pub(crate) fn hostname(text: &str) -> Canonical {
     };
     let filled =
         crate::placeholder::replace(text, |name| crate::placeholder::NAMES.contains(&name).then(|| "x".to_owned()));
-    if text.is_empty() || (filled.len() <= 253 && filled.split('.').all(label)) {
+    if text.is_empty() || (filled.len() <= 253 && filled.strip_suffix('.').unwrap_or(&filled).split('.').all(label)) {
         return Ok(text.to_owned());
     }
     Err(format!("`{text}` is no host name: letters, digits and `-`, at most 63 between two dots"))

@@ -11,11 +11,13 @@ mod service;
 mod tests;
 mod top;
 
+pub(crate) use service::SERVICE;
 pub(crate) use top::{INCLUDE, SERVICE_KIND, STACK};
 
 use crate::node::Node;
 
 /// What a value must be, and what it is turned into.
+#[derive(Clone, Copy)]
 pub(crate) enum Kind {
     /// Anything at all.
     Any,
@@ -91,6 +93,8 @@ pub(crate) enum Short {
     Ssh,
     /// `external: {name: …}`, the whole resource.
     External,
+    /// One entry of a job's `triggers.schedule`.
+    Cron,
     /// One entry of `include`.
     Include,
     /// One entry of `develop.watch`: nothing is lengthened, but its parts belong together.
@@ -135,6 +139,7 @@ pub(crate) enum Support {
 }
 
 /// One key of a table.
+#[derive(Clone, Copy)]
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,

@@ -11,7 +11,7 @@ pub trait Source {
     /// [`ReadError::TooLarge`] without reading all of it when the file has more than `limit` bytes.
     fn read(&self, path: &str, limit: usize) -> Result<Vec<u8>, ReadError>;
 
-    /// Whether there is a file (no folder) at an absolute path.
+    /// Whether there is something to read, such as a file or a named pipe, at an absolute path.
     fn is_file(&self, path: &str) -> bool;
 }
 

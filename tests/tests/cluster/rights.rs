@@ -110,6 +110,8 @@ fn bound_client_works_in_its_stacks_without_access_to_hosts() {
         ("volumes: ['/etc:/host']", "volumes: /etc"),
         ("security_opt: ['seccomp=unconfined']", "security_opt: seccomp=unconfined"),
         ("post_start: [{command: id, privileged: true}]", "post_start: privileged"),
+        ("pre_start: [{command: id, cap_add: [SYS_ADMIN]}]", "pre_start: cap_add: SYS_ADMIN"),
+        ("pre_start: [{command: id, volumes: ['/etc:/host']}]", "volumes: /etc"),
     ] {
         laptop.stack(&shop(service));
         let refused = format!("service web: `{key}` is not allowed for client {name}");

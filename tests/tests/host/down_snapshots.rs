@@ -42,6 +42,7 @@ fn undo_takes_back_down_v_also_after_the_next_up() {
 fn undo_takes_back_down_v_of_a_service_and_of_a_stack_that_is_down() {
     let host = deployed("before_up: true");
     host.orch(&["down", "-v", "db"]).ok();
+    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "");
     undo_brings_the_orders_back(&host);
     host.orch(&["down"]).ok();
     host.orch(&["down", "-v"]).ok();

@@ -103,6 +103,11 @@ fn guide_of_ci_runs_as_shown() {
 }
 
 #[test]
+fn guide_of_jobs_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/jobs.md");
+}
+
+#[test]
 fn guide_of_notifications_runs_as_shown() {
     let host = Host::with_busybox();
     let receiver = orch_tests::receiver::Receiver::start(&host, std::net::Ipv4Addr::LOCALHOST);

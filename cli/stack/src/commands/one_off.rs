@@ -1,11 +1,14 @@
 //! `exec`, `attach` and `run`: sessions with one process of a service.
 
+mod dependencies;
+
+use std::cmp::Reverse;
 use std::io::IsTerminal;
 use std::sync::Arc;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ApplyRequest, ApplyResponse, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
+use orch_api::control::{ApplyResponse, DesiredRequest, RunRequest, RunResponse, TaskView, UpOptions};
 use orch_api::error::ErrorCode;
 use orch_api::node::{AttachRequest, ExecRequest};
 use orch_api::request::Expectation;
@@ -25,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::build::StackBuilds;
 use super::session::{self, Ended, SessionOptions};
 use super::stack::act;
-use super::stack::follow::{self, Follow};
+use super::stack::follow;
 use super::transfer::provision::Images;
 use super::transfer::pull;
 use crate::stack_file::{self, Loaded};
@@ -40,11 +43,11 @@ pub async fn replica(
     index: Option<u32>,
 ) -> Result<TaskView> {
     let running = act::running(client, stack, &[service.to_owned()]).await?;
-    // Without a number, the first replica that runs, else a container of `run`.
+    // Without a number, the first replica that runs, else the newest container of `run`.
     let found = running
         .into_iter()
         .filter(|task| index.is_none_or(|index| task.slot == index && !task.one_off))
-        .min_by_key(|task| (task.one_off, task.slot));
+        .min_by_key(|task| (task.one_off, task.slot, Reverse(task.status.created_at.filter(|_| task.one_off))));
     found.ok_or_else(|| {
         Failure::new(Exit::Failed, settings.dialect.not_running(service, index))
             .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them"))
@@ -141,6 +144,9 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let Some(service) = loaded.spec.services.get(name) else {
         return Err(no_such_service(settings, &loaded, name, &as_image).into());
     };
+    if args.no_deps && !service.pre_start.is_empty() {
+        printer::message(&format!("note: --no-deps also skips the pre_start steps of {name}"));
+    }
     let stack = loaded.spec.name.clone();
     let mounts = super::stack::local_files::mounts(settings, &client, &loaded, (name, &args.volume)).await?;
     let services = loaded.chosen(&chosen, !args.no_deps)?;
@@ -149,10 +155,12 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     super::compose_project::refuse_while_served(&client, &stack).await?;
     client.check_volumes_for_released_agent(&loaded.spec, &UpOptions::default()).await?;
     super::stack::apply::record_external_volumes(&client, &loaded.spec).await;
-    let printed = if args.no_deps {
+    super::versions::require_agent_for(&client, &loaded.spec).await?;
+    // The planner refuses a job that may not run, and nothing is to start for it.
+    let printed = if args.no_deps || service.forbids_manual_runs() {
         Vec::new()
     } else {
-        start_dependencies(settings, &client, &loaded, service, &images).await?
+        dependencies::start(settings, &client, &loaded, service, &images).await?
     };
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
@@ -176,44 +184,12 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         remove_ended: args.rm,
         goal: Some(goal.clone()),
     };
-    super::versions::require_agent_for(&client, &loaded.spec).await?;
     let made: RunResponse =
         images.provide(settings, &client, async || client.call(&routes::RUN_ONE_OFF, [&stack], &request).await).await?;
     let mut warnings = made.warnings.clone();
     warnings.retain(|warning| !printed.contains(warning));
     printer::warnings(&warnings);
     OneOff { settings, client: &client, stack: &stack, made: &made }.run(&args, goal, tty, stdin).await
-}
-
-/// Starts the services that a one-off container depends on, and waits until they are ready. Returns the warnings that were printed.
-async fn start_dependencies(
-    settings: &Settings,
-    client: &Client,
-    loaded: &Loaded,
-    service: &ServiceSpec,
-    images: &Images<'_>,
-) -> Result<Vec<String>> {
-    let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
-    if dependencies.is_empty() {
-        return Ok(Vec::new());
-    }
-    let options =
-        UpOptions { services: dependencies.clone(), ignore_orphans: true, incidental: true, ..UpOptions::default() };
-    let request = ApplyRequest {
-        spec: loaded.spec.clone(),
-        files: loaded.files.clone(),
-        options,
-        goal: None,
-        new_snapshot: false,
-        change_passphrase: false,
-    };
-    let apply = async || super::stack::data::apply(settings, client, &request, &Default::default()).await;
-    let applied = images.provide(settings, client, apply).await?;
-    printer::warnings(&applied.warnings);
-    let printed = applied.warnings.clone();
-    let what = Follow::new(&loaded.spec.name, Some(dependencies.into_iter().collect()), Goal::Ready, applied);
-    follow::follow(client, settings, &what).await?;
-    Ok(printed)
 }
 
 fn no_such_service(settings: &Settings, loaded: &Loaded, name: &str, as_image: &str) -> Failure {

@@ -6,7 +6,7 @@ use orch_api::client::{Client, ClientError};
 use orch_api::cluster::{ClusterView, VersionView};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::routes;
-use orch_spec::model::{LIVE_KEYS, StackSpec};
+use orch_spec::model::{LIVE_KEYS, ServiceSpec, StackSpec};
 
 /// Names the version of each node, and the managers for whose upgrade new behaviour waits. Empty on a worker, which does not know them.
 pub fn lines(view: &ClusterView) -> Vec<String> {
@@ -63,8 +63,22 @@ pub async fn require_agent_with(client: &Client, what: &str) -> Result<(), Clien
     Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint("upgrade or restart the agent first").into())
 }
 
-/// The same, if a stack asks for one of them.
+/// Whether a node runs version 0.3 or an older one.
+pub(super) async fn has_node_of_0_3(client: &Client) -> Result<bool, ClientError> {
+    let view = client.call(&routes::CLUSTER, [], &()).await?;
+    let is_first_version = view.encrypted.is_none() && view.role != "worker";
+    Ok(is_first_version || view.versions.iter().any(|node| node.rules <= orch_api::cluster::RULES_OF_0_3))
+}
+
+/// Refuses an agent that would ignore a key of the stack without a word.
 pub(super) async fn require_agent_for(client: &Client, spec: &StackSpec) -> Result<(), ClientError> {
+    let is_new = |it: &ServiceSpec| it.has_triggers() || it.values_of_steps().next().is_some();
+    if spec.services.values().any(is_new) && has_node_of_0_3(client).await? {
+        let text = "an agent runs an older orch without top-level `jobs` and the container keys of `pre_start`";
+        return Err(ErrorDetail::new(ErrorCode::Conflict, text)
+            .with_hint("upgrade or restart all agents first")
+            .into());
+    }
     let mut networks =
         spec.networks.values().map(|network| (network.driver.as_deref().unwrap_or_default(), &network.driver_opts));
     let policy = spec.snapshot_policy();

@@ -145,10 +145,11 @@ impl ProgressWriter {
         }
     }
 
-    /// Prints the removals of containers that were over before the stack was watched.
-    pub(crate) fn show_removed(&mut self, plan: &PlanView) {
-        for op in plan.operations.iter().filter(|op| op.action == OperationAction::Remove && !op.task.is_empty()) {
-            if !self.last.contains_key(&op.resource) {
+    /// Prints the removals of containers and volumes that were over before the stack was watched. `has_volume`: it still exists.
+    pub(crate) fn show_removed(&mut self, plan: &PlanView, has_volume: impl Fn(&str) -> bool) {
+        for op in plan.operations.iter().filter(|op| op.action == OperationAction::Remove) {
+            let is_gone = !op.task.is_empty() || op.resource.strip_prefix("volume ").is_some_and(|it| !has_volume(it));
+            if is_gone && !self.last.contains_key(&op.resource) {
                 let resource = op.resource.clone();
                 let word = "Removed".to_owned();
                 self.show(&Step { resource, word, settled: true, ..Step::default() });

@@ -127,6 +127,7 @@ fn read_all(settings: &Settings) -> Option<Read> {
         let image = text(&service.node, "image");
         (name.to_string(), OutlinedService { is_inactive: false, is_built, image })
     });
+    let mounts = entries("services").map(|(name, service)| (name.to_string(), volume_keys(&service.node)));
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
     let is_named = loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden;
     let problems = loaded.problems.iter().filter(|problem| problem.is_error() || problem.code == code::UNSET_VARIABLE);
@@ -136,6 +137,7 @@ fn read_all(settings: &Settings) -> Option<Read> {
             volumes,
             unused_volumes: unused.filter_map(|(_, volume)| text(&volume.node, "name")).collect(),
             inactive_volumes: BTreeSet::new(),
+            mounts: mounts.filter(|(_, keys)| !keys.is_empty()).collect(),
             files: loaded.stack_files.clone(),
             error: loaded.problems.iter().find(|problem| problem.is_error()).map(|problem| problem.message.clone()),
         },
@@ -144,6 +146,13 @@ fn read_all(settings: &Settings) -> Option<Read> {
         problems: problems.map(|problem| problem.message.clone()).collect(),
         is_without_profiles: loaded.spec.is_some() && loaded.profiles.is_empty(),
     })
+}
+
+/// The keys of the named volumes that a service mounts.
+fn volume_keys(service: &orch_spec::node::Node) -> BTreeSet<String> {
+    let mounts = service.get("volumes").and_then(|mounts| mounts.as_list()).unwrap_or_default().iter();
+    let volumes = mounts.filter(|mount| mount.get("type").and_then(|kind| kind.as_text()) == Some("volume"));
+    volumes.filter_map(|mount| Some(mount.get("source")?.as_text()?.to_owned())).collect()
 }
 
 /// The first error other than a missing variable, which `down` does not need, or a wrong value.
@@ -156,7 +165,7 @@ fn malformed(problems: &[Problem]) -> Option<String> {
     errors.find(|problem| !(problem.code == code::WRONG_TYPE && lacks_variable)).map(|problem| problem.message.clone())
 }
 
-/// The services whose profiles are off, and the keys of the volumes that they may mount.
+/// The services whose profiles are off, and the keys of the volumes that only they may mount.
 struct Inactive {
     services: BTreeSet<String>,
     volumes: BTreeSet<String>,
@@ -191,7 +200,7 @@ fn inactive(settings: &Settings) -> Result<Option<Inactive>> {
         MountSource::Volume { name, .. } => name.clone(),
         _ => None,
     };
-    let volumes = match load_spec(&with_all_profiles(request), &Disk).spec {
+    let mut volumes: BTreeSet<String> = match load_spec(&with_all_profiles(request), &Disk).spec {
         Some(all) => {
             let off = all.services.iter().filter(|(name, _)| services.contains(*name));
             off.flat_map(|(_, service)| &service.volumes).filter_map(key).collect()
@@ -202,5 +211,9 @@ fn inactive(settings: &Settings) -> Result<Option<Inactive>> {
             declared.map(|(key, _)| key.to_string()).collect()
         }
     };
+    // The planner keeps such a volume if a service that stays deployed mounts it.
+    for shared in active.services.values().flat_map(|service| &service.volumes).filter_map(key) {
+        volumes.remove(&shared);
+    }
     Ok(Some(Inactive { services, volumes }))
 }

@@ -13,7 +13,7 @@ use orch_engine::image::Image;
 use orch_netd::dns::resolv_conf;
 use orch_netd::dns::resolv_conf::ResolvOverrides;
 use orch_spec::id::TaskId;
-use orch_spec::model::{MountSource, NamespaceMode, NetworkMode};
+use orch_spec::model::{MountSource, MountSpec, NamespaceMode, NetworkMode, step};
 
 use super::api_socket;
 use super::outcome::TaskFailure;
@@ -84,6 +84,10 @@ pub(super) fn configuration(
 fn on_this_node<'t>(shared: &Shared, task: &'t TaskAssignment) -> Result<Cow<'t, TaskAssignment>, TaskFailure> {
     let mut task = with_placeholders(shared, task);
     crate::log_driver::apply_default(&shared.config.logging, &mut task);
+    let is_of_step = |mount: &MountSpec| step::split(&mount.target).is_some();
+    if task.spec.volumes.iter().any(is_of_step) {
+        Arc::make_mut(&mut task.to_mut().spec).volumes.retain(|mount| !is_of_step(mount));
+    }
     if let Some(network) = standalone_network(shared, &task)? {
         task.to_mut().network = network;
     }

@@ -1,5 +1,5 @@
 //! Init containers: each `pre_start` step runs in a container of its own before a task's container starts for the first time, with that
-//! one's network, volumes and secrets.
+//! one's network, volumes and secrets, and the step's own.
 //!
 //! The steps run in order. One that fails keeps the container from starting, and the next try begins with the first step. What they print goes
 //! to the container's log. An agent that is killed meanwhile leaves a container of no known task, which the next agent removes.
@@ -13,6 +13,7 @@ use orch_engine::container::Phase;
 use orch_engine::engine::EngineError;
 use orch_engine::logs::reader::LogQuery;
 use orch_spec::id::TaskId;
+use orch_spec::model::step::seen_by;
 use orch_spec::model::{HookSpec, ServiceSpec};
 use orch_spec::task::DesiredTask;
 
@@ -144,14 +145,16 @@ fn remove_former(shared: &Arc<Shared>, step: &TaskAssignment) {
 /// A step as a task of its own in the network of the task that it prepares.
 fn assignment(task: &TaskAssignment, id: &ContainerId, (index, step): (usize, &HookSpec)) -> TaskAssignment {
     let is_own_image = step.image.as_ref().is_none_or(|image| *image == task.spec.image);
-    // It has the mounts of the container that it prepares.
-    let spec = ServiceSpec { volumes: Vec::new(), volumes_from: Vec::new(), ..task.spec.of_step(step) };
+    let mut spec = ServiceSpec { volumes_from: Vec::new(), ..task.spec.of_step(step) };
+    // Only its own mounts stay. It inherits the others from the container that it prepares, also the anonymous volumes.
+    spec.volumes.retain(|mount| !task.spec.volumes.contains(mount));
     TaskAssignment {
         id: TaskId::from(id.0.clone()),
         container_name: format!("{}-pre_start-{index}", task.container_name),
         spec: Arc::new(spec),
         image_id: if is_own_image { task.image_id.clone() } else { String::new() },
         network: TaskNetwork::Task(task.id.clone()),
+        files: seen_by(Some(step), &task.files, |file| &mut file.target),
         one_off: true,
         pre_start: PreStart::None,
         ..task.clone()

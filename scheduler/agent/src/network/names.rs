@@ -218,7 +218,7 @@ impl LocalNames<'_> {
                 .is_some_and(|to| to.ends_with(&format!(".{}", self.task.stack)))
         };
         let own = self.task.spec.hostname.as_ref().filter(|name| network.stack == self.task.stack || !is_linked(name));
-        id.into_iter().chain(own.map(|name| name.to_ascii_lowercase()))
+        id.into_iter().chain(own.map(|name| name.trim_end_matches('.').to_ascii_lowercase()))
     }
 }
 

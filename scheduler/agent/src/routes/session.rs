@@ -302,9 +302,10 @@ pub(super) async fn pump_attach(
         received = &mut receiving => {
             if matches!(received, Ok(true)) {
                 let ended = async {
+                    let failure = hook_failure(&to, &container);
                     let code = exit_code(&to, &container).await;
                     wait_until_removed(&to, &container).await;
-                    let _ = sender.send(Frame::exit(code)).await;
+                    let _ = sender.send(failure.map_or_else(|| Frame::exit(code), error_frame)).await;
                 };
                 // The output also ends for a client that detaches or reads too slowly, long before the container exits.
                 tokio::select! {
@@ -315,8 +316,7 @@ pub(super) async fn pump_attach(
         }
         // Attached before the start, and the start failed: there will be no exit event.
         error = failed_start(&to, &container) => {
-            let detail = ErrorDetail::from(error);
-            let _ = sender.send(Frame::new(Kind::Error, serde_json::to_vec(&detail).unwrap_or_default())).await;
+            let _ = sender.send(error_frame(error)).await;
             ending.detach();
             let _ = receiving.await;
         }
@@ -324,6 +324,17 @@ pub(super) async fn pump_attach(
     drop(sender);
     let _ = writing.await;
     linger(incoming);
+}
+
+fn error_frame(error: TaskError) -> Frame {
+    Frame::new(Kind::Error, serde_json::to_vec(&ErrorDetail::from(error)).unwrap_or_default())
+}
+
+/// The failure of the `post_start` hook for which the container was stopped.
+fn hook_failure(shared: &Shared, container: &ContainerId) -> Option<TaskError> {
+    let state = shared.lock();
+    let message = state.observed.tasks.get(state.task_of(container)?)?.hook_failure.clone()?;
+    Some(TaskError { message, code: 125, reason: None, at: crate::now_ms() })
 }
 
 /// Waits for a container to exit, and returns its exit code.

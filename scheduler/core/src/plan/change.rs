@@ -15,7 +15,7 @@ use super::{Moment, Planned, Verb, act, down};
 use crate::error::{Missing, Refusal, SpecFault, Unmet};
 use crate::log::command::{Act, Action};
 use crate::operation::Targets;
-use crate::state::State;
+use crate::state::{Service, State};
 
 pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) -> Result<Planned, Refusal> {
     if former::knows_no_selections(state) {
@@ -29,6 +29,7 @@ pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) 
     if precondition.expiring_since.is_some_and(is_later) {
         return Err(Unmet::OtherStack(stack.to_owned()).into());
     }
+    let effect = &former::without_named_volumes(state, effect);
     let mut selected = match selection.resolve(effect, &deployed(state, stack)) {
         Ok(selected) => selected,
         Err(fault) => former::warning_of_other_project(state, &fault).ok_or(fault)?,
@@ -86,6 +87,9 @@ fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {
         (name.as_str(), DeployedService { of_file, image: &spec.image, has_profiles, is_orphan })
     });
     let volumes = state.volumes.values().filter(|volume| volume.stack == name);
+    let mounts = |(name, service): (&'s String, &Service)| {
+        state.revision(service.revision).volumes.values().map(move |volume| (name.as_str(), volume.as_str()))
+    };
     Deployed {
         name,
         services: services.collect(),
@@ -93,6 +97,7 @@ fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {
         volumes: volumes.map(|volume| (volume.name.as_str(), volume.key.as_str())).collect(),
         files: stack.map_or(&[], |it| &it.files),
         is_copy: stack.is_some_and(|it| it.data.copy.is_some()),
+        mounts: stack.into_iter().flat_map(|stack| &stack.services).flat_map(mounts).collect(),
         with_left_volumes: state.anonymous_volumes(name).map(|(.., it)| it.service.as_str()).collect(),
     }
 }

@@ -35,7 +35,7 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
         let is_meant = |name: &&String| if is_whole { !kept.contains(name) } else { selected.services.contains(*name) };
         selected.left_volumes = left.filter(is_meant).cloned().collect();
     }
-    let options = DownOptions { volumes: request.volumes, images: None, timeout: request.timeout };
+    let options = DownOptions { volumes: request.volumes, timeout: request.timeout, ..DownOptions::default() };
     check_exists(state, &request.stack, request.volumes)?;
     if stack.is_none() {
         Draft::new(state, &request.stack, moment).check_services(&request.services)?;
@@ -79,7 +79,10 @@ pub(super) fn plan_selected(
     options: &DownOptions,
     moment: Moment,
 ) -> Result<Planned, Refusal> {
-    if check_exists(state, stack, options.volumes).is_err() || !selected.is_whole && !state.stacks.contains_key(stack) {
+    let is_down = !state.stacks.contains_key(stack);
+    // A stack that is down is removed again, with some of the volumes that it has left.
+    let removes_stack = selected.is_whole || is_down && !selected.volumes.is_empty();
+    if check_exists(state, stack, options.volumes).is_err() || is_down && !removes_stack {
         return Ok(Planned { answer: Answer::default(), records: Draft::new(state, stack, moment).records });
     }
     state.check_not_restoring(stack)?;
@@ -94,10 +97,11 @@ pub(super) fn plan_selected(
     }
     let downs = remove_tasks(&mut draft, &services, |name| options.volumes && !selected.keep_volumes.contains(name));
     let takes_all_data = options.volumes
+        && selected.is_whole
         && selected.keep_volumes.is_empty()
         && own_volumes(state, stack).all(|volume| selected.volumes.contains(&volume.name));
     let earlier = draft.stack.removing;
-    if selected.is_whole {
+    if removes_stack {
         draft.stack.removing = Some(Removing { volumes: takes_all_data || earlier.is_some_and(|it| it.volumes) });
         if earlier.is_none() {
             remove_networks(&mut draft, &downs);
@@ -113,7 +117,7 @@ pub(super) fn plan_selected(
     }
     let mut volumes = BTreeSet::new();
     let mut notes = Vec::new();
-    if selected.is_whole && takes_all_data {
+    if takes_all_data {
         volumes = remove_volumes(&mut draft, &selected.volumes, &downs, earlier.is_some_and(|it| it.volumes));
     } else if !selected.volumes.is_empty() {
         let others =
@@ -134,7 +138,7 @@ pub(super) fn plan_selected(
         draft.records.removed_volumes.clone_from(&volumes);
     }
     volumes.extend(remove_left_volumes(&mut draft, &selected.left_volumes));
-    let targets = Targets { volumes, removes_stack: selected.is_whole, ..Targets::of_services(stack, services) };
+    let targets = Targets { volumes, removes_stack, ..Targets::of_services(stack, services) };
     let mut planned = draft.finish_with(targets);
     planned.answer.notes = notes;
     Ok(planned)

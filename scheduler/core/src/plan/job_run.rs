@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use orch_spec::id::TaskId;
+use orch_spec::model::step::seen_by;
 use orch_spec::model::{DeployMode, HookSpec, ResourceReservations, ServiceSpec};
 
 use super::desired::DesiredService;
@@ -10,7 +11,7 @@ use super::draft::{Draft, FormerSecrets};
 use super::policy::keep_secrets;
 use super::replicas::{self, Cascade};
 use super::{Moment, Planned, task};
-use crate::error::{Missing, Refusal};
+use crate::error::{Missing, Refusal, SpecFault};
 use crate::log::command::StartRun;
 use crate::state::{Former, JobRun, Revision, Service, Stack, State};
 
@@ -22,11 +23,23 @@ pub(crate) fn next_run(stack: &Stack, job: &str) -> (String, u64) {
     names.into_iter().find(|(name, _)| is_free(name)).unwrap_or_default()
 }
 
+/// Refuses to run a job on request if its file allows only its schedule.
+pub(crate) fn check_manual_run(job: &str, spec: &ServiceSpec) -> Result<(), Refusal> {
+    if spec.forbids_manual_runs() {
+        let text = format!("job {job} runs only on its schedule: it has `triggers.manual: false`");
+        return Err(SpecFault::Options(text).into());
+    }
+    Ok(())
+}
+
 /// Plans a run of a job. `former`: tasks that must be removed before it starts.
 pub(crate) fn plan(state: &State, request: &StartRun, former: &[TaskId], moment: Moment) -> Result<Planned, Refusal> {
     let StartRun { stack, job, scheduled_at } = request;
     let mut draft = Draft::new(state, stack, moment);
     let service = service(&draft, job)?;
+    if scheduled_at.is_none() {
+        check_manual_run(job, &draft.revision(service.revision).spec)?;
+    }
     let (version, passed) = state.job_before_failed_migration(stack, job).unwrap_or((service.version(), Vec::new()));
     let mut spec = (*draft.revision(version.revision).spec).clone();
     // Former runs keep their containers, so runs cannot share a name.
@@ -35,7 +48,7 @@ pub(crate) fn plan(state: &State, request: &StartRun, former: &[TaskId], moment:
     if version.revision != service.revision {
         spec.move_binds(&state.folder_moves(stack));
     }
-    let name = add(&mut draft, job, spec, &version, service.replicas, *scheduled_at)?;
+    let name = add(&mut draft, job, (spec, None), &version, service.replicas, *scheduled_at)?;
     for id in draft.replicas_of(&name) {
         for old in former {
             draft.task_mut(&id).add_predecessor(old.clone());
@@ -66,7 +79,7 @@ pub(crate) fn plan_step(
         record.image_id.as_str()
     };
     let version = Former { revision: record.revision, image_id: image_id.to_owned() };
-    let name = add(&mut draft, service, spec, &version, 1, None)?;
+    let name = add(&mut draft, service, (spec, Some(step)), &version, 1, None)?;
     Ok((draft.finish(), name))
 }
 
@@ -105,7 +118,7 @@ fn service(draft: &Draft<'_>, name: &str) -> Result<Service, Refusal> {
 fn add(
     draft: &mut Draft<'_>,
     job: &str,
-    spec: ServiceSpec,
+    (spec, step): (ServiceSpec, Option<&HookSpec>),
     Former { revision, image_id }: &Former,
     replicas: u32,
     scheduled_at: Option<u64>,
@@ -113,6 +126,9 @@ fn add(
     let applied = draft.revision(*revision).clone();
     let deadline = spec.job_settings().deadline.and_then(|limit| u64::try_from(limit.as_millis()).ok());
     let mut of_run = Revision { spec: Arc::new(spec), ..(*applied).clone() };
+    if step.is_some() {
+        of_run.files = seen_by(step, &applied.files, |file| &mut file.target);
+    }
     if draft.stack.services.get(job).is_some_and(|service| service.revision != *revision) {
         keep_secrets(draft.state, (&draft.stack.name, job), &mut of_run, FormerSecrets::Failed);
     }

@@ -30,6 +30,12 @@ pub(crate) fn resolve(
     service: &str,
     spec: &ServiceSpec,
 ) -> Result<Revision, Refusal> {
+    if former::lacks_keys_of_jobs(state, spec) {
+        let text = format!(
+            "service {service}: a manager of an older version does not know its keys; upgrade all managers first"
+        );
+        return Err(SpecFault::Options(text).into());
+    }
     let needs_devices = spec.wants_cdi_devices() && !former::ignores_devices(state);
     let lease_ms = state.new_lease_ms(spec);
     let limits_egress = spec.limits_egress() && !former::ignores_egress(state);

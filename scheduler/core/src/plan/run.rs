@@ -29,6 +29,7 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
         let text = format!("the file defines stack {}, not {}", spec.name, request.stack);
         return Err(SpecFault::Options(text).into());
     }
+    super::job_run::check_manual_run(&request.service, &request.one_off)?;
     let mut draft = up::start_draft(state, &spec, &request.files, moment)?;
     draft.ignores_orphans = request.ignore_orphans;
     let selection = up::select(&mut draft, &spec, std::slice::from_ref(&request.service), request.no_deps)?;

@@ -64,6 +64,10 @@ pub(crate) fn plan_up_or_restore(
         );
     }
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
+    let is_job = |name: &&String| spec.services[*name].has_triggers() && !request.options.incidental;
+    for job in request.options.services.iter().filter(is_job) {
+        draft.warn(format!("`up` does not run job {job}; `orch run {job}` does"));
+    }
     if request.options.remove_orphans && may_succeed_orphan(&draft, &spec) {
         orphans(&mut draft, &spec, true);
     }

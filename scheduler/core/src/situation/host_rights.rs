@@ -184,6 +184,9 @@ fn rights(spec: &ServiceSpec, has_log_drivers: bool) -> Vec<Right> {
     for from in volumes_from.iter().filter(|from| from.container) {
         add(format!("volumes_from: container:{}", from.source), false);
     }
+    for right in spec.values_of_steps().flat_map(|step| self::rights(step, false)) {
+        add(format!("pre_start: {}", right.setting), right.is_power);
+    }
     rights
 }
 

@@ -149,3 +149,13 @@ pub(super) fn joins_reason_without_colon(state: &State) -> bool {
 pub(crate) fn disabled_check_shows_server(state: &State) -> bool {
     !state.follows(rules::RESETS)
 }
+
+/// No `pre_start` step ran before a container of `run`.
+pub(super) fn one_off_skips_pre_start(state: &State) -> bool {
+    !state.follows(rules::COMPOSE_JOBS)
+}
+
+/// A task started beside a dependency that ran, even while the migration of that dependency ran again.
+pub(super) fn ignores_indirect_migrations(state: &State) -> bool {
+    !state.follows(rules::REPEATED_MIGRATIONS)
+}

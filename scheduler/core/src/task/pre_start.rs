@@ -12,9 +12,23 @@ use crate::task::former;
 /// The steps that the task's node runs before its first start.
 pub(crate) fn steps(state: &State, task: &Task) -> PreStart {
     let steps = &state.revision(task.revision).spec.pre_start;
-    if steps.is_empty() || task.one_off || former::ignores_pre_start(state) {
+    if steps.is_empty() || former::ignores_pre_start(state) {
         PreStart::None
+    } else if task.one_off {
+        steps_of_one_off(state, task)
     } else if is_prepared(state, task) || others(state, task).any(Task::was_started) {
+        PreStart::PerReplica
+    } else {
+        PreStart::All
+    }
+}
+
+/// A container of `run` is like a further replica. But a step may need the dependencies, which `--no-deps` leaves out.
+fn steps_of_one_off(state: &State, task: &Task) -> PreStart {
+    let mut replicas = state.service_tasks(&task.stack, &task.service).filter(|other| other.is_replica());
+    if task.ignores_dependencies() || former::one_off_skips_pre_start(state) {
+        PreStart::None
+    } else if replicas.any(|other| other.was_started() || other.is_released() && other.status.error.is_empty()) {
         PreStart::PerReplica
     } else {
         PreStart::All

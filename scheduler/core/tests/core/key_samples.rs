@@ -215,6 +215,7 @@ const ONLY_DESCRIBES: &str = "it only describes the object";
 /// Keys without samples, with the reason. A path covers the keys below it. The tables have the reasons for the keys that orch does not support.
 pub(crate) const WITHOUT_SAMPLES: &[(&str, &str)] = &[
     ("include", OF_THE_CLIENT),
+    ("jobs", "each becomes a service with `x-schedule`"),
     ("name", OF_THE_TEST),
     ("services.blkio_config", NEEDS_HARDWARE),
     ("services.build", OF_THE_CLIENT),

@@ -75,6 +75,7 @@ fn planner_resolves_the_selection() {
     let (containers, remove, keep) = (Orphans::RemoveContainers, Orphans::Remove, Orphans::Keep);
     let stop = || act(Action::Stop, false);
     let images = Effect::Down(DownOptions { images: Some(Images::Local), ..DownOptions::default() });
+    let with_named = || Effect::Down(DownOptions { volumes: true, named_volumes: true, ..DownOptions::default() });
     for (services, file, orphans, effect, expected) in [
         (all(), FileView::None, containers, stop(), "web-old-1 web-tool-1 web-web-1"),
         (all(), file(false), containers, stop(), "web-tool-1 web-web-1"),
@@ -92,6 +93,9 @@ fn planner_resolves_the_selection() {
         (all(), file(true), containers, down(true), "web-old-1 web-web-1 web_data"),
         (all(), file(true), keep, down(false), "web-web-1"),
         (named(&["web"]), file(false), containers, down(true), "web-web-1"),
+        (named(&["web"]), file(false), containers, with_named(), "web-web-1 web_data"),
+        (named(&["web"]), FileView::None, containers, with_named(), "web-web-1 web_data"),
+        (named(&["new"]), file(false), containers, with_named(), ""),
         (named(&["web"]), file(false), remove, down(false), "web-old-1 web-web-1"),
         (named(&["new"]), file(false), containers, images, "web-new"),
         (all(), file(false), containers, down(true), "web-old-1 web-tool-1 web-web-1 web_cache web_data web_default"),

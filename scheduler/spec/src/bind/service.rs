@@ -3,8 +3,12 @@
 use super::{
     Binder, data, data_map, extensions, flag, int, items, optional_map, parsed, section, text, text_map, texts,
 };
+use crate::check::Check;
+use crate::merge::merge;
 use crate::model::*;
 use crate::node::{Node, Value};
+use crate::schedule;
+use crate::schema::SERVICE;
 
 impl Binder<'_> {
     pub(super) fn service(&mut self, name: &str, node: &Node, stack: &str) -> ServiceSpec {
@@ -24,7 +28,37 @@ impl Binder<'_> {
         isolation(&mut spec, node);
         spec.security_opt = self.security(node);
         spec.request_runtime_gpus();
+        triggers(&mut spec, node);
+        for (index, hook) in spec.pre_start.iter_mut().enumerate() {
+            hook.own = self.step_keys(node, index).map(Box::new);
+        }
         spec
+    }
+
+    /// `None` = the step has only the keys that all hooks have.
+    fn step_keys(&mut self, service: &Node, index: usize) -> Option<StepKeys> {
+        let written = items(service, "pre_start").get(index)?;
+        let mut merged = Node::map(written.span);
+        let drops_privileges = flag(service, "privileged") == Some(true) && flag(written, "privileged") == Some(false);
+        for field in step::KEYS.iter().filter_map(|key| SERVICE.field(key)) {
+            let Some(own) = written.some(field.name).filter(|_| field.name != "privileged" || drops_privileges) else {
+                continue;
+            };
+            let mut value = own.clone();
+            if let Some(base) = service.get(field.name) {
+                let mut check = Check::new(self.report, self.files);
+                value = merge(&mut check, base.clone(), value, &field.kind, field.merge);
+                check.node(&mut value, &field.kind);
+            }
+            merged.put(field.name, value);
+        }
+        let keys: std::collections::BTreeSet<String> = merged.entries().map(|(key, _)| key.to_string()).collect();
+        let mut values = self.service("", &merged, "");
+        values.volumes = items(written, "volumes").iter().map(mount).collect();
+        let lifted = ["volumes", "secrets", "configs"].into_iter().flat_map(|key| items(service, key));
+        let mut owners = lifted.filter_map(|mount| Some(step::split(mount.get("target")?.as_text()?)?.0));
+        let has_mounts = !values.volumes.is_empty() || owners.any(|owner| owner == index);
+        (has_mounts || !keys.is_empty()).then_some(StepKeys { index, keys, values })
     }
 
     fn security(&mut self, node: &Node) -> SecurityOptions {
@@ -49,6 +83,16 @@ impl Binder<'_> {
             }
         }
         security
+    }
+}
+
+/// Makes a job of an entry of the top-level `jobs`.
+fn triggers(spec: &mut ServiceSpec, node: &Node) {
+    let Some(triggers) = node.get(schedule::TRIGGERS) else { return };
+    let stored = Data::Map([(schedule::TRIGGERS.to_owned(), data(triggers))].into_iter().collect());
+    spec.extensions.insert(schedule::KEY.to_owned(), stored);
+    if !spec.deploy.mode.is_job() {
+        spec.deploy.mode = DeployMode::ReplicatedJob;
     }
 }
 
@@ -318,6 +362,7 @@ fn hook(node: &Node) -> HookSpec {
         working_dir: text(node, "working_dir"),
         environment: optional_map(node, "environment"),
         per_replica: flag(node, "per_replica").unwrap_or_default(),
+        own: None,
     }
 }
 

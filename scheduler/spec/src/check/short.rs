@@ -15,6 +15,7 @@ use crate::span::Span;
 pub(crate) fn lengthen(check: &mut Check<'_>, node: &mut Node, short: Short) {
     match short {
         Short::Build => build(node),
+        Short::Cron => cron(node),
         Short::DependsOn => depends_on(check, node),
         Short::Names => names(check, node),
         Short::Ports => ports(check, node),
@@ -46,6 +47,13 @@ pub(crate) fn build(node: &mut Node) {
     if matches!(node.value, Value::Text(_)) {
         let context = node.value.clone();
         node.value = mapping(node, [("context", context)]);
+    }
+}
+
+fn cron(node: &mut Node) {
+    if matches!(node.value, Value::Text(_)) {
+        let expression = node.value.clone();
+        node.value = mapping(node, [("cron", expression)]);
     }
 }
 

@@ -115,13 +115,20 @@ fn seal_service(service: &mut ServiceSpec, containers: &BTreeMap<String, String>
             _ => {}
         }
     }
+    let mut has_step_with_devices = false;
+    for own in service.pre_start.iter_mut().filter_map(|step| step.own.as_mut()) {
+        has_step_with_devices |= own.keys.remove("devices");
+        shares_namespace |= own.keys.remove("uts");
+        own.keys.retain(|key| !matches!(key.as_str(), "dns" | "labels" | "mem_reservation"));
+        own.values.dns.clear();
+    }
     let hooks = [&mut service.pre_start, &mut service.post_start, &mut service.pre_stop].into_iter().flatten();
     let has_privileged_hook = hooks.map(|hook| take(&mut hook.privileged)).filter(|was| *was).count() > 0;
     let dropped = [
         (leaves_network, "its network_mode"),
         (shares_namespace, "the namespaces of others"),
         (take(&mut service.privileged) || has_privileged_hook, "privileged"),
-        (!take(&mut service.devices).is_empty(), "devices"),
+        (!take(&mut service.devices).is_empty() || has_step_with_devices, "devices"),
         (take(&mut service.use_api_socket), "use_api_socket"),
         (service.volumes_from.extract_if(.., |from| from.container).count() > 0, "volumes_from"),
     ];

@@ -58,7 +58,7 @@ impl OwnValues for ServiceKeys {
             job,
             job_mistake,
             ready: written.get(ready::KEY).map(Ready::parse).transpose(),
-            schedule: written.get(schedule::KEY).map(|value| Schedule::parse(value).map(Box::new)).transpose(),
+            schedule: written.get(schedule::KEY).map_or(Ok(None), Schedule::of_stored).map(|it| it.map(Box::new)),
             overlap: written.get(schedule::KEY).map(Overlap::of_schedule).unwrap_or_default(),
         }
     }

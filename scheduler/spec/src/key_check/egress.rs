@@ -50,10 +50,12 @@ fn check_other_keys(report: &mut Report, stack: &Node, name: &str, service: &Nod
         if is_set(owner, "privileged") {
             exclude("`privileged`", owner.key_span("privileged"), "could remove the limit");
         }
+        if is_set(owner, "dns") {
+            exclude("`dns`", owner.key_span("dns"), "another name server could open any address");
+        }
     }
     for (other, why) in [
         ("network_mode", "the limit needs networks of the stack; a joined container shares its owner's list"),
-        ("dns", "another name server could open any address"),
         ("use_api_socket", "could start a container without the limit"),
     ] {
         if is_set(service, other) {

@@ -23,7 +23,7 @@ pub(super) fn check_ready(report: &mut Report, name: &str, service: &Node) {
 
 fn is_job(service: &Node) -> bool {
     let mode = service.get("deploy").and_then(|deploy| deploy.get("mode")).and_then(Node::as_text);
-    matches!(mode, Some("replicated-job" | "global-job"))
+    matches!(mode, Some("replicated-job" | "global-job")) || service.get(schedule::TRIGGERS).is_some()
 }
 
 fn needs_job(name: &str, service: &Node, key: &str) -> Problem {

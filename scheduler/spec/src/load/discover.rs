@@ -154,7 +154,11 @@ impl Loader<'_> {
         let text = self.files.get(file).text.clone();
         let span = |range: &std::ops::Range<usize>| Span { file, start: offset(range.start), end: offset(range.end) };
         match dotenv::parse(&text, format, lookup, earlier) {
-            Ok(list) => list.into_iter().map(|assignment| (assignment.clone(), span(&assignment.range))).collect(),
+            Ok(list) => {
+                let list = Vec::from_iter(list.into_iter().map(|it| (it.clone(), span(&it.range))));
+                self.warn_of_comments(&list);
+                list
+            }
             Err(error) => {
                 if text.contains(copy::VARIABLE) {
                     self.unread_copy = Some(path.to_owned());
@@ -170,6 +174,20 @@ impl Loader<'_> {
                 Vec::new()
             }
         }
+    }
+
+    /// A database that Compose has set up may have such a comment as its password.
+    fn warn_of_comments(&mut self, assignments: &[(dotenv::Assignment, Span)]) {
+        let is_comment = |(it, span): &&(dotenv::Assignment, Span)| {
+            it.value.is_empty() && dotenv::comment_as_value(self.files.text(*span)).is_some()
+        };
+        let found = Vec::from_iter(assignments.iter().filter(is_comment));
+        let Some((first, span)) = found.first() else { return };
+        let names = Vec::from_iter(found.iter().map(|(it, _)| it.key.as_str())).join(", ");
+        let text = format!("Compose takes the comment as the value of {names}; orch reads an empty value");
+        let key = &first.key;
+        let hint = format!("write `{key}=\"\"` for an empty value; put the comment in quotes to keep Compose's value");
+        self.report.add(Problem::warning(code::COMMENT_AS_VALUE, text).at(*span, "").hint(hint));
     }
 
     /// Looks for the usual names here and in the folders above.

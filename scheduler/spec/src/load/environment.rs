@@ -34,6 +34,10 @@ impl Loader<'_> {
         for (name, entry) in services.iter_mut().filter(|(name, _)| is_selected(name)) {
             self.service_env_files(name, &mut entry.node, &scope.environment);
             self.service_label_files(name, &mut entry.node, &scope.environment);
+            for step in entry.node.get_mut("pre_start").and_then(Node::as_list_mut).into_iter().flatten() {
+                self.service_env_files(name, step, &scope.environment);
+                self.service_label_files(name, step, &scope.environment);
+            }
         }
     }
 
@@ -61,12 +65,25 @@ impl Loader<'_> {
                 |key: &str| environment.get(key).map(str::to_owned).or_else(|| own.as_ref()?.get(key)?.scalar_text());
             let assignments = self.env_file(&path, format, Some(path_node.span), &lookup, values(&merged));
             for (assignment, span) in assignments {
+                if environment.get(&assignment.key).is_none() {
+                    self.explain_unset(&assignment.key, &path);
+                }
                 let key = assignment.key.as_str().into();
                 merged.shift_remove(&key);
                 merged.insert(key, Entry { key: span, node: Node::text(assignment.value, span) });
             }
         }
         overlay(service, "environment", merged, entry.key);
+    }
+
+    /// Tells the user why a variable that this `env_file` sets counts as not set.
+    fn explain_unset(&mut self, variable: &str, path: &str) {
+        let shown = super::shown_path(path, &self.request.working_dir);
+        for problem in self.report.take_about_variable(variable) {
+            problem.notes.push(format!("{shown} sets it, but an `env_file` is only for the container"));
+            let other_way = format!("or pass `--env-file {shown}`");
+            problem.hint = Some(format!("for `${{{variable}}}` in the stack file, set it in `.env`, {other_way}"));
+        }
     }
 
     fn service_label_files(&mut self, name: &str, service: &mut Node, environment: &Environment) {

@@ -10,7 +10,7 @@ use crate::problem::Problem;
 use crate::schema::{INCLUDE, Merge, STACK};
 
 /// The sections that an include brings along; its name and its `x-*` keys stay behind.
-const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
+const SECTIONS: [&str; 7] = ["services", "jobs", "networks", "volumes", "secrets", "configs", "models"];
 
 impl Loader<'_> {
     /// Takes `include` out of a document and puts what it names underneath. The document may add to what is included; two includes may
@@ -150,6 +150,7 @@ impl Loader<'_> {
         let inner = Scope { id, folder, environment, chain };
         let mut model = self.model(parsed, &inner)?;
         self.finish_model(&mut model, &inner);
+        crate::fold::unfold(&mut model);
         if let Some(node) = model.get(crate::snapshot::KEY) {
             let text = format!("`{}` has no effect in an included file", crate::snapshot::KEY);
             self.report

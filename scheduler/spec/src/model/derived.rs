@@ -2,8 +2,7 @@
 
 use super::deploy::{BlkioConfig, DeviceRequest, RestartCondition, RestartPolicy};
 use super::mount::MountSource;
-use super::service::{HealthTest, Healthcheck, HookSpec, ServiceSpec};
-use crate::extension::Extensions;
+use super::service::ServiceSpec;
 use crate::value::{ByteSize, Duration, NanoCpus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -70,28 +69,6 @@ impl ServiceSpec {
         });
         let of_steps = self.pre_start.iter().filter_map(|step| step.image.as_ref());
         mounted.chain(of_steps.filter(|image| **image != self.image))
-    }
-
-    /// A `pre_start` step as a service. What the step does not say is the service's: user and working directory only where it uses the
-    /// service's image, and the entry point is always the image's.
-    pub fn of_step(&self, step: &HookSpec) -> Self {
-        let is_own_image = step.image.as_ref().is_none_or(|image| *image == self.image);
-        let inherited = |value: &Option<String>| value.clone().filter(|_| is_own_image);
-        let mut spec = Self {
-            image: step.image.clone().unwrap_or_else(|| self.image.clone()),
-            entrypoint: None,
-            command: step.command.clone(),
-            user: step.user.clone().or_else(|| inherited(&self.user)),
-            working_dir: step.working_dir.clone().or_else(|| inherited(&self.working_dir)),
-            privileged: step.privileged || self.privileged,
-            healthcheck: Some(Healthcheck { test: HealthTest::Disabled, ..Healthcheck::default() }),
-            stdin_open: false,
-            tty: false,
-            extensions: Extensions::default(),
-            ..self.clone()
-        };
-        spec.environment.extend(step.environment.clone());
-        spec
     }
 
     /// Number of tasks: `scale`, else `deploy.replicas`, else 1. Meaningless for the global modes.

@@ -252,7 +252,7 @@ impl ServiceSpec {
             Some("privileged")
         } else if self.network_mode != NetworkMode::Stack {
             Some("network_mode")
-        } else if !self.dns.is_empty() {
+        } else if !self.dns.is_empty() || self.values_of_steps().any(|step| !step.dns.is_empty()) {
             Some("dns")
         } else if self.use_api_socket {
             Some("use_api_socket")
@@ -282,6 +282,22 @@ impl ServiceSpec {
     #[must_use]
     pub fn is_scheduled(&self) -> bool {
         self.deploy.mode.is_job() && self.extensions.contains_key(schedule::KEY)
+    }
+
+    /// Whether the service comes from the top-level `jobs`.
+    #[must_use]
+    pub fn has_triggers(&self) -> bool {
+        self.triggers().is_some()
+    }
+
+    /// Whether the job has `triggers.manual: false`, so that only its schedule starts it.
+    #[must_use]
+    pub fn forbids_manual_runs(&self) -> bool {
+        self.triggers().and_then(|triggers| triggers.get("manual")) == Some(&Data::Bool(false))
+    }
+
+    fn triggers(&self) -> Option<&Data> {
+        self.extensions.get(schedule::KEY)?.get(schedule::TRIGGERS)
     }
 
     /// What happens when a run of the job begins while an earlier one is in progress.

@@ -347,6 +347,22 @@ pub struct HookSpec {
     pub environment: BTreeMap<String, Option<String>>,
     /// Once per replica instead of once (pre_start only).
     pub per_replica: bool,
+    /// Further keys of its container (pre_start only).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub own: Option<Box<StepKeys>>,
+}
+
+/// The keys of a `pre_start` step that the other hooks lack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StepKeys {
+    /// The step's place in `pre_start`.
+    pub index: usize,
+    /// The fields of `values` that replace those of the service.
+    pub keys: std::collections::BTreeSet<String>,
+    /// These fields, merged onto the service's as by an override file; and the step's anonymous volumes and tmpfs mounts.
+    #[serde(serialize_with = "crate::model::sparse::service")]
+    pub values: ServiceSpec,
 }
 
 /// The use of a secret or config by a service.

@@ -77,5 +77,6 @@ pub(super) fn hook(data: View<'_>) -> HookSpec {
         working_dir: data.text("working_dir"),
         environment: data.map("environment"),
         per_replica: false,
+        own: None,
     }
 }

@@ -27,6 +27,9 @@ pub enum Effect {
 pub struct DownOptions {
     /// Remove anonymous volumes, and without names of services the named volumes of the file.
     pub volumes: bool,
+    /// With `volumes` and names of services: also remove their named volumes, unless another service mounts them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub named_volumes: bool,
     /// The images that the answer names for removal.
     pub images: Option<Images>,
     /// Grace period, seconds; negative = no limit.

@@ -63,8 +63,11 @@ pub struct Outline {
     pub volumes: BTreeSet<String>,
     /// Those of them that no service mounts.
     pub unused_volumes: BTreeSet<String>,
-    /// The keys of the volumes that a service of a profile that is off may mount.
+    /// The keys of the volumes that only services of profiles that are off may mount.
     pub inactive_volumes: BTreeSet<String>,
+    /// The keys of the volumes that each service mounts.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounts: BTreeMap<String, BTreeSet<String>>,
     /// A wrong or missing value, because of which its profiles are not known.
     pub error: Option<String>,
     /// The paths of the file and its overrides.
@@ -116,6 +119,8 @@ pub struct Deployed<'a> {
     pub is_copy: bool,
     /// The services whose former containers have left anonymous volumes.
     pub with_left_volumes: BTreeSet<&'a str>,
+    /// Each service with the full name of each volume that it mounts.
+    pub mounts: BTreeSet<(&'a str, &'a str)>,
 }
 
 /// A service of a [`Deployed`] stack.
@@ -290,8 +295,8 @@ impl Selection {
         if selected.is_whole {
             selected.services.extend(stack.with_tasks.iter().map(|name| (*name).to_owned()));
         }
-        if let Effect::Down(DownOptions { volumes, images, .. }) = effect {
-            if *volumes && is_all {
+        if let Effect::Down(DownOptions { volumes, named_volumes, images, .. }) = effect {
+            if *volumes && (is_all || *named_volumes) {
                 self.select_volumes(stack, &mut selected);
             }
             let is_meant = |name: &&&str| match &self.services {
@@ -331,8 +336,21 @@ impl Selection {
         }
     }
 
+    /// Whether the selection has a service that mounts a volume. After an earlier `down`, only the file knows that.
+    fn covers_volume(&self, stack: &Deployed<'_>, name: &str, key: &str) -> bool {
+        let mounts = |service: &String| {
+            let in_file = self.outline().and_then(|file| file.mounts.get(service));
+            stack.mounts.contains(&(service.as_str(), name)) || in_file.is_some_and(|keys| keys.contains(key))
+        };
+        match &self.services {
+            Services::All => true,
+            Services::Named(named) | Services::Present(named) => named.iter().any(mounts),
+            Services::Orphans | Services::Tasks(_) => false,
+        }
+    }
+
     fn select_volumes(&self, stack: &Deployed<'_>, selected: &mut Selected) {
-        for (&name, &key) in &stack.volumes {
+        for (&name, &key) in stack.volumes.iter().filter(|(name, key)| self.covers_volume(stack, name, key)) {
             let why = match self.outline() {
                 Some(file) if file.inactive_volumes.contains(key) => {
                     " for another service; `--profile '*'` includes all".to_owned()

@@ -1,4 +1,4 @@
-//! The keys of a service.
+//! The keys of a service, of a job, and of a `pre_start` step.
 
 use super::build::{BUILD, GRANT_KIND, HOSTS, ULIMITS};
 use super::deploy::{DEPLOY, DEVICE_REQUEST};
@@ -15,7 +15,7 @@ pub(crate) static SERVICE: Table = table(SERVICE_KEYS);
 const WINDOWS: &str = "it only has an effect on Windows";
 const LATER: &str = "orch does not support it yet";
 
-const SERVICE_KEYS: &[Field] = &[
+static SERVICE_KEYS: &[Field] = &[
     key("annotations", Kind::KeyValues),
     key("attach", Kind::Bool),
     key("blkio_config", Kind::Table(&BLKIO)),
@@ -217,14 +217,110 @@ const HOOK_TABLE: Kind = Kind::Table(&table(&[
     key("working_dir", TEXT),
 ]));
 static HOOK: Kind = HOOK_TABLE;
-static PRE_START: Kind = Kind::Table(&table(&[
-    key("command", Kind::Command).merged(Merge::Replace),
-    key("environment", Kind::KeyValues),
+static PRE_START: Kind = Kind::Table(&STEP);
+static STEP: Table = table(STEP_KEYS);
+const OF_THE_SERVICE: &str = "a step has the setting of its service";
+const KILLED: &str = "a step that is interrupted is killed";
+/// The keys of a container. `load::steps` refuses those that a step cannot have.
+static STEP_KEYS: &[Field] = &[
+    of_service("annotations"),
+    of_service("blkio_config"),
+    of_service("cap_add"),
+    of_service("cap_drop"),
+    of_service("cgroup"),
+    of_service("cgroup_parent"),
+    of_service("command"),
+    of_service("configs"),
+    of_service("cpu_count"),
+    of_service("cpu_percent"),
+    of_service("cpu_period"),
+    of_service("cpu_quota"),
+    of_service("cpu_rt_period"),
+    of_service("cpu_rt_runtime"),
+    of_service("cpu_shares"),
+    of_service("cpus"),
+    of_service("cpuset"),
+    of_service("credential_spec"),
+    of_service("device_cgroup_rules"),
+    of_service("devices"),
+    of_service("dns"),
+    of_service("dns_opt"),
+    of_service("dns_search"),
+    of_service("domainname"),
+    of_service("entrypoint"),
+    of_service("env_file"),
+    of_service("environment"),
+    of_service("extra_hosts"),
+    of_service("gpus"),
+    of_service("group_add"),
+    of_service("hostname"),
     key("image", TEXT),
+    of_service("init"),
+    of_service("ipc"),
+    of_service("isolation"),
+    of_service("label_file"),
+    of_service("labels"),
+    of_service("logging").unsupported(OF_THE_SERVICE),
+    of_service("mac_address").unsupported(OF_THE_SERVICE),
+    of_service("mem_limit"),
+    of_service("mem_reservation"),
+    of_service("mem_swappiness"),
+    of_service("memswap_limit"),
+    of_service("models"),
+    of_service("network_mode"),
+    of_service("networks"),
+    of_service("oom_kill_disable"),
+    of_service("oom_score_adj"),
     key("per_replica", Kind::Bool),
-    key("privileged", Kind::Bool),
-    key("user", TEXT),
-    key("working_dir", TEXT),
+    of_service("pid"),
+    of_service("pids_limit"),
+    of_service("platform").unsupported(OF_THE_SERVICE),
+    of_service("privileged"),
+    of_service("pull_policy").unsupported(OF_THE_SERVICE),
+    of_service("pull_refresh_after").unsupported(OF_THE_SERVICE),
+    of_service("read_only"),
+    of_service("runtime"),
+    of_service("secrets"),
+    of_service("security_opt"),
+    of_service("shm_size"),
+    of_service("stop_grace_period").unsupported(KILLED),
+    of_service("stop_signal").unsupported(KILLED),
+    of_service("storage_opt"),
+    of_service("sysctls"),
+    of_service("tmpfs"),
+    of_service("ulimits"),
+    of_service("use_api_socket"),
+    of_service("user"),
+    of_service("userns_mode"),
+    of_service("uts"),
+    of_service("volumes"),
+    of_service("volumes_from"),
+    of_service("working_dir"),
+];
+
+/// A key as a service has it. Another name fails the compilation.
+const fn of_service(name: &str) -> Field {
+    let mut index = 0;
+    while !SERVICE_KEYS[index].name.eq_ignore_ascii_case(name) {
+        index += 1;
+    }
+    SERVICE_KEYS[index]
+}
+
+/// One entry of the top-level `jobs`. It becomes a service, so it may have the keys of one, such as `deploy`.
+pub(super) static JOB: Table = table(&JOB_KEYS);
+static JOB_KEYS: [Field; SERVICE_KEYS.len() + 1] = {
+    let mut keys = [key("triggers", Kind::Table(&TRIGGERS)); SERVICE_KEYS.len() + 1];
+    keys.split_at_mut(SERVICE_KEYS.len()).0.copy_from_slice(SERVICE_KEYS);
+    keys
+};
+static TRIGGERS: Table = table(&[key("manual", Kind::Bool), key("schedule", Kind::OneOrList(&TIMES, Unique::Whole))]);
+static TIMES: Kind = Kind::Short(Short::Cron, &TIMES_LONG);
+static TIMES_LONG: Kind = Kind::Table(&table(&[
+    key("concurrency", Kind::Choice(&["forbid", "queue"])),
+    key("cron", TEXT).required(),
+    key("missed_fires", Kind::Choice(&["one", "skip"])),
+    key("timezone", TEXT),
 ]));
 
 static PROVIDER_OPTION: Kind = Kind::OneOrList(&PLAIN, Unique::No);

@@ -1,6 +1,6 @@
 //! The top level: the stack and its networks, volumes, secrets, configs and models.
 
-use super::service::SERVICE;
+use super::service::{JOB, SERVICE};
 use super::{
     ADDRESS_ITEM, ALL_TEXTS, ANY_INT, Kind, Merge, ONE_OR_TEXTS, Short, TEXT, Table, Unique, closed_table, key, table,
 };
@@ -10,6 +10,7 @@ use crate::scalar;
 pub(crate) static STACK: Kind = Kind::Table(&table(&[
     key("configs", Kind::Named(&CONFIG)),
     key("include", Kind::Any),
+    key("jobs", Kind::Named(&JOB_KIND)),
     key("models", Kind::Named(&MODEL)).unsupported("orch runs no model runner"),
     key("name", TEXT),
     key("networks", Kind::Named(&NETWORK)),
@@ -29,6 +30,7 @@ static INCLUDE_LONG: Kind = Kind::Table(&closed_table(&[
 ]));
 
 pub(crate) static SERVICE_KIND: Kind = Kind::Table(&SERVICE);
+static JOB_KIND: Kind = Kind::Table(&JOB);
 
 static NETWORK: Kind = Kind::Nullable(&NETWORK_EXTERNAL);
 static NETWORK_EXTERNAL: Kind = Kind::Short(Short::External, &NETWORK_TABLE);

@@ -182,3 +182,88 @@ services:
     assert_eq!(keys, ["node.role", "node.labels.Zone"]);
     assert_eq!(placement.spread, ["engine.labels.Rack"]);
 }
+
+/// The message, notes and hint of each problem, on a line.
+fn problems(files: &[(&str, &str)]) -> String {
+    let loaded = read(&Vec::from_iter(files.iter().map(|(name, text)| (*name, text.as_bytes()))));
+    let line = |it: &orch_spec::problem::Problem| {
+        format!("{} | {} | {}\n", it.message, it.notes.join(" "), it.hint.as_deref().unwrap_or_default())
+    };
+    loaded.problems.iter().map(line).collect()
+}
+
+#[test]
+fn variable_that_only_an_env_file_sets_is_explained() {
+    let stack = "services: {a: {image: x, env_file: a.env, environment: {A: '${A}', B: '${B:?}', C: '${C}'}}}";
+    let said = problems(&[("stack.yaml", stack), ("a.env", "A=1\nB=2")]);
+    let explained = |line: &str| line.contains("a.env sets it, but") && line.contains("`--env-file a.env`");
+    assert_eq!(Vec::from_iter(said.lines().map(explained)), [true, true, false], "{said}");
+}
+
+#[test]
+fn comment_that_compose_takes_as_a_value_gets_a_warning() {
+    let variables = "A=   # one\nB=x # two\nC=\"\" # three\nD=#four\nE=\nexport F= #six\r\n";
+    let said = problems(&[("stack.yaml", "services: {a: {image: x, env_file: .env}}"), (".env", variables)]);
+    assert!(said.starts_with("Compose takes the comment as the value of A, F;") && said.lines().count() == 1, "{said}");
+}
+
+#[test]
+fn jobs_and_steps_are_merged_included_and_printed_as_written() {
+    let main = "name: s
+include: [sub/other.yaml]
+services: {app: {image: x}}
+jobs: {backup: {extends: app, triggers: {schedule: '@daily'}}}";
+    let other = "services:
+  db: {image: x, dns: [192.0.2.1], volumes: ['data:/d:ro'], pre_start: [{dns: [192.0.2.2], volumes: ['data:/d', './in:/in'], secrets: [key]}]}
+jobs: {seed: {image: x, volumes: ['./seed:/seed']}}
+secrets: {key: {external: true}}
+volumes: {data: {}}";
+    let more = "jobs: {backup: {triggers: {schedule: [{cron: '@weekly', concurrency: queue}]}}}";
+    let files = [("stack.yaml", main), ("stack.override.yaml", more), ("sub/other.yaml", other)];
+    let loaded = read(&files.map(|(name, text)| (name, text.as_bytes())));
+    assert_eq!(services(&loaded), ["app", "backup", "db", "seed"]);
+    let spec = loaded.spec.as_ref().unwrap();
+    assert_eq!(spec.services["backup"].schedule().unwrap().expressions(), "@daily; @weekly");
+    assert!(spec.services["seed"].is_scheduled() && spec.services["seed"].schedule().is_none());
+    let db = &spec.services["db"];
+    let step = db.of_step(&db.pre_start[0]);
+    assert_eq!(step.dns, ["192.0.2.1", "192.0.2.2"]);
+    assert_eq!(
+        Vec::from_iter(step.volumes.iter().map(|it| (&*it.target, it.read_only))),
+        [("/d", false), ("/in", false)]
+    );
+    assert_eq!(step.secrets[0].target, "/run/secrets/key");
+
+    let printed = to_yaml(loaded.tree.as_ref().unwrap());
+    assert!(["\njobs:\n", "/p/sub/seed", "/p/sub/in"].iter().all(|it| printed.contains(it)), "{printed}");
+    assert!(!printed.contains("pre_start["), "{printed}");
+    assert_eq!(read(&[("stack.yaml", printed.as_bytes())]).spec, loaded.spec);
+}
+
+#[test]
+fn keys_of_jobs_and_steps_that_orch_cannot_carry_out_are_named() {
+    let job = |keys: &str| format!("jobs: {{j: {{image: x, {keys}}}}}");
+    let step = |keys: &str| format!("services: {{a: {{image: x, x-egress: [], pre_start: [{{{keys}}}]}}}}");
+    for (file, expected) in [
+        (job("triggers: {schedule: [soon]}"), "job `j`: `soon` is no cron expression"),
+        (job("triggers: {schedule: [{cron: '@daily', timezone: Mars}]}"), "time zone `Mars` is unknown"),
+        (job("triggers: {schedule: [{cron: '@daily', concurrency: queue, missed_fires: skip}]}"), "starts runs late"),
+        (job("triggers: {webhook: true}"), "unknown key `webhook`"),
+        (job("triggers: {manual: false}"), "it can never run"),
+        (job("x-schedule: '@daily'"), "is for services"),
+        (job("deploy: {mode: global}"), "is for services"),
+        (job("storage_opt: {size: 1G}"), "has no effect"),
+        (job("") + "\nservices: {j: {image: x}}", "a service and a job are both called `j`"),
+        (job("") + "\nservices: {a: {image: x, depends_on: [j]}}", "service `a` depends on job `j`"),
+        ("services: {a: {image: x, triggers: {manual: true}}}".to_owned(), "unknown key `triggers`"),
+        (step("networks: [other]"), "`pre_start[0]` of service `a` cannot have `networks`"),
+        (step("devices: [nvidia.com/gpu=all]"), "cannot have a CDI device"),
+        (step("logging: {driver: none}"), "`pre_start[0].logging` of service `a` has no effect"),
+        (step("ports: [80]"), "unknown key `ports`"),
+        (step("volumes: ['lost:/data']"), "undefined volume lost"),
+        (step("dns: [192.0.2.1]"), "cannot be combined with `dns`"),
+    ] {
+        let said = problems(&[("stack.yaml", &file)]);
+        assert!(said.contains(expected), "{file}: {said}");
+    }
+}

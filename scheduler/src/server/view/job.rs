@@ -33,7 +33,7 @@ fn schedule(stack: &Stack, service: &Service, spec: &ServiceSpec) -> Option<Sche
     let schedule = spec.schedule()?;
     Some(ScheduleView {
         next: schedule.next(now_ms().max(service.scheduled_until)).filter(|_| stack.data.held_as().is_none()),
-        cron: schedule.text,
+        cron: schedule.expressions(),
         time_zone: schedule.time_zone,
         overlap: schedule.overlap.as_str().to_owned(),
     })

@@ -221,7 +221,7 @@ async fn remove(
     (stack, since): (&str, Option<u64>),
     timeout: Option<i64>,
 ) -> Result<()> {
-    let effect = Effect::Down(DownOptions { volumes: true, images: None, timeout: timeout.or(Some(0)) });
+    let effect = Effect::Down(DownOptions { volumes: true, timeout: timeout.or(Some(0)), ..DownOptions::default() });
     let mut change = Change::new(Selection { orphans: Orphans::Remove, ..Services::All.into() }, effect);
     change.precondition.expiring_since = since.or(Some(u64::MAX));
     match change::make(client, stack, change, Goal::Removed).await {

@@ -76,7 +76,7 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
     let spec = &loaded.spec;
     let names = |names: Vec<&String>| names.iter().map(|name| format!("{name}\n")).collect::<String>();
     let text = if args.services {
-        names(spec.services.keys().collect())
+        names(spec.services.iter().filter(|(_, it)| !it.has_triggers()).map(|(name, _)| name).collect())
     } else if args.images {
         let images: std::collections::BTreeSet<&String> =
             spec.services.values().map(|service| &service.image).filter(|image| !image.is_empty()).collect();

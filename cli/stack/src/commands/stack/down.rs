@@ -13,17 +13,26 @@ use orch_spec::request::{Change, DownOptions, Effect, Goal, Images, Orphans, Sel
 
 use super::change;
 use super::follow::follow;
-use crate::commands::{compose_project, snapshot_work};
+use crate::commands::{compose_project, snapshot_work, versions};
 use crate::stack_file::outline;
 
 /// Removes a stack and waits until it is gone.
 pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
-    let (stack, change) = change_of(settings, &args)?;
+    let (stack, mut change) = change_of(settings, &args)?;
     let Some(client) = connect::connect_existing(settings)? else {
         warn_of_nothing(&stack);
         return Ok(Exit::Done);
     };
     compose_project::refuse_while_served(&client, &stack).await?;
+    if let Effect::Down(options) = &mut change.effect
+        && options.named_volumes
+        && versions::has_node_of_0_3(&client).await?
+    {
+        options.named_volumes = false;
+        printer::message(
+            "warning: named volumes are kept while an agent runs an older orch; `orch volume rm` removes them",
+        );
+    }
     if settings.dry_run {
         let response = change::send(&client, &stack, change, None).await?;
         print_plan(&client, &stack, &response, args.volumes).await;
@@ -57,7 +66,8 @@ fn change_of(settings: &Settings, args: &Down) -> Result<(String, Change)> {
         None => Orphans::RemoveContainers,
     };
     let (stack, selection) = outline::select(settings, Services::of(&args.services), args.volumes)?;
-    let effect = Effect::Down(DownOptions { volumes: args.volumes, images, timeout: args.timeout });
+    let named_volumes = args.volumes && !args.services.is_empty();
+    let effect = Effect::Down(DownOptions { volumes: args.volumes, named_volumes, images, timeout: args.timeout });
     Ok((stack, Change::new(Selection { orphans, ..selection }, effect)))
 }
 

@@ -114,7 +114,7 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
         }
     };
     if *goal == Goal::Removed && matches!(result, RequestResult::Reached { .. }) {
-        progress.show_removed(&applied.plan);
+        progress.show_removed(&applied.plan, |name| observed.volumes.contains_key(name));
     }
     progress.finish();
     let Some(faults) = faults(result) else {

@@ -1,6 +1,6 @@
 //! How former rules resolved a selection.
 
-use orch_spec::request::{Selected, SelectionFault};
+use orch_spec::request::{DownOptions, Effect, Selected, SelectionFault};
 
 use crate::rules;
 use crate::state::State;
@@ -21,4 +21,14 @@ pub(super) fn knows_no_selections(state: &State) -> bool {
 /// A `start` or `restart` without a stack file ran the tools again that had ended.
 pub(super) fn starts_tools_without_file(state: &State) -> bool {
     !state.follows(rules::UNNAMED_SERVICES)
+}
+
+/// `down -v` with names kept all named volumes.
+pub(super) fn without_named_volumes(state: &State, effect: &Effect) -> Effect {
+    match effect {
+        Effect::Down(options) if !state.follows(rules::VOLUMES_OF_SERVICES) => {
+            Effect::Down(DownOptions { named_volumes: false, ..options.clone() })
+        }
+        _ => effect.clone(),
+    }
 }

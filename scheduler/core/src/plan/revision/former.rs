@@ -52,3 +52,8 @@ pub(super) fn ignores_inherited_volumes(state: &State) -> bool {
 pub(super) fn renews_all_files(state: &State) -> bool {
     !state.follows(rules::OBJECT_USERS)
 }
+
+/// There were no `triggers`, and a `pre_start` step had only the keys of other hooks.
+pub(super) fn lacks_keys_of_jobs(state: &State, spec: &ServiceSpec) -> bool {
+    !state.follows(rules::COMPOSE_JOBS) && (spec.has_triggers() || spec.values_of_steps().next().is_some())
+}

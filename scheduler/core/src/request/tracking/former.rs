@@ -9,3 +9,8 @@ use crate::state::State;
 pub(super) fn restart_ignores_lasting_faults(state: &State) -> bool {
     !state.follows(rules::RELEASES)
 }
+
+/// A migration only had to start, if the services that wait for it ran already.
+pub(super) fn started_migration_suffices(state: &State) -> bool {
+    !state.follows(rules::REPEATED_MIGRATIONS)
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use orch_spec::id::TaskId;
+use orch_spec::model::DependencyCondition;
 use orch_spec::request::{Fault, Goal, RequestResult};
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
@@ -112,6 +113,9 @@ fn judge_task(subject: Subject<'_>, task: &Task, now_ms: u64) -> Judgement {
         Goal::Started | Goal::Ready if task.is_kept_stopped() => Judgement::Good,
         Goal::Started | Goal::Ready if let Some(fault) = blocking_fault(subject, task, prospect) => {
             Judgement::Bad(fault)
+        }
+        Goal::Started if let Some(is_required) = awaited_by_started(subject, task) => {
+            judge_migration(subject, task, prospect, is_required)
         }
         Goal::Started => judge_start(task, prospect),
         Goal::Ready if state.revision(task.revision).spec.deploy.mode.is_job() => judge_job(task, prospect),
@@ -257,6 +261,38 @@ fn judge_start(task: &Task, prospect: Prospect) -> Judgement {
     match prospect {
         Prospect::Runs | Prospect::Retries | Prospect::Finished(_) | Prospect::Waits(Awaited::Turn) => Judgement::Good,
         Prospect::MayRun | Prospect::Waits(Awaited::Node | Awaited::Others) | Prospect::Never(_) => Judgement::Waiting,
+    }
+}
+
+/// Whether a service of the request requires the task's completion. `None` = no service that is past the gate has that condition.
+fn awaited_by_started(subject: Subject<'_>, task: &Task) -> Option<bool> {
+    let state = subject.state;
+    if !state.is_awaited(task) || former::started_migration_suffices(state) {
+        return None;
+    }
+    let names = state.stacks.get(&task.stack)?.dependents.get(&task.service)?;
+    let names = names.iter().filter(|name| subject.open.targets.services.contains(*name));
+    let has_passed = |it: &&Task| it.is_replica() && it.is_released() && !it.awaits_restart() && it.was_started();
+    let dependents = names.filter_map(|name| subject.service_tasks(name).find(has_passed));
+    let dependents = dependents.filter(|it| !state.is_past_migration(it, &task.service));
+    let conditions = dependents.filter_map(|it| state.revision(it.revision).spec.depends_on.get(&task.service));
+    conditions.filter(|it| it.condition == DependencyCondition::CompletedSuccessfully).map(|it| it.required).max()
+}
+
+/// The gate holds only dependents that have yet to start. For those that run, the request itself must wait for the migration.
+fn judge_migration(subject: Subject<'_>, task: &Task, prospect: Prospect, is_required: bool) -> Judgement {
+    let judgement = match prospect {
+        Prospect::Runs if task.desired() == DesiredTask::Running => Judgement::Waiting,
+        Prospect::Waits(Awaited::Turn) => Judgement::Waiting,
+        Prospect::Retries if task.status.state != TaskState::Failed && task.status.exit_code != Some(0) => {
+            crash_loop(subject, task).map_or(Judgement::Waiting, Judgement::Bad)
+        }
+        Prospect::Finished(code) => judge_exit(task, code, ""),
+        _ => return judge_start(task, prospect),
+    };
+    match judgement {
+        Judgement::Bad(_) if !is_required => Judgement::Good,
+        judgement => judgement,
     }
 }
 

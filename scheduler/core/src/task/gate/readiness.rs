@@ -1,5 +1,7 @@
 //! The conditions of `depends_on`, and the shared `pre_start` steps.
 
+use std::collections::BTreeSet;
+
 use orch_spec::model::DependencyCondition;
 use orch_spec::ready;
 use orch_spec::task::{DesiredTask, Health, TaskState};
@@ -54,7 +56,50 @@ pub(super) fn conditions(state: &State, task: &Task, cache: &mut Cache) -> Condi
             }
         }
     }
+    if unmet.waits.is_empty() && !former::ignores_indirect_migrations(state) {
+        return indirect_conditions(state, task, cache);
+    }
     unmet
+}
+
+/// A dependency that runs says nothing about its own migration or seed, which a command may have started again.
+///
+/// If that fails, the dependency still serves. So only what runs once on request stays back: it would work on half-written data.
+fn indirect_conditions(state: &State, task: &Task, cache: &mut Cache) -> Conditions {
+    let revision = state.revision(task.revision);
+    let runs_once = task.one_off || revision.may_be_tool() && !revision.spec.deploy.mode.is_job();
+    let mut unmet = Conditions::default();
+    for (migration, is_required) in indirect_migrations(state, task) {
+        match of_service(state, &task.stack, migration, DependencyCondition::CompletedSuccessfully, cache) {
+            Readiness::Waiting(why) => unmet.waits.push(Wait::dependency(migration, "complete", &why)),
+            Readiness::Failed(why) if runs_once && is_required => {
+                unmet.waits.push(Wait::dependency(migration, "complete", why.trim_start_matches(DEPENDENCY_FAILURE)));
+                unmet.failure.get_or_insert(why);
+            }
+            Readiness::Ready | Readiness::Failed(_) => {}
+        }
+    }
+    unmet
+}
+
+/// The services whose completion the task's dependencies wait for, at any depth, and whether each step of the way is required.
+fn indirect_migrations<'s>(state: &'s State, task: &Task) -> BTreeSet<(&'s String, bool)> {
+    let direct = state.revision(task.revision).spec.depends_on.iter();
+    let mut unseen = Vec::from_iter(direct.map(|(name, dependency)| (name, dependency.required)));
+    let mut seen = BTreeSet::new();
+    let mut migrations = BTreeSet::new();
+    while let Some((name, is_required)) = unseen.pop() {
+        let service = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(name));
+        let Some(service) = service.filter(|it| it.replicas > 0 && seen.insert((name, is_required))) else { continue };
+        for (next, dependency) in &state.revision(service.revision).spec.depends_on {
+            let step = (next, is_required && dependency.required);
+            if dependency.condition == DependencyCondition::CompletedSuccessfully {
+                migrations.insert(step);
+            }
+            unseen.push(step);
+        }
+    }
+    migrations
 }
 
 /// One replica runs the shared `pre_start` steps before the others start. `None`: this task need not wait for that.

@@ -1,0 +1,86 @@
+//! What `run` starts before its container.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use orch_api::client::Client;
+use orch_api::control::{ApplyRequest, UpOptions};
+use orch_api::routes;
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::model::{DependencyCondition, ServiceSpec, StackSpec};
+use orch_spec::request::Goal;
+
+use crate::commands::stack::data;
+use crate::commands::stack::follow::{Follow, follow};
+use crate::commands::transfer::provision::Images;
+use crate::stack_file::Loaded;
+
+/// Starts the services that a one-off container depends on, and waits until they are ready. Returns the warnings that were printed.
+pub(super) async fn start(
+    settings: &Settings,
+    client: &Client,
+    loaded: &Loaded,
+    service: &ServiceSpec,
+    images: &Images<'_>,
+) -> Result<Vec<String>> {
+    let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
+    if dependencies.is_empty() {
+        return Ok(Vec::new());
+    }
+    let options =
+        UpOptions { services: dependencies.clone(), ignore_orphans: true, incidental: true, ..UpOptions::default() };
+    let request = ApplyRequest {
+        spec: loaded.spec.clone(),
+        files: loaded.files.clone(),
+        options,
+        goal: None,
+        new_snapshot: false,
+        change_passphrase: false,
+    };
+    let apply = async || data::apply(settings, client, &request, &Default::default()).await;
+    let applied = images.provide(settings, client, apply).await?;
+    printer::warnings(&applied.warnings);
+    let printed = applied.warnings.clone();
+    let stack = &loaded.spec.name;
+    let mut needed = Needed::default();
+    needed.add_below(&loaded.spec, service, &mut BTreeSet::new());
+    // The container itself waits for an optional dependency, and starts if that fails.
+    let required = dependencies.into_iter().filter(|name| service.depends_on[name].required);
+    let awaited = required.chain(needed.migrations).collect();
+    follow(client, settings, &Follow::new(stack, Some(awaited), Goal::Ready, applied)).await?;
+    for job in needed.jobs {
+        let run = client.call(&routes::RUN_JOB, [&format!("{stack}_{job}")], &()).await?;
+        printer::warnings(&run.warnings);
+        let name = run.id.strip_prefix(&format!("{stack}_")).unwrap_or(&run.id).to_owned();
+        follow(client, settings, &Follow::since(stack, [name].into(), run.index)).await?;
+    }
+    Ok(printed)
+}
+
+/// What must succeed before the container starts, at any depth of `depends_on`.
+#[derive(Default)]
+struct Needed {
+    /// The services that must complete. They start again although the services behind them run.
+    migrations: BTreeSet<String>,
+    /// The top-level jobs, each after those that it depends on.
+    jobs: Vec<String>,
+}
+
+impl Needed {
+    fn add_below(&mut self, stack: &StackSpec, service: &ServiceSpec, seen: &mut BTreeSet<String>) {
+        for (name, dependency) in &service.depends_on {
+            let Some(next) = stack.services.get(name).filter(|next| next.replicas() > 0) else { continue };
+            if !dependency.required && !next.has_triggers() {
+                continue;
+            }
+            if dependency.condition == DependencyCondition::CompletedSuccessfully {
+                self.migrations.insert(name.clone());
+            }
+            if seen.insert(name.clone()) {
+                self.add_below(stack, next, seen);
+                self.jobs.extend(next.has_triggers().then(|| name.clone()));
+            }
+        }
+    }
+}
