@@ -158,7 +158,11 @@ impl Case<'_> {
             "volume pin" if !store.stack.is_empty() => return Fate::Abandoned,
             "undo" | "snapshot restore" if is_of_stack(intent, store) => return Fate::Replaced,
             "reset" => is_of_stack(intent, store),
-            "down" => is_of_stack(intent, store) && intent.has("-v") && intent.operands.is_empty() && is_in_file(),
+            "down" if intent.operands.is_empty() => is_of_stack(intent, store) && intent.has("-v") && is_in_file(),
+            "down" => {
+                let is_meant = if key == "tools" { intent.names("admin") } else { is_in_file() };
+                is_of_stack(intent, store) && intent.has("-v") && is_meant && self.is_only_of_named_services(intent)
+            }
             "volume rm" => intent.names(&store.name) && (!self.before.is_mounted(self.volume) || self.is_released()),
             "volume import" => intent.names(&store.name) && intent.has("-f"),
             "volume prune" => intent.has("-a") && self.is_unused(),
@@ -167,6 +171,18 @@ impl Case<'_> {
             _ => false,
         };
         if is_deleted { Fate::Deleted } else { Fate::Stays }
+    }
+
+    /// Whether each container that mounted the volume was of a service that the command names.
+    fn is_only_of_named_services(&self, intent: &Intent) -> bool {
+        let mounts = |it: &&super::observation::Container| {
+            it.view["volumes"].as_array().is_some_and(|all| all.iter().any(|it| it == self.volume))
+        };
+        let is_named = |it: &super::observation::Container| {
+            let of_run = it.get("service").split_once("-run-").map(|(job, _)| job);
+            intent.names(of_run.unwrap_or(it.get("service")))
+        };
+        self.before.containers.iter().filter(mounts).all(is_named)
     }
 
     fn has_only_stopped_users(&self) -> bool {
