@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from case import Command, Stack
-from comparison import ABSENT, CHANGE, Difference, Result, Things
+from comparison import ABSENT, CHANGE, EARLY, Difference, Result, Things
 
 UNUSED = ("anonymous volumes", "without a container")
 
@@ -139,6 +139,8 @@ def has_restart(service: str, scene: Scene) -> bool:
 
 def follows_dependency(difference: Difference, scene: Scene) -> bool:
     """Whether only orch has restarted a dependent."""
+    if difference.aspect == EARLY and "--no-deps" in scene.command.options:
+        return all(name not in scene.command.named() and has_restart(name, scene) for name in difference.orch) and not difference.compose
     if difference.sort != "container" or (difference.aspect, difference.compose, difference.orch) != (CHANGE, "untouched", "started"):
         return False
     service = service_of(difference, scene)
@@ -164,7 +166,20 @@ def compose_stops_halfway(difference: Difference, scene: Scene) -> bool:
 
 def is_kept_for_profile(difference: Difference, scene: Scene) -> bool:
     has_profile_off = any(set(keys.get("profiles", [])) - {scene.command.profile} for keys in scene.stack["services"].values())
-    return scene.command.verb == "down" and has_profile_off and difference.sort in ("network", "volume") and difference.compose == ABSENT
+    is_needed = any(is_used_by(difference, thing) for thing in containers(scene.orch))
+    return scene.command.verb == "down" and has_profile_off and is_needed and difference.compose == ABSENT
+
+
+def is_used_by(difference: Difference, container: dict[str, Any]) -> bool:
+    return difference.sort == "network" or difference.sort == "volume" and difference.name in container["mounts"].values()
+
+
+def is_volume_of_other_service(difference: Difference, scene: Scene) -> bool:
+    """Whether Compose's `down -v SERVICE` has removed a volume that none of the named services mounts."""
+    mounts = [mount for name in scene.command.services for mount in scene.stack["services"][name].get("volumes", [])]
+    key = "one" if difference.name == "renamed" else difference.name
+    return (scene.command.verb == "down" and bool(scene.command.services) and difference.sort == "volume"
+            and difference.compose == ABSENT and not any(mount.startswith(f"{key}:") for mount in mounts))
 
 
 def lies_between_named(difference: Difference, scene: Scene) -> bool:
@@ -229,6 +244,16 @@ def starts_service_without_containers(difference: Difference, scene: Scene) -> b
     return bool(has_none) and is_left and service_of(difference, scene) not in scene.command.services
 
 
+def has_dependency_only_in_file(difference: Difference, scene: Scene) -> bool:
+    """Whether only Compose's `start` has started an optional dependency of a profile, which the last `up` may have left out."""
+    if scene.command.verb != "start" or difference.sort != "container":
+        return False
+    services, name = scene.stack["services"], service_of(difference, scene)
+    is_optional = any(keys.get("depends_on", {}).get(name, {}).get("required") is False for keys in services.values())
+    is_left = scene.orch.things.get((difference.sort, difference.name), {}).get(CHANGE) == "untouched"
+    return is_optional and is_left and name not in scene.command.services and bool(services.get(name, {}).get("profiles"))
+
+
 def compose(words: str, covers: Callable[[Difference, Scene], bool], is_passing: bool = False) -> Documented:
     return Documented("docs/stack-file.md", "Differences from Compose", words, covers, is_passing)
 
@@ -247,11 +272,16 @@ TABLE = (
             and scene.compose.error.endswith("exited (0)")),
     compose("`unpause` of a running container",
             lambda difference, scene: exit_codes(1, 0)(difference, scene) and scene.command.verb in ("unpause", "start", "restart")),
+    compose("and may leave the others paused",
+            lambda difference, scene: scene.command.verb == "unpause" and "is not paused" in scene.compose.error
+            and (difference.compose, difference.orch) == ("paused", "running")),
     compose("leaves it paused in `up`",
             lambda _, scene: "cannot start a paused container" in scene.compose.error and scene.orch.exit_code is not None),
-    compose("keeps networks and named volumes, because other services may need them",
-            lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
-            and difference.sort in ("network", "volume") and difference.compose == ABSENT),
+    compose("keeps the networks of the stack",
+            lambda difference, scene: difference.sort == "network" and difference.compose == ABSENT and (
+                scene.command.verb == "down" and bool(scene.command.services)
+                or (difference.sort, difference.name) in scene.orch_before.keys() - scene.compose_before.keys()), True),
+    compose("removes the named volumes that only this service mounts", is_volume_of_other_service),
     compose("also removes any service between them", lies_between_named),
     compose("has an optional dependency in an inactive profile", is_optional_dependency_of_other_profile),
     compose("a network that is no longer in the file", is_network_without_service),
@@ -294,6 +324,12 @@ TABLE = (
     compose("`down -v` or `rm -v` after a container was recreated",
             lambda difference, scene: scene.command.verb in ("down", "rm") and "-v" in scene.command.options
             and (difference.sort, difference.name) == UNUSED and difference.orch == scene.orch_before[UNUSED]["data"]),
+    compose("also those that earlier containers have left",
+            lambda difference, scene: scene.command.verb == "down" and "-v" in scene.command.options
+            and (difference.sort, difference.name) == UNUSED and len(difference.orch) < len(scene.orch_before[UNUSED]["data"])
+            and len(difference.orch) < len(difference.compose)),
+    compose("waits for all its replicas", lambda difference, _: difference.aspect == EARLY and not difference.orch),
+    compose("follows `depends_on` as it was deployed", has_dependency_only_in_file),
     compose("keeps the `run` containers of other services",
             lambda difference, scene: scene.command.verb == "down" and bool(scene.command.services)
             and "--remove-orphans" in scene.command.options and difference.sort in ("one-off", UNUSED[0])
