@@ -141,7 +141,8 @@ def follows_dependency(difference: Difference, scene: Scene) -> bool:
     """Whether only orch has restarted a dependent."""
     if difference.aspect == EARLY and "--no-deps" in scene.command.options:
         return all(name not in scene.command.named() and has_restart(name, scene) for name in difference.orch) and not difference.compose
-    if difference.sort != "container" or (difference.aspect, difference.compose, difference.orch) != (CHANGE, "untouched", "started"):
+    changes = [side.things.get((difference.sort, difference.name), {}).get(CHANGE) for side in (scene.compose, scene.orch)]
+    if difference.sort != "container" or difference.aspect not in (CHANGE, "exit code") or changes != ["untouched", "started"]:
         return False
     service = service_of(difference, scene)
     return service not in scene.command.named() and has_restart(service, scene)
@@ -176,7 +177,7 @@ def is_used_by(difference: Difference, container: dict[str, Any]) -> bool:
 
 def is_volume_of_other_service(difference: Difference, scene: Scene) -> bool:
     """Whether Compose's `down -v SERVICE` has removed a volume that none of the named services mounts."""
-    mounts = [mount for name in scene.command.services for mount in scene.stack["services"][name].get("volumes", [])]
+    mounts = [mount for name in scene.command.named() for mount in scene.stack["services"][name].get("volumes", [])]
     key = "one" if difference.name == "renamed" else difference.name
     return (scene.command.verb == "down" and bool(scene.command.services) and difference.sort == "volume"
             and difference.compose == ABSENT and not any(mount.startswith(f"{key}:") for mount in mounts))
