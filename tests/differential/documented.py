@@ -283,6 +283,10 @@ TABLE = (
                 scene.command.verb == "down" and bool(scene.command.services)
                 or (difference.sort, difference.name) in scene.orch_before.keys() - scene.compose_before.keys()), True),
     compose("removes the named volumes that only this service mounts", is_volume_of_other_service),
+    compose("or restarts it, if it follows a recreated dependency",
+            lambda difference, scene: scene.command.verb == "up" and difference.sort == "container"
+            and scene.orch.things.get((difference.sort, difference.name), {}).get("state") == "paused"
+            and has_restart(service_of(difference, scene), scene)),
     compose("also removes any service between them", lies_between_named),
     compose("has an optional dependency in an inactive profile", is_optional_dependency_of_other_profile),
     compose("a network that is no longer in the file", is_network_without_service),
