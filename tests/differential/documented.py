@@ -167,12 +167,9 @@ def compose_stops_halfway(difference: Difference, scene: Scene) -> bool:
 
 def is_kept_for_profile(difference: Difference, scene: Scene) -> bool:
     has_profile_off = any(set(keys.get("profiles", [])) - {scene.command.profile} for keys in scene.stack["services"].values())
-    is_needed = any(is_used_by(difference, thing) for thing in containers(scene.orch))
+    mounted = {name for thing in containers(scene.orch) for name in thing["mounts"].values()}
+    is_needed = difference.sort == "network" or difference.sort == "volume" and difference.name in mounted
     return scene.command.verb == "down" and has_profile_off and is_needed and difference.compose == ABSENT
-
-
-def is_used_by(difference: Difference, container: dict[str, Any]) -> bool:
-    return difference.sort == "network" or difference.sort == "volume" and difference.name in container["mounts"].values()
 
 
 def is_volume_of_other_service(difference: Difference, scene: Scene) -> bool:
