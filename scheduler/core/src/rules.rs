@@ -257,6 +257,12 @@ pub(crate) const DOWN_SERVICES_STAY: u32 = 28;
 pub(crate) const STOPS_ON_DOWN_NODES: u32 = 28;
 /// A single host refuses a rolling update to a port that several replicas would need.
 pub(crate) const REPLICA_PORTS: u32 = 28;
+/// A request waits for a migration that it starts again, and a task for the migrations of its dependencies.
+pub(crate) const REPEATED_MIGRATIONS: u32 = 28;
+/// Jobs have `triggers`. `pre_start` steps have the keys of a container, and also run before the containers of `run`.
+pub(crate) const COMPOSE_JOBS: u32 = 28;
+/// `down -v` with names can remove the named volumes of these services.
+pub(crate) const VOLUMES_OF_SERVICES: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

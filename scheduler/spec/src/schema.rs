@@ -13,11 +13,13 @@ mod tests;
 mod top;
 
 pub use json::stack_schema;
+pub(crate) use service::SERVICE;
 pub(crate) use top::{INCLUDE, SERVICE_KIND, STACK};
 
 use crate::node::Node;
 
 /// What a value must be, and what it is turned into.
+#[derive(Clone, Copy)]
 pub(crate) enum Kind {
     /// Anything at all.
     Any,
@@ -93,6 +95,8 @@ pub(crate) enum Short {
     Ssh,
     /// `external: {name: …}`, the whole resource.
     External,
+    /// One entry of a job's `triggers.schedule`.
+    Cron,
     /// One entry of `include`.
     Include,
     /// One entry of `develop.watch`: nothing is lengthened, but its parts belong together.
@@ -137,6 +141,7 @@ pub(crate) enum Support {
 }
 
 /// One key of a table.
+#[derive(Clone, Copy)]
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
