@@ -39,7 +39,9 @@ pub(super) async fn run(settings: &Settings, args: Build) -> Result<Exit> {
         ))?;
         return Ok(Exit::Done);
     }
-    let settings = &Settings { builder: args.builder.clone(), ..settings.clone() };
+    // Docker's name for the builder of the daemon itself.
+    let builder = args.builder.clone().filter(|name| name != "default");
+    let settings = &Settings { builder, ..settings.clone() };
     let client = connect(settings)?;
     let place = build_shell::place(args.shell_at.as_deref());
     if services.len() > 1 && matches!(place, Some(ShellAt::Step(_) | ShellAt::Stage(_))) {
