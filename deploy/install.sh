@@ -95,6 +95,7 @@ check_signature() {
 
 # Leaves the checked archive's files in $tree.
 unpack() {
+	command -v tar >/dev/null || fail 'unpacking needs tar: install it, or use the deb or rpm; nothing was installed'
 	fetch SHA256SUMS
 	check_signature
 	line=$(tr -d '\r' <"$work/SHA256SUMS" | grep -E "^[0-9a-f]{64} [ *]orch-[0-9A-Za-z.+~]+-linux-$architecture\.tar\.gz\$") ||

@@ -24,11 +24,7 @@ const MAX_SHARED_SESSIONS: usize = 8;
 const MAX_SOCKET_PATH_BYTES: usize = 88;
 /// Unless the user has set them: a lost host is given up within seconds, not after the minutes of TCP. With `BatchMode`, Debian's default
 /// is 300.
-const TIMEOUTS: [(&str, &str); 3] = [
-    ("connecttimeout none", "ConnectTimeout=8"),
-    ("serveraliveinterval 0", "ServerAliveInterval=10"),
-    ("serveraliveinterval 300", "ServerAliveInterval=10"),
-];
+const KEEP_ALIVES: [&str; 2] = ["serveraliveinterval 0", "serveraliveinterval 300"];
 
 /// A host that is reached by ssh.
 #[derive(Debug)]
@@ -102,8 +98,7 @@ impl Ssh {
 
     /// `ssh` with these options, for a command on the host. Its words stay words in the shell there.
     fn command(&self, flag: &str, options: &[String], words: &[&str]) -> Command {
-        let program = std::env::var("ORCH_SSH").ok().filter(|it| !it.is_empty());
-        let mut command = Command::new(program.as_deref().unwrap_or("ssh"));
+        let mut command = Command::new(program());
         command.arg(flag).args(options.iter().flat_map(|option| ["-o", option]));
         command.args(self.port.into_iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
         command.args(["--", &self.target]).args(words.iter().map(|word| quoted(word)));
@@ -112,15 +107,15 @@ impl Ssh {
 
     fn options(&self) -> &Options {
         self.options.get_or_init(|| {
-            let mut query = self.command("-G", &[], &["true"]).into_std();
+            let mut query = self.command("-G", &[], &[]).into_std();
             let output =
                 query.stdin(Stdio::null()).stderr(Stdio::null()).output().map(|it| it.stdout).unwrap_or_default();
             let config = String::from_utf8_lossy(&output);
             let has = |begin: &str| config.lines().any(|line| line.starts_with(begin));
             // A program that prints no configuration is not OpenSSH, and may know none of its options.
-            let shares = has("hostname ") && (self.needs_own_login || !has("controlpath "));
-            let always = TIMEOUTS.into_iter().filter(|(default, _)| has(default)).map(|(_, option)| option).collect();
-            Options { always, socket: shares.then(socket_path).flatten() }
+            let can_share = has("hostname ") && !is_of_windows(&program());
+            let shares = can_share && (self.needs_own_login || !has("controlpath "));
+            Options { always: further_options(&config), socket: shares.then(socket_path).flatten() }
         })
     }
 
@@ -183,6 +178,33 @@ impl fmt::Display for Ssh {
     }
 }
 
+fn program() -> String {
+    std::env::var("ORCH_SSH").ok().filter(|it| !it.is_empty()).unwrap_or_else(|| "ssh".to_owned())
+}
+
+/// Windows' OpenSSH, which users of WSL call for their keys, cannot share a connection.
+fn is_of_windows(program: &str) -> bool {
+    std::path::Path::new(program).extension().is_some_and(|it| it.eq_ignore_ascii_case("exe"))
+}
+
+/// The options that orch adds to a configuration, as `ssh -G` prints it.
+fn further_options(config: &str) -> Vec<&'static str> {
+    let has = |begin: &str| config.lines().any(|line| line.starts_with(begin));
+    let mut options = Vec::new();
+    // ssh counts the questions of a jump host against this limit.
+    if has("connecttimeout none") && !has("proxyjump ") && !has("proxycommand ") {
+        options.push("ConnectTimeout=8");
+    }
+    if KEEP_ALIVES.into_iter().any(has) {
+        options.push("ServerAliveInterval=10");
+    }
+    // ssh refuses a second command.
+    if has("remotecommand ") {
+        options.push("RemoteCommand=none");
+    }
+    options
+}
+
 /// A new name in a folder that only this user can write to. ssh removes the socket when it exits.
 fn socket_path() -> Option<String> {
     let home = || Some(std::path::Path::new(&std::env::var_os("HOME")?).join(".ssh"));
@@ -216,6 +238,21 @@ mod tests {
         for typed in ["", "-oProxyCommand=x", "a b", "a;b", "$(x)@a", "a:b", "root@", "tcp://a", "u@-a"] {
             assert!(Ssh::parse(typed).is_err(), "{typed}");
         }
+    }
+
+    #[test]
+    fn further_options_fit_the_configuration() {
+        for (config, expected) in [
+            ("connecttimeout none\nserveraliveinterval 0", &["ConnectTimeout=8", "ServerAliveInterval=10"][..]),
+            ("connecttimeout 60\nserveraliveinterval 30", &[]),
+            ("connecttimeout none\nproxyjump gate", &[]),
+            ("connecttimeout none\nproxycommand nc %h %p", &[]),
+            ("remotecommand tmux new -A", &["RemoteCommand=none"]),
+            ("", &[]),
+        ] {
+            assert_eq!(further_options(config), expected, "{config}");
+        }
+        assert!(is_of_windows("/mnt/c/Windows/System32/OpenSSH/ssh.exe") && !is_of_windows("/usr/bin/ssh"));
     }
 
     #[test]

@@ -78,7 +78,7 @@ fn ssh_of(client: &Host, server: &Path, key: &str) -> String {
     let shown = own.display();
     let config = format!(
         "IdentityFile {shown}/{key}\nIdentitiesOnly yes\nBatchMode yes\nStrictHostKeyChecking yes\n\
-         UserKnownHostsFile {shown}/known_hosts\nGlobalKnownHostsFile none\n"
+         UserKnownHostsFile {shown}/known_hosts\nGlobalKnownHostsFile none\nRemoteCommand tmux new\n"
     );
     client.write(&format!("ssh/config_{key}"), &config);
     let program = own.join(format!("with_{key}"));

@@ -74,7 +74,9 @@ impl Generator {
     fn with_short_form(&mut self, path: &str, short: Short, kind: &Kind) -> Value {
         let long = self.value(path, kind);
         match short {
-            Short::Build | Short::Mount | Short::Device | Short::Grant | Short::Include | Short::Cron => any_of([text(), long]),
+            Short::Build | Short::Mount | Short::Device | Short::Grant | Short::Include | Short::Cron => {
+                any_of([text(), long])
+            }
             Short::DependsOn | Short::Names => any_of([list(&text()), long]),
             Short::Ports => list(&any_of([of_types(&["string", "integer"]), long["items"].clone()])),
             Short::EnvFile => any_of([text(), list(&any_of([text(), long["items"].clone()]))]),

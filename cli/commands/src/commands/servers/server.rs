@@ -131,10 +131,13 @@ impl Server {
             .into_iter()
             .map(|(name, text)| (name, text.as_bytes()))
             .chain(executable.map(|new| ("orch", &*new.content)));
-        let unpack =
-            format!("umask 077 && rm -rf {UPLOAD_FOLDER} && mkdir {UPLOAD_FOLDER} && tar -xmof - -C {UPLOAD_FOLDER}");
-        if run(&self.ssh, &["sh", "-c", &unpack], &archive(files)?).await?.0 != 0 {
-            return Err(Failure::new(Exit::Failed, format!("cannot copy orch to ~/{UPLOAD_FOLDER}")).into());
+        // Minimal installations have no tar.
+        let mut prepare = format!("rm -rf {UPLOAD_FOLDER} && mkdir {UPLOAD_FOLDER} && ");
+        for (name, content) in files {
+            let store = format!("umask 077 && {}cat >{UPLOAD_FOLDER}/{name}", std::mem::take(&mut prepare));
+            if run(&self.ssh, &["sh", "-c", &store], content).await?.0 != 0 {
+                return Err(Failure::new(Exit::Failed, format!("cannot copy orch to ~/{UPLOAD_FOLDER}")).into());
+            }
         }
         let is_root = self.fact("rights") == "root";
         let asks = self.fact("rights") == "password";
@@ -191,17 +194,4 @@ async fn run(ssh: &Ssh, words: &[&str], input: &[u8]) -> Result<(i32, String)> {
     let write = async move { stdin?.write_all(input).await.ok() };
     let output = tokio::join!(write, child.wait_with_output()).1?;
     Ok((output.status.code().unwrap_or(SSH_ERROR), String::from_utf8_lossy(&output.stdout).into_owned()))
-}
-
-fn archive<'f>(files: impl Iterator<Item = (&'f str, &'f [u8])>) -> std::io::Result<Vec<u8>> {
-    let mut builder = tar::Builder::new(Vec::new());
-    for (name, content) in files {
-        let mut header = tar::Header::new_gnu();
-        header.set_size(content.len() as u64);
-        header.set_mode(0o600);
-        header.set_uid(0);
-        header.set_gid(0);
-        builder.append_data(&mut header, name, content)?;
-    }
-    builder.into_inner()
 }

@@ -153,7 +153,8 @@ pub async fn with_container(client: &Client, stack: &str, name: &str) -> Result<
 /// The tasks of these services, and those of the containers with these names, as `ps` shows them. No names = all.
 pub(crate) fn tasks_of<'v>(view: &'v StackView, names: &[String]) -> Vec<&'v TaskView> {
     let is_named = |task: &&TaskView| {
-        names.contains(&task.service) || names.contains(&task.container_name) && !has_service(view, &task.container_name)
+        names.contains(&task.service)
+            || names.contains(&task.container_name) && !has_service(view, &task.container_name)
     };
     view.tasks.iter().filter(|task| names.is_empty() || is_named(task)).collect()
 }
