@@ -17,7 +17,7 @@ use nix::errno::Errno;
 
 use crate::address::Prefix;
 use crate::link::{LinkSocket, ObservedLink};
-use crate::name::{BRIDGE_PREFIX, VETH_PREFIX, is_orch_link};
+use crate::name::{BRIDGE_PREFIX, TUNNEL_PREFIX, VETH_PREFIX, is_orch_link};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 use crate::nft::expression::{Meta, Verdict};
 use crate::nft::{self, Family, ObservedChain, Rule, Transaction, hook};
@@ -28,6 +28,8 @@ use crate::error::NetdError;
 const XT_ESTABLISHED: u16 = 1 << 1;
 const XT_RELATED: u16 = 1 << 2;
 const XT_DNAT: u16 = 1 << 7;
+/// The interfaces between which the host routes containers' packets. Those of other nodes arrive on a tunnel.
+const ROUTED_PREFIXES: [&str; 2] = [BRIDGE_PREFIX, TUNNEL_PREFIX];
 /// The number of rules for one pattern of bridge names.
 const RULES_PER_PATTERN: usize = 3;
 
@@ -157,16 +159,18 @@ fn forwarding_chains(socket: &mut NetlinkSocket, family: Family) -> Result<Vec<O
 fn nftables_obstacles(socket: &mut NetlinkSocket) -> Result<Vec<Obstacle>, NetlinkError> {
     let mut found = Vec::new();
     // Frames between the ports of a bridge have the ports' names.
-    for (family, word, links) in [(Family::Inet, "inet", BRIDGE_PREFIX), (Family::Bridge, "bridge", VETH_PREFIX)] {
+    let families = [(Family::Inet, "inet", &ROUTED_PREFIXES[..]), (Family::Bridge, "bridge", &[VETH_PREFIX])];
+    for (family, word, prefixes) in families {
         for chain in forwarding_chains(socket, family)?
             .iter()
             .filter(|it| it.hook == Some(hook::FORWARD) && it.policy == Some(0))
         {
-            // A table that mentions our interfaces has rules for them already.
-            if !nft::rules(socket, family, &chain.table, None)?.iter().any(|rule| rule.mentions(links)) {
+            let rules = nft::rules(socket, family, &chain.table, None)?;
+            let missing = unmentioned(prefixes, |prefix| rules.iter().any(|rule| rule.mentions(prefix)));
+            if !missing.is_empty() {
                 found.push(Obstacle {
                     chain: format!("chain `{}` of the nftables table `{word} {}`", chain.name, chain.table),
-                    remedy: admission_command(family, word, chain),
+                    remedy: admission_command(family, word, chain, &missing),
                 });
             }
         }
@@ -174,22 +178,30 @@ fn nftables_obstacles(socket: &mut NetlinkSocket) -> Result<Vec<Obstacle>, Netli
     Ok(found)
 }
 
-fn admission_command(family: Family, word: &str, chain: &ObservedChain) -> String {
+/// The prefixes of the interfaces that a firewall has no rules for. Tunnels alone count only on a host that has some.
+fn unmentioned(prefixes: &[&'static str], is_mentioned: impl Fn(&str) -> bool) -> Vec<&'static str> {
+    let missing = Vec::from_iter(prefixes.iter().copied().filter(|prefix| !is_mentioned(prefix)));
+    let has_tunnels = || {
+        let links = std::fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
+        links.lines().any(|line| line.trim_start().starts_with(TUNNEL_PREFIX))
+    };
+    if missing == [TUNNEL_PREFIX] && !has_tunnels() { Vec::new() } else { missing }
+}
+
+fn admission_command(family: Family, word: &str, chain: &ObservedChain, prefixes: &[&str]) -> String {
     if chain.table == "firewalld" {
-        return format!(
-            "firewall-cmd --permanent --zone=trusted --add-interface={BRIDGE_PREFIX}+ && firewall-cmd --reload"
-        );
+        let interfaces = Vec::from_iter(prefixes.iter().map(|prefix| format!("--add-interface={prefix}+")));
+        return format!("firewall-cmd --permanent --zone=trusted {} && firewall-cmd --reload", interfaces.join(" "));
     }
     let insert = format!("nft insert rule {word} {} {}", chain.table, chain.name);
-    match family {
-        Family::Bridge => {
-            format!("{insert} iifname '\"{VETH_PREFIX}*\"' accept && {insert} oifname '\"{VETH_PREFIX}*\"' accept")
-        }
+    let commands = prefixes.iter().map(|prefix| match family {
+        Family::Bridge => format!("{insert} iifname '\"{prefix}*\"' accept && {insert} oifname '\"{prefix}*\"' accept"),
         _ => format!(
-            "{insert} iifname '\"{BRIDGE_PREFIX}*\"' accept && {insert} oifname '\"{BRIDGE_PREFIX}*\"' ct state established,related accept \
-             && {insert} oifname '\"{BRIDGE_PREFIX}*\"' ct status dnat accept"
+            "{insert} iifname '\"{prefix}*\"' accept && {insert} oifname '\"{prefix}*\"' ct state established,related accept \
+             && {insert} oifname '\"{prefix}*\"' ct status dnat accept"
         ),
-    }
+    });
+    Vec::from_iter(commands).join(" && ")
 }
 
 /// Obstacles among the rules of iptables-legacy, which are not part of nftables. Only `iptables` can list them, so it is called here: the
@@ -203,22 +215,26 @@ fn iptables_legacy_obstacles() -> Vec<Obstacle> {
     let obstacle = |program: &str| {
         let output = Command::new(program).args(["-w", "1", "-S"]).output().ok()?;
         let rules = String::from_utf8_lossy(&output.stdout).into_owned();
-        drops_by_default(&rules).then(|| Obstacle {
-            chain: format!("chain `FORWARD` of {program}"),
-            remedy: format!(
-                "{program} -I FORWARD -i {BRIDGE_PREFIX}+ -j ACCEPT && {program} -I FORWARD -o {BRIDGE_PREFIX}+ -m conntrack --ctstate \
+        let missing = unmentioned(&ROUTED_PREFIXES, |prefix| rules.contains(prefix));
+        if !drops_by_default(&rules) || missing.is_empty() {
+            return None;
+        }
+        let commands = missing.iter().map(|prefix| {
+            format!(
+                "{program} -I FORWARD -i {prefix}+ -j ACCEPT && {program} -I FORWARD -o {prefix}+ -m conntrack --ctstate \
                  RELATED,ESTABLISHED,DNAT -j ACCEPT"
-            ),
-        })
+            )
+        });
+        Some(Obstacle { chain: format!("chain `FORWARD` of {program}"), remedy: Vec::from_iter(commands).join(" && ") })
     };
     families.iter().filter(|(_, names)| is_used(names)).filter_map(|(program, _)| obstacle(program)).collect()
 }
 
-/// Whether rules in the format of `iptables -S` drop forwarded packets of our bridges by default.
+/// Whether rules in the format of `iptables -S` drop forwarded packets by default.
 fn drops_by_default(rules: &str) -> bool {
     let last = rules.lines().rfind(|line| line.starts_with("-A FORWARD "));
     let refuses = last.is_some_and(|line| line == "-A FORWARD -j DROP" || line.starts_with("-A FORWARD -j REJECT"));
-    (refuses || rules.lines().any(|line| line == "-P FORWARD DROP")) && !rules.contains(BRIDGE_PREFIX)
+    refuses || rules.lines().any(|line| line == "-P FORWARD DROP")
 }
 
 /// Other firewalls that block traffic from or to containers, in the calling thread's network namespace.
@@ -351,9 +367,11 @@ mod tests {
                 true,
             ),
             (format!("{accept}-A FORWARD -i eth0 -j DROP\n"), false),
-            ("-P FORWARD DROP\n-A FORWARD -i orb-+ -j ACCEPT\n".to_owned(), false),
+            ("-P FORWARD DROP\n-A FORWARD -i orb-+ -j ACCEPT\n".to_owned(), true),
         ] {
             assert_eq!(drops_by_default(&rules), drops, "{rules}");
         }
+        assert_eq!(unmentioned(&ROUTED_PREFIXES, |_| false), ROUTED_PREFIXES);
+        assert!(unmentioned(&ROUTED_PREFIXES, |_| true).is_empty());
     }
 }

@@ -404,6 +404,9 @@ impl Sandboxes {
         if let Err(error) = self.host.refresh_forwarding(observed.links.values()) {
             tracing::warn!(%error, "failed to update the host's forwarding rules");
         }
+        if let Err(error) = self.restore_forwarding() {
+            tracing::warn!(%error, "failed to turn forwarding on again");
+        }
         let operations = plan(desired, &self.recorded(), &observed);
         let mut report = SyncReport::default();
         for operation in operations {
@@ -421,6 +424,17 @@ impl Sandboxes {
         report.missing =
             desired.sandboxes.iter().map(|sandbox| &sandbox.id).filter(|id| !exists(id)).cloned().collect();
         Ok(report)
+    }
+
+    /// Another program may have turned forwarding off, as `sysctl --system` does on Google's images.
+    fn restore_forwarding(&self) -> Result<(), NetdError> {
+        let _serialised = self.lock_networks();
+        let networks = self.networks();
+        let open = || networks.values().map(|it| &it.record.config).filter(|it| !it.internal && it.lan.is_none());
+        let has_mesh_ports = self.fabric.desired().mesh.as_ref().is_some_and(|mesh| !mesh.ports.is_empty());
+        let ipv4 = has_mesh_ports || open().any(|it| it.subnet4.is_some());
+        let ipv6 = open().any(|it| it.subnet6.is_some());
+        self.host.enable_forwarding(ipv4, ipv6, &networks.values().map(|it| it.record.bridge.clone()).collect())
     }
 
     fn execute(&self, operation: &NetOp, desired: &DesiredNetworking) -> Result<(), NetdError> {

@@ -192,7 +192,11 @@ impl LinkBatch {
     }
 
     pub(crate) fn add_rule(&mut self, rule: &RouteRule) {
-        self.batch.push(NEW_ROUTE_RULE, CREATE | EXCL, |b| rule_body(b, rule));
+        self.batch.push(NEW_ROUTE_RULE, CREATE | EXCL, |b| {
+            rule_body(b, rule);
+            // systemd-networkd removes all other rules that are not its own.
+            attribute(b, 21, &[libc::RTPROT_KERNEL]);
+        });
     }
 
     /// Delivers packets with this mark to local sockets, whatever their destination.
@@ -257,7 +261,6 @@ fn rule_body(bytes: &mut Vec<u8>, rule: &RouteRule) {
         attribute(bytes, 16, &mask.to_ne_bytes());
     }
     attribute(bytes, kind, &value.to_ne_bytes());
-    attribute(bytes, 21, &[PROTOCOL]);
 }
 
 /// Selects our own objects in the kernel.

@@ -55,6 +55,11 @@ fn host_without_forwarding_forwards_for_containers_only() {
             assert_unreachable(&world.lan, at(FAR, 80));
         };
         holds();
+        // Another program turns it off.
+        std::fs::write(SETTING, "0").unwrap();
+        let sandboxes = netd.sandboxes().into_iter().map(|sandbox| sandbox.config).collect();
+        netd.sync(&orch_netd::DesiredNetworking { networks: netd.networks(), sandboxes }).unwrap();
+        holds();
         // Another agent takes over.
         drop(netd);
         let netd = world.open();

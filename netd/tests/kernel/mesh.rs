@@ -224,8 +224,8 @@ fn published_ports_keep_working_while_agents_restart() {
         assert_eq!(line(&mut stream).unwrap(), "still there");
         let again = desired(cluster, 0, 1, &[(1, 1), (2, 1)]);
         assert_eq!(cluster.hosts[0].apply(&again), Vec::<String>::new(), "nothing changes");
-        // Objects that other programs delete are restored.
-        cluster.hosts[0].ip("rule del pref 18096");
+        // Objects that other programs delete are restored. Rules have the protocol that systemd-networkd spares.
+        cluster.hosts[0].ip("rule del pref 18096 protocol kernel");
         cluster.hosts[1].ip("route flush table 1869742081");
         for n in [0, 1] {
             let netd = cluster.hosts[n].netd();
