@@ -24,6 +24,9 @@ pub struct Receiver {
     accepted: Arc<std::sync::Mutex<Vec<(String, String)>>>,
 }
 
+/// A receiver that answers with this status accepts GET.
+pub const ONLY_GET: u16 = 405;
+
 impl Receiver {
     /// Listens at an address of a host.
     ///
@@ -42,6 +45,7 @@ impl Receiver {
                     (None, _) => {}
                     (_, 0) => unanswered.push(stream),
                     (Some(request), status) => {
+                        let status = if status == ONLY_GET && request.0.starts_with("GET ") { 200 } else { status };
                         accepted.lock().expect("no thread panics with it").extend((status < 300).then_some(request));
                         let _ = write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
                     }
@@ -93,8 +97,8 @@ impl Receiver {
 fn read(stream: &TcpStream) -> Option<(String, String)> {
     let (mut reader, mut head) = (BufReader::new(stream), String::new());
     while reader.read_line(&mut head).ok()? > 2 {}
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?.parse().ok()?;
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap_or("0").parse().ok()?;
     let mut body = String::new();
     reader.take(length).read_to_string(&mut body).ok()?;
-    Some((head, body))
+    if head.is_empty() { None } else { Some((head, body)) }
 }

@@ -66,7 +66,12 @@ pub(crate) async fn send(
     let failed = |error| CallError { text: describe(error, &url), is_of_content: false };
     let client =
         orch_https::client(&url, rustls::RootCertStore::empty()).timeout(CALL_TIMEOUT).build().map_err(failed)?;
-    let status = client.post(url.clone()).headers(headers).body(body).send().await.map_err(failed)?.status();
+    let mut status =
+        client.post(url.clone()).headers(headers.clone()).body(body).send().await.map_err(failed)?.status();
+    // Uptime Kuma 1 takes only GET. A heartbeat needs no body.
+    if settings.heartbeat_ms.is_some() && [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&status) {
+        status = client.get(url.clone()).headers(headers).send().await.map_err(failed)?.status();
+    }
     let is_of_content =
         [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY].contains(&status);
     let note = if status.is_redirection() { "; redirects are not followed" } else { "" };

@@ -235,6 +235,9 @@ fn heartbeat_template_and_headers_reach_the_receiver() {
         pulse.messages().iter().filter(|it| it["event"] == "heartbeat").count() >= 3
     });
 
+    pulse.answer(orch_tests::receiver::ONLY_GET);
+    until(WAIT_TIMEOUT, "a heartbeat by GET", || pulse.requests().iter().any(|(head, _)| head.starts_with("GET ")));
+
     host.write("body", "{{.text}}");
     let add =
         ["notify", "add", "ntfy", "--url", &ntfy.url(), "--template", "body", "--header", "Authorization: Bearer abc"];

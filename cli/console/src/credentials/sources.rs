@@ -1,6 +1,7 @@
 //! Sources of the user's registry logins, in order of precedence.
 
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -58,7 +59,9 @@ impl LoginSources {
             files.extend(theirs.into_iter().filter(|file| !files.contains(file)).collect::<Vec<_>>());
         }
         let inline = variable("DOCKER_AUTH_CONFIG").map(|text| text.to_string_lossy().into_owned());
-        Self { inline, files, docker, sudo_user, search_path: None, timeout: HELPER_TIMEOUT }
+        // On a terminal, the helper may ask for a passphrase, and the user can interrupt it.
+        let timeout = if std::io::stderr().is_terminal() { Duration::MAX } else { HELPER_TIMEOUT };
+        Self { inline, files, docker, sudo_user, search_path: None, timeout }
     }
 
     /// User that runs the helpers of a file: for files of the user who called sudo, that user, whose keychain they need.
