@@ -23,7 +23,7 @@ jobs:
       - name: Run the tests
         env:
           CI_DB_PASSWORD: only-for-this-job
-        run: sudo --preserve-env orch -f examples/ci/stack.yaml ci --report report db -- orch run --rm tests
+        run: sudo --preserve-env=CI_DB_PASSWORD orch -f examples/ci/stack.yaml ci --report report db -- orch run --rm tests
       - name: Keep the logs
         if: failure()
         uses: actions/upload-artifact@v4

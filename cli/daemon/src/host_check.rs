@@ -186,7 +186,7 @@ fn nftables(is_rootless: bool) -> [Finding; 2] {
         false => failed(
             name,
             format!("missing: {}", missing.join(", ")),
-            "load the modules, or use a kernel with these options",
+            "load the modules, or use a kernel with these options; in WSL, run `wsl --update` in Windows",
         ),
     };
     [rules, tracking]
