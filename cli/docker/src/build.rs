@@ -1,6 +1,6 @@
 //! `POST /build` as clients without BuildKit send it: the context as a tar, or the address of one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
@@ -51,7 +51,7 @@ pub(crate) async fn build(State(docker): State<Arc<Docker>>, query: Query, heade
     }
     let (sender, out) = stream::body();
     tokio::spawn(async move {
-        let mut log = Log { is_quiet: query.flag("q"), tags: request.tags, steps: Vec::new() };
+        let mut log = Log { is_quiet: query.flag("q"), tags: request.tags, ..Log::default() };
         let mut next = first;
         while let Some(event) = next {
             if let BuildEvent::Done { id, .. } = &event {
@@ -108,10 +108,13 @@ fn request(query: &Query) -> Answer<BuildRequest> {
 }
 
 /// Turns the progress of orch into the texts of Docker's own builder, which clients search.
+#[derive(Default)]
 struct Log {
     is_quiet: bool,
     tags: Vec<String>,
     steps: Vec<BuildStep>,
+    /// The steps that have their line. One that only changes a setting is done without having run.
+    shown: BTreeSet<usize>,
 }
 
 impl Log {
@@ -122,10 +125,14 @@ impl Log {
                 self.steps = steps;
                 Vec::new()
             }
-            BuildEvent::Step { index, state: state @ (StepState::Running | StepState::Cached), .. } => {
+            BuildEvent::Step {
+                index,
+                state: state @ (StepState::Running | StepState::Cached | StepState::Done),
+                ..
+            } => {
                 let text = self.steps.get(index).map(|step| step.text.as_str()).unwrap_or_default();
                 let mut lines = Vec::new();
-                if state == StepState::Running || !text.is_empty() {
+                if self.shown.insert(index) && (state == StepState::Running || !text.is_empty()) {
                     lines.extend(progress(format!("Step {}/{} : {text}\n", index + 1, self.steps.len())));
                 }
                 if state == StepState::Cached {
@@ -228,7 +235,7 @@ mod tests {
 
     #[test]
     fn last_messages_name_the_image() {
-        let mut log = Log { is_quiet: false, tags: vec!["a:latest".into()], steps: Vec::new() };
+        let mut log = Log { is_quiet: false, tags: vec!["a:latest".into()], ..Log::default() };
         let id = format!("sha256:{}", "ab".repeat(32));
         let messages = log.messages(BuildEvent::Done { id: id.clone(), size: 0, cached: 0 });
         assert_eq!(messages[0]["aux"]["ID"], json!(id));

@@ -154,10 +154,13 @@ impl Bench {
         self.run(&self.request(dockerfile)).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Steps of the last build that were carried out.
+    /// Steps of the last build that were carried out, without those that only change a setting.
     pub(crate) fn carried_out(&self) -> usize {
         let events = self.host.events.lock().unwrap();
-        events.iter().filter(|event| matches!(event, Event::Step { state: StepState::Done, .. })).count()
+        let plan = events.iter().find_map(|event| if let Event::Plan(steps) = event { Some(steps) } else { None });
+        let changes_files = |index: usize| plan.is_some_and(|steps| !steps[index].is_setting);
+        let is_done = |event: &&Event| matches!(event, Event::Step { state: StepState::Done, index, .. } if changes_files(*index));
+        events.iter().filter(is_done).count()
     }
 
     /// The warnings of the last build.

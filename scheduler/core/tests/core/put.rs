@@ -623,7 +623,7 @@ fn write_keeps_the_image_of_a_rollback_unless_it_is_forced() {
         let warnings = put(fleet, request).expect("a write").warnings.join(" ");
         fleet.pass(30_000);
         fleet.settle();
-        (fleet.state.stacks["web"].services["app"].image_id.clone(), warnings.contains("taken back"))
+        (fleet.state.stacks["web"].services["app"].image_id.clone(), warnings.contains(" of release "))
     };
     write(&mut fleet, "good", "a", false);
     write(&mut fleet, "bad", "a", false);
