@@ -147,28 +147,10 @@ fn log_flood_is_bounded_and_does_not_block_other_services() {
     host.leaves_no_trace();
 }
 
-/// Three services that write in turn, independent of the order of their names and logs.
 const TURNS: &str = "
 name: turns
-x-speaker: &speaker
-  image: busybox
-  volumes: ['turn:/turn']
-  command:
-    - sh
-    - -c
-    - |
-      [ $$FIRST != 0 ] || echo 0 >/turn/next
-      i=$$FIRST
-      while [ $$i -lt 45 ]; do
-        until [ \"$$(cat /turn/next 2>/dev/null)\" = $$i ]; do usleep 2000; done
-        echo turn $$i; usleep 10000; echo $$((i + 1)) >/turn/next
-        i=$$((i + 3))
-      done
-services:
-  c: {<<: *speaker, environment: {FIRST: 0}}
-  a: {<<: *speaker, environment: {FIRST: 1}}
-  b: {<<: *speaker, environment: {FIRST: 2}}
-volumes: {turn: }
+x-speaker: &speaker {image: busybox, init: true, command: sleep infinity}
+services: {a: *speaker, b: *speaker, c: *speaker}
 ";
 
 #[test]
@@ -177,8 +159,12 @@ fn logs_of_several_containers_are_sorted_by_time() {
     host.stack(TURNS);
     host.orch(&["up", "-d"]).ok();
     let followed = host.start(&["logs", "-f", "--no-log-prefix"]);
-    followed.prints("turn 44");
-    let spoken: Vec<String> = (0..45).map(|n| format!("turn {n}")).collect();
+    let spoken: Vec<String> = (0..9).map(|n| format!("turn {n}")).collect();
+    // In another order than that of their names. A line gets its time when the shim reads it, so the next one waits for that.
+    for (line, service) in spoken.iter().zip(["c", "a", "b"].into_iter().cycle()) {
+        host.orch(&["exec", "-T", service, "sh", "-c", &format!("echo {line} >/proc/1/fd/1")]).ok();
+        followed.prints(line);
+    }
     assert_eq!(host.orch(&["logs", "--no-log-prefix"]).ok().lines(), spoken);
     assert_eq!(followed.stdout().lines().collect::<Vec<_>>(), spoken);
     host.orch(&["down", "-v"]).ok();

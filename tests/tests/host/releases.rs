@@ -236,6 +236,8 @@ fn automatic_rollback_warns_of_the_protection_that_it_takes_back() {
     let host = Host::with_busybox();
     host.write("stack.yaml", "{name: shop, services: {db: {image: busybox, init: true, command: sleep infinity}}}");
     host.orch(&["up", "--wait"]).ok();
-    host.write("stack.yaml", "{name: shop, services: {db: {image: busybox, command: 'false', x-egress: []}}}");
+    // Without a check, it would be ready for the moment before its exit.
+    let db = "image: busybox, command: 'false', x-egress: [], healthcheck: {test: 'false', start_period: 1h}";
+    host.write("stack.yaml", &format!("{{name: shop, services: {{db: {{{db}}}}}}}"));
     host.orch(&["up", "--rollback"]).code(1).says(&["service db loses `x-egress`", "is back at release 1"]);
 }
