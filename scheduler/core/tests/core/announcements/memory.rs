@@ -315,7 +315,7 @@ fn compare_mount(
     );
     let since = if kind == Kind::DataOfNode { 0 } else { seen.since };
     let mut names = vec![service.clone(), source_name(&before.mount.source)];
-    names.extend(before.mount.lender.clone());
+    names.extend(before.mount.source_service.clone());
     Some(Worse { kind, text, names, since })
 }
 
