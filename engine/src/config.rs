@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use orch_holder::Holder;
 use serde::{Deserialize, Serialize};
 
 pub use crate::ids::IdRange;
@@ -150,6 +151,9 @@ pub struct ContainerConfig {
     /// a power cut.
     #[serde(default)]
     pub ephemeral: bool,
+    /// The container that it stands in for. Users set labels, so this is not one: a stand-in is removed without a request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stand_in_for: Option<ContainerId>,
     /// It is killed when the host's lease has run out for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<ContainerLease>,
@@ -211,9 +215,17 @@ impl ContainerConfig {
             annotations: BTreeMap::new(),
             auto_remove: false,
             ephemeral: false,
+            stand_in_for: None,
             lease: None,
             caller: serde_json::Value::Null,
         }
+    }
+
+    /// The container as a holder of its images and volumes.
+    #[must_use]
+    pub fn holder(&self) -> Holder {
+        let name = self.name.clone();
+        if self.stand_in_for.is_some() { Holder::DebugShell(name) } else { Holder::Container(name) }
     }
 
     /// Whether its records must survive a power cut.

@@ -48,9 +48,7 @@ pub use plan::{
     Space, ToolsPlan,
 };
 pub use prepare::{ExecConfig, RunningContainer, cgroup_path, prepare, prepare_exec};
-pub(crate) use prepare::{
-    cgroup_below, cgroup_root, check_user_namespace, is_plain_root, mounts_of_stopped, user_of, with_edits,
-};
+pub(crate) use prepare::{cgroup_below, cgroup_root, check_user_namespace, mounts_of_stopped, user_of, with_edits};
 pub use stdio::{PipeEnds, Stdio};
 pub use tools::CONTAINER_FOLDER;
 pub(crate) use tools::add_tools;

@@ -4,13 +4,13 @@
 pub(crate) mod archive;
 mod copy_up;
 mod file_system;
+mod owner;
 mod restore;
 mod stamp;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
@@ -34,6 +34,8 @@ use crate::record::read_json;
 
 const VOLUME_FILE: &str = "volume.json";
 const DATA_DIRECTORY: &str = "data";
+/// The mode of a new volume's top folder, as in Docker.
+const DATA_MODE: u32 = 0o755;
 const INCOMPLETE_VOLUME_PREFIX: &str = ".new-";
 
 /// A volume operation failed.
@@ -97,6 +99,16 @@ pub enum VolumeError {
     Io(#[from] IoError),
 }
 
+impl VolumeError {
+    /// The refusal for a volume that a container or a debug shell has mounted.
+    pub fn mounted_by(name: String, user: Holder) -> Self {
+        match user {
+            Holder::DebugShell(_) => Self::Held { name, holders: vec![user] },
+            _ => Self::Busy { name, by: user.to_string() },
+        }
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Stored {
     created: i64,
@@ -117,6 +129,24 @@ struct Stored {
     /// A reset has begun to rewrite its files, and has not ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_half_reset: bool,
+    /// The group of containers that it was created for, until one of their users has asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    new_for: Option<String>,
+    /// When a restore or an import has last replaced its files, ns since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replaced: Option<i64>,
+}
+
+impl Stored {
+    /// The record of a volume that begins without files.
+    fn empty(group: Option<&str>) -> Self {
+        Self { created: now(), new_for: group.map(str::to_owned), ..Self::default() }
+    }
+
+    /// The record for files from elsewhere. They come with their owners.
+    fn with_other_files(self) -> Self {
+        Self { new_for: None, replaced: Some(now()), ..self }
+    }
 }
 
 /// A volume.
@@ -208,12 +238,26 @@ impl VolumeStore {
         labels: BTreeMap<String, String>,
         file_system: Option<FileSystem>,
     ) -> Result<VolumeInfo, VolumeError> {
+        self.create_for(None, name, labels, file_system)
+    }
+
+    /// Like [`Self::create_with`]. The volume may go to the user of a container of this group.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn create_for(
+        &self,
+        group: Option<&str>,
+        name: &str,
+        labels: BTreeMap<String, String>,
+        file_system: Option<FileSystem>,
+    ) -> Result<VolumeInfo, VolumeError> {
         check(name)?;
         let _changing = self.changing.lock();
         if self.inspect(name).is_ok() {
             return Err(VolumeError::Exists { name: name.to_owned() });
         }
-        self.make(name, Stored { created: now(), labels, file_system, ..Stored::default() })?;
+        self.make(name, Stored { labels, file_system, ..Stored::empty(group) })?;
         self.inspect(name)
     }
 
@@ -223,6 +267,7 @@ impl VolumeStore {
     /// See [`Self::create`].
     pub fn ensure_anonymous(
         &self,
+        group: &str,
         name: &str,
         labels: BTreeMap<String, String>,
         file_system: Option<FileSystem>,
@@ -230,18 +275,18 @@ impl VolumeStore {
         check(name)?;
         let _changing = self.changing.lock();
         if self.inspect(name).is_err() {
-            self.make(name, Stored { created: now(), anonymous: true, labels, file_system, ..Stored::default() })?;
+            self.make(name, Stored { anonymous: true, labels, file_system, ..Stored::empty(Some(group)) })?;
         }
         Ok(())
     }
 
-    /// Creates a volume unless it exists.
-    pub(crate) fn ensure(&self, name: &str, anonymous: bool) -> Result<(), VolumeError> {
+    /// Creates a volume for a group of containers, unless it exists.
+    pub(crate) fn ensure(&self, group: &str, name: &str, anonymous: bool) -> Result<(), VolumeError> {
         check(name)?;
         let _changing = self.changing.lock();
         let data = self.root.join(name).join(DATA_DIRECTORY);
         if !self.is_mounted(name) && !data.is_dir() {
-            self.make(name, Stored { created: now(), anonymous, ..Stored::default() })?;
+            self.make(name, Stored { anonymous, ..Stored::empty(Some(group)) })?;
         }
         Ok(())
     }
@@ -251,7 +296,7 @@ impl VolumeStore {
         let made = || -> io::Result<()> {
             remove_tree(&new)?;
             make(&new, 0o710)?;
-            make(&new.join(DATA_DIRECTORY), 0o755)?;
+            make(&new.join(DATA_DIRECTORY), DATA_MODE)?;
             let mut file = File::create(new.join(VOLUME_FILE))?;
             io::Write::write_all(&mut file, &serde_json::to_vec(&stored)?)?;
             file.sync_all()?;
@@ -440,20 +485,11 @@ impl VolumeStore {
         copy_up::copy_up(layers, target, &data, how)
     }
 
-    /// Whether a volume has no files and belongs to root. A file system of its own has the owner that its options or its server give it.
-    pub(crate) fn is_unclaimed(&self, name: &str) -> bool {
-        let is_roots = |volume: &VolumeInfo| volume.data.metadata().is_ok_and(|folder| folder.uid() == 0);
-        self.inspect(name).is_ok_and(|volume| volume.is_empty() && is_roots(&volume))
-    }
-
-    /// Gives a volume to a user and a group, if it is still unclaimed.
-    pub(crate) fn give(&self, name: &str, (uid, gid): (u32, u32)) -> Result<(), VolumeError> {
-        let _changing = self.changing.lock();
-        if !self.is_unclaimed(name) {
-            return Ok(());
-        }
-        let data = self.root.join(name).join(DATA_DIRECTORY);
-        Ok(std::os::unix::fs::lchown(&data, Some(uid), Some(gid)).map_err(IoError::on("set the owner of", &data))?)
+    /// Whether a container that has last started at this time has run with the present files of a volume. Files in memory do not last.
+    pub(crate) fn has_run_with(&self, name: &str, started_at: Option<i64>) -> Result<bool, VolumeError> {
+        let stored = self.stored(name)?;
+        let is_in_memory = stored.file_system.is_some_and(|it| matches!(it.kind.as_str(), "tmpfs" | "ramfs"));
+        Ok(!is_in_memory && started_at.is_some_and(|at| at > stored.replaced.unwrap_or(stored.created)))
     }
 }
 

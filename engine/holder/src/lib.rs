@@ -17,6 +17,8 @@ pub enum Holder {
     Container(String),
     /// The container of this name, which is about to be created.
     NewContainer(String),
+    /// The container of this name, in which `debug` stands in for another one.
+    DebugShell(String),
     /// A container that is expected soon: the image was pulled for it.
     Pull,
     /// An export or a push that reads it.
@@ -70,6 +72,9 @@ pub enum Reason {
 }
 
 impl Holder {
+    /// What a user does about a [`Self::DebugShell`].
+    pub const DEBUG_SHELL_HINT: &str = "end the debug shell first";
+
     /// Whether a removal for this reason goes ahead in spite of this holder.
     pub fn yields_to(&self, reason: Reason) -> bool {
         match self {
@@ -100,6 +105,7 @@ impl fmt::Display for Holder {
         match self {
             Self::Container(name) => write!(f, "container {name}"),
             Self::NewContainer(name) => write!(f, "container {name}, which is being created"),
+            Self::DebugShell(name) => write!(f, "the debug shell {name}"),
             Self::Pull => write!(f, "the container for which it was just pulled"),
             Self::Export => write!(f, "an export or a push"),
             Self::Copying => write!(f, "a copy of its files that is being made"),

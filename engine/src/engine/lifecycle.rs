@@ -287,7 +287,8 @@ impl Inner {
     fn create_on_disk(&self, config: ContainerConfig) -> Result<Arc<Container>, EngineError> {
         for mount in &config.mounts {
             if let MountKind::Volume { name, .. } = &mount.kind {
-                self.volumes.ensure(name, is_generated_name(name) && !config.borrowed_volumes.contains(name))?;
+                let is_anonymous = is_generated_name(name) && !config.borrowed_volumes.contains(name);
+                self.volumes.ensure(&config.group, name, is_anonymous)?;
                 if !mount.read_only {
                     self.volumes.note_writer(name)?;
                 }

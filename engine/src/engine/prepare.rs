@@ -71,7 +71,7 @@ impl Inner {
         }
     }
 
-    /// Gathers the inputs of a start, fills empty volumes from the image, and gives them to the user.
+    /// Gathers the inputs of a start. Before the first one, it fills empty volumes from the image, and gives new ones to the user.
     pub(super) fn context(
         &self,
         container: &Container,
@@ -87,7 +87,7 @@ impl Inner {
                 MountKind::Volume { name, nocopy, subpath } => {
                     let data = self.volumes.data(name)?;
                     self.volumes.mount(name)?;
-                    if !nocopy {
+                    if !nocopy && !self.volumes.has_run_with(name, container.state().started_at)? {
                         let is_shared = || self.volume_users(name).iter().any(|user| user.config.id != config.id);
                         self.volumes.copy_up((name, subpath), &mountable(&layers)?, &mount.target, is_shared)?;
                     }

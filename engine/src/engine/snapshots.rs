@@ -100,8 +100,12 @@ impl Engine {
             let writes = config.mounts.iter().any(|mount| !mount.read_only && is_it(&mount.kind));
             writes && !is_own(&config.labels) && container.state().phase.is_alive()
         });
-        let busy = |name| SnapshotError::Folder { path: path.into(), why: format!("container {name} writes to it") };
-        writer.map_or(Ok(()), |writer| Err(busy(writer.name())))
+        let why = match writer.map(|writer| writer.config().holder()) {
+            None => return Ok(()),
+            Some(shell @ Holder::DebugShell(_)) => format!("{shell} writes to it; {}", Holder::DEBUG_SHELL_HINT),
+            Some(container) => format!("{container} writes to it"),
+        };
+        Err(SnapshotError::Folder { path: path.into(), why })
     }
 
     /// [`Self::restore_volume`] for a folder of the host. With `keeps_files`, one that has files stays as it is.

@@ -11,12 +11,9 @@ use crate::config::{
 use crate::storage::StorageKind;
 use crate::sys::reaper;
 
-/// The label of a stand-in; its value is the id of the original.
-const ORIGINAL_LABEL: &str = "orch.stand-in-for";
-
 impl Engine {
-    /// Creates a stand-in for a container, with these secrets and configs. It has the original's mounts, and changes to its other files are
-    /// its own. It is removed with the original at the latest.
+    /// Creates a stand-in for a container, with these secrets, configs and caller data. It has the original's mounts, and changes to its other
+    /// files are its own. It is removed with the original at the latest.
     ///
     /// # Errors
     /// As [`Engine::create`].
@@ -25,6 +22,7 @@ impl Engine {
         original: &ContainerId,
         id: ContainerId,
         files: Vec<InjectedFile>,
+        caller: serde_json::Value,
     ) -> Result<(), EngineError> {
         let container = self.inner.container(original)?;
         // The original must not go before the stand-in is known.
@@ -35,7 +33,7 @@ impl Engine {
             StorageKind::Copy => Vec::new(),
         };
         layers.push(container.directory.join("upper"));
-        self.inner.create(ContainerConfig { files, ..stand_in(&config, id, layers) })
+        self.inner.create(ContainerConfig { files, caller, ..stand_in(&config, id, layers) })
     }
 
     /// Removes all stand-ins: their sessions have ended with the former agent.
@@ -48,7 +46,7 @@ impl Inner {
     /// Removes the stand-ins of one container, or of all.
     pub(super) fn remove_stand_ins(self: &Arc<Self>, of: Option<&ContainerId>) {
         for config in self.all().iter().map(|container| container.config()) {
-            let is_meant = config.labels.get(ORIGINAL_LABEL).is_some_and(|its| of.is_none_or(|id| id.0 == *its));
+            let is_meant = config.stand_in_for.as_ref().is_some_and(|its| of.is_none_or(|id| id == its));
             if is_meant
                 && let Err(error) = self.remove(&config.id, true, false)
                 && !matches!(error, EngineError::NotFound { .. })
@@ -97,11 +95,11 @@ fn stand_in(original: &ContainerConfig, id: ContainerId, layers: Vec<PathBuf>) -
         sysctls: BTreeMap::new(),
         init: true,
         logging: Logging { none: true, ..Logging::default() },
-        labels: [(ORIGINAL_LABEL.to_owned(), original.id.0.clone())].into(),
+        labels: BTreeMap::new(),
+        stand_in_for: Some(original.id.clone()),
         auto_remove: false,
         ephemeral: true,
         lease: None,
-        caller: serde_json::Value::Null,
         ..original.clone()
     }
 }

@@ -104,7 +104,7 @@ pub(super) fn hold(holds: &Holds, config: &ContainerConfig) -> Hold {
         MountKind::Volume { name, .. } => Some(Object::Volume(name.clone())),
         _ => None,
     });
-    holds.hold(Holder::Container(config.name.clone()), mounted.chain(image(&config.image_id)).collect())
+    holds.hold(config.holder(), mounted.chain(image(&config.image_id)).collect())
 }
 
 fn layer_bytes(directory: &Path) -> u64 {

@@ -1,4 +1,4 @@
-//! An empty volume of root goes to the user of the first container that may write to it.
+//! A new volume goes to the user of the first container that may write to it.
 
 use super::{EngineError, Inner};
 use crate::config::{ContainerConfig, MountKind};
@@ -13,20 +13,14 @@ impl Inner {
         if config.process.user.is_empty() || acts_as_root {
             return Ok(());
         }
-        for name in written_volumes(config).filter(|name| self.volumes.is_unclaimed(name)) {
+        for name in written_volumes(config).filter(|name| self.volumes.is_new_for(name, &config.group)) {
             // The start reports a user that does not exist.
-            let Ok((uid, gid)) = runtime::user_of(config, context) else { return Ok(()) };
-            if uid != 0 && privilege.missing_id(uid, &[gid]).is_none() && !self.must_stay_roots(name) {
-                self.volumes.give(name, (uid, gid))?;
+            let Ok(uid) = runtime::user_of(config, context) else { return Ok(()) };
+            if uid != 0 && privilege.missing_id(uid, &[]).is_none() {
+                self.volumes.give(name, &config.group, uid)?;
             }
         }
         Ok(())
-    }
-
-    /// Whether a container writes to the volume that could not do so under another owner.
-    fn must_stay_roots(&self, volume: &str) -> bool {
-        let writes = |config: &ContainerConfig| written_volumes(config).any(|name| name == volume);
-        self.volume_users(volume).iter().any(|user| writes(&user.config) && runtime::is_plain_root(&user.config))
     }
 }
 

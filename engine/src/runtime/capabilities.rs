@@ -48,11 +48,6 @@ pub(super) fn resolve(add: &[String], remove: &[String], privileged: bool) -> Re
     Ok(wanted & own_bounding())
 }
 
-/// Whether root with these capabilities may write to the folders of other users.
-pub(super) fn overrides_permissions(capabilities: u64) -> bool {
-    bit("DAC_OVERRIDE").is_some_and(|bit| capabilities & bit != 0)
-}
-
 /// The capabilities of an agent do not change once it has an engine.
 static OWN_STATUS: std::sync::LazyLock<String> =
     std::sync::LazyLock::new(|| std::fs::read_to_string("/proc/self/status").unwrap_or_default());

@@ -115,18 +115,10 @@ pub fn prepare(config: &ContainerConfig, context: &PrepareContext) -> Result<Lau
     Ok(plan)
 }
 
-/// The user and the group of a container's first process.
-pub(crate) fn user_of(config: &ContainerConfig, context: &PrepareContext) -> Result<(u32, u32), PrepareError> {
+/// The user of a container's first process.
+pub(crate) fn user_of(config: &ContainerConfig, context: &PrepareContext) -> Result<u32, PrepareError> {
     let view = user::View::of_layers(&context.lower, &context.upper, &context.mountpoint)?;
-    let user = user::resolve(&view, &config.process.user, &[])?;
-    Ok((user.uid, user.gid))
-}
-
-/// Whether a container runs as root, but obeys the permissions of files.
-pub(crate) fn is_plain_root(config: &ContainerConfig) -> bool {
-    let ProcessConfig { user, cap_add, cap_drop, .. } = &config.process;
-    let held = capabilities::resolve(cap_add, cap_drop, config.privileged);
-    matches!(user.split(':').next(), Some("" | "0" | "root")) && !held.is_ok_and(capabilities::overrides_permissions)
+    Ok(user::resolve(&view, &config.process.user, &[])?.uid)
 }
 
 /// A process with the variables and groups of its container's devices.

@@ -215,6 +215,12 @@ pub(crate) fn fchownat(dir: RawFd, name: &CStr, uid: u32, gid: u32) -> Sys<()> {
     done(unsafe { libc::syscall(libc::SYS_fchownat, dir, name.as_ptr(), uid, gid, flags) })
 }
 
+/// fchmodat(2). With the name `.`, it works for the path handle of a directory.
+pub(crate) fn fchmodat(dir: RawFd, name: &CStr, mode: u32) -> Sys<()> {
+    // SAFETY: the name is NUL-terminated; the kernel only reads it.
+    done(unsafe { libc::syscall(libc::SYS_fchmodat, dir, name.as_ptr(), mode) })
+}
+
 /// fstat(2), for path handles too.
 pub(crate) fn fstat(fd: RawFd) -> Sys<libc::stat> {
     // SAFETY: `struct stat` is plain integers, for which all zeroes is a value.

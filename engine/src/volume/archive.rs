@@ -14,10 +14,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::stamp::new_stamp;
 use super::{DATA_DIRECTORY, Removal, Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check};
-use crate::clock::now;
 use crate::container::directory::{make, remove_tree};
 use crate::copy::{CopyError, CopyIn, extract, pack};
-use crate::holds::Reason;
+use crate::holds::{Holder, Reason};
 use crate::io_error::IoError;
 use crate::root::Root;
 use crate::tar_reader::{Archive, Extent, Kind};
@@ -75,7 +74,7 @@ impl VolumeStore {
         name: &str,
         archive: impl Read,
         options: &Import,
-        is_used: impl Fn() -> Option<String>,
+        is_used: impl Fn() -> Option<Holder>,
     ) -> Result<Option<PathBuf>, VolumeError> {
         check(name)?;
         self.check_replaceable(name, options, &is_used)?;
@@ -112,14 +111,14 @@ impl VolumeStore {
         &self,
         name: &str,
         options: &Import,
-        is_used: &impl Fn() -> Option<String>,
+        is_used: &impl Fn() -> Option<Holder>,
     ) -> Result<Option<VolumeInfo>, VolumeError> {
         let volume = match self.inspect(name) {
             Err(VolumeError::NotFound { .. }) => return Ok(None),
             volume => volume?,
         };
-        if let Some(container) = is_used() {
-            return Err(VolumeError::Busy { name: name.to_owned(), by: format!("container {container}") });
+        if let Some(user) = is_used() {
+            return Err(VolumeError::mounted_by(name.to_owned(), user));
         }
         if volume.file_system.is_some() {
             return Err(VolumeError::Foreign { name: name.to_owned() });
@@ -130,8 +129,9 @@ impl VolumeStore {
 
     fn unpack(&self, new: &Path, archive: impl Read, name: &str, options: &Import) -> Result<(), VolumeError> {
         let known = self.inspect(name).and_then(|_| self.stored(name));
-        let mut stored =
-            known.unwrap_or_else(|_| Stored { created: now(), labels: options.labels.clone(), ..Stored::default() });
+        let mut stored = known
+            .unwrap_or_else(|_| Stored { labels: options.labels.clone(), ..Stored::empty(None) })
+            .with_other_files();
         let stamp = match (&options.source, stored.stamp.take()) {
             (Some(source), _) => source.incoming(),
             _ if options.copy_of.is_some() => new_stamp()?.with(Phase::Incoming),

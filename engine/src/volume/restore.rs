@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use super::{DATA_DIRECTORY, Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check};
-use crate::clock::now;
+use crate::holds::Holder;
 use crate::io_error::IoError;
 use crate::mount_table::mount_points;
 
@@ -25,14 +25,20 @@ pub struct Restore {
 
 impl Restore {
     fn new_record(&self) -> Stored {
-        Stored { created: now(), anonymous: self.is_anonymous, labels: self.labels.clone(), ..Stored::default() }
+        Stored { anonymous: self.is_anonymous, labels: self.labels.clone(), ..Stored::empty(None) }
     }
 }
 
 impl Stored {
     /// Other data needs another stamp, which the control plane gives it.
     fn restored_by(self, id: &str) -> Self {
-        Self { restored: Some(id.to_owned()), stamp: None, copy_of: None, is_half_reset: false, ..self }
+        Self {
+            restored: Some(id.to_owned()),
+            stamp: None,
+            copy_of: None,
+            is_half_reset: false,
+            ..self.with_other_files()
+        }
     }
 }
 
@@ -43,7 +49,7 @@ impl VolumeStore {
         id: &str,
         place: &Path,
         restore: &Restore,
-        user: impl Fn() -> Option<String>,
+        user: impl Fn() -> Option<Holder>,
     ) -> Result<(), VolumeError> {
         let name = &restore.volume;
         let _changing = self.changing.lock();
@@ -73,7 +79,7 @@ impl VolumeStore {
         &self,
         id: &str,
         restore: &Restore,
-        user: impl Fn() -> Option<String>,
+        user: impl Fn() -> Option<Holder>,
         rewrite: impl FnOnce(&Path) -> Result<(), E>,
     ) -> Result<(), E> {
         let name = &restore.volume;
@@ -108,7 +114,7 @@ impl VolumeStore {
         name: &str,
         data: Option<&str>,
         place: &Path,
-        user: impl Fn() -> Option<String>,
+        user: impl Fn() -> Option<Holder>,
     ) -> Result<(), VolumeError> {
         let _changing = self.changing.lock();
         let is_wanted =
@@ -132,11 +138,11 @@ impl VolumeStore {
     pub(crate) fn check_idle(
         &self,
         volume: &VolumeInfo,
-        user: &impl Fn() -> Option<String>,
+        user: &impl Fn() -> Option<Holder>,
     ) -> Result<(), VolumeError> {
         let (name, folder) = (volume.name.clone(), self.root.join(&volume.name));
-        if let Some(container) = user() {
-            return Err(VolumeError::Busy { name, by: format!("container {container}") });
+        if let Some(user) = user() {
+            return Err(VolumeError::mounted_by(name, user));
         }
         if volume.file_system.is_some() {
             return Err(VolumeError::Foreign { name });

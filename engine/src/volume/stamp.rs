@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use orch_stamp::{LocalCopy, Proof, Stamp};
 
 use super::{Stored, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check, mount_points};
-use crate::clock::now;
 use crate::container::directory::discard;
 use crate::holds::{Object, Reason, Unheld};
 use crate::io_error::IoError;
@@ -85,13 +84,15 @@ impl VolumeStore {
         Ok(discard(&directory, &self.trash).map_err(IoError::on("remove", &directory))?)
     }
 
-    /// Gives a volume the stamp that `decide` returns for its present copy. A missing volume is created, with these labels.
+    /// Gives a volume the stamp that `decide` returns for its present copy. A missing volume is created, for this group of containers
+    /// and with these labels.
     ///
     /// # Errors
     /// `Name`, a full disk.
     pub fn restamp(
         &self,
         name: &str,
+        group: Option<&str>,
         labels: &std::collections::BTreeMap<String, String>,
         decide: impl FnOnce(&LocalCopy) -> Option<Stamp>,
     ) -> Result<(), VolumeError> {
@@ -104,7 +105,7 @@ impl VolumeStore {
         match decide(&copy) {
             None => Ok(()),
             stamp if copy == LocalCopy::Missing => {
-                self.make(name, Stored { created: now(), labels: labels.clone(), stamp, ..Stored::default() })
+                self.make(name, Stored { labels: labels.clone(), stamp, ..Stored::empty(group) })
             }
             Some(stamp) => self.write_stamp(name, stamp),
         }
@@ -136,7 +137,7 @@ impl VolumeStore {
 
     /// Notes that a container may write to a volume.
     pub(crate) fn note_writer(&self, name: &str) -> Result<(), VolumeError> {
-        self.restamp(name, &std::collections::BTreeMap::new(), |copy| copy.stamp()?.before_write())
+        self.restamp(name, None, &std::collections::BTreeMap::new(), |copy| copy.stamp()?.before_write())
     }
 
     fn write_stamp(&self, name: &str, stamp: Stamp) -> Result<(), VolumeError> {

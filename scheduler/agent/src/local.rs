@@ -471,7 +471,7 @@ fn ensure_volume(
         return Err(ErrorDetail::new(ErrorCode::Invalid, text).with_exit_code(125));
     }
     if volumes.inspect(name).is_err()
-        && let Err(e) = volumes.create_with(name, labels.clone(), file_system)
+        && let Err(e) = volumes.create_for(Some(crate::lower::STANDALONE_GROUP), name, labels.clone(), file_system)
         && volumes.inspect(name).is_err()
     {
         return Err(ErrorDetail::new(ErrorCode::Failed, chain(&e)).with_exit_code(125));

@@ -157,7 +157,7 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
     Ok(ContainerConfig {
         id: context.id.clone(),
         name: task.container_name.clone(),
-        group: if task.stack.is_empty() { "containers".to_owned() } else { task.stack.clone() },
+        group: group(task).to_owned(),
         shim: None,
         image: spec.image.clone(),
         image_id: context.image_id.to_owned(),
@@ -222,10 +222,19 @@ pub fn lower(task: &TaskAssignment, context: &LowerContext<'_>) -> Result<Contai
         annotations: spec.annotations.clone(),
         auto_remove: false,
         ephemeral: context.ephemeral,
+        stand_in_for: None,
         lease: task.lease_ms.map(|length_ms| ContainerLease { length_ms, epoch: 0 }),
         // Plain data: it always serialises.
         caller: serde_json::to_value(caller).unwrap_or_default(),
     })
+}
+
+/// The group of the containers that belong to no stack.
+pub(crate) const STANDALONE_GROUP: &str = "containers";
+
+/// The group of a task's container.
+pub(crate) fn group(task: &TaskAssignment) -> &str {
+    if task.stack.is_empty() { STANDALONE_GROUP } else { &task.stack }
 }
 
 fn is_writable_below(mount: &orch_spec::model::MountSpec) -> bool {

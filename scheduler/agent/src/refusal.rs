@@ -114,6 +114,7 @@ pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
         VolumeError::Held { holders, .. } => match holders.first() {
             Some(Holder::Container(name)) => ErrorDetail::new(ErrorCode::Conflict, text)
                 .with_hint(format!("`orch container rm -f {name}` removes it")),
+            Some(Holder::DebugShell(_)) => ErrorDetail::new(ErrorCode::InUse, text).with_hint(Holder::DEBUG_SHELL_HINT),
             Some(Holder::Unknown) => {
                 ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("it needs contact to a manager")
             }

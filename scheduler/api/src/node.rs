@@ -11,6 +11,8 @@ use orch_spec::model::ServiceSpec;
 use orch_spec::task::{Health, PublishedPort, StandaloneOptions, TaskState};
 use serde::{Deserialize, Serialize};
 
+use crate::error::{ErrorCode, ErrorDetail};
+
 /// Request to create a standalone container. The service's `image`, `command`, … say what; the keys about replicas and
 /// dependencies are ignored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -538,6 +540,18 @@ pub struct VolumeView {
     /// Which data this copy has; absent when it has had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<StampView>,
+}
+
+impl VolumeView {
+    /// Refuses a volume that a debug shell has mounted in place of a container.
+    ///
+    /// # Errors
+    /// `InUse`.
+    pub fn check_no_debug_shell(&self) -> Result<(), ErrorDetail> {
+        let Some(shell) = self.held_by.iter().find(|it| matches!(it, Holder::DebugShell(_))) else { return Ok(()) };
+        let text = format!("volume {} is in use by {shell}", self.name);
+        Err(ErrorDetail::new(ErrorCode::InUse, text).with_hint(Holder::DEBUG_SHELL_HINT))
+    }
 }
 
 /// The identity and the age of a volume's copy.

@@ -42,6 +42,30 @@ fn volumes(host: &Host) -> Vec<(String, String)> {
 }
 
 #[test]
+fn move_refuses_a_debug_shell_and_keeps_the_owner_of_a_new_volume() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    label(&hosts, "host2", "yes");
+    let host = hosts.host(1);
+    host.stack(&DATABASE.replace("init: true", "init: true\n    user: '1000'"));
+    host.up();
+    label(&hosts, "host1", "yes");
+    host.orch(&["stop"]).ok();
+    let shell = host.start(&["debug", "db", "sh", "-c", "echo open; sleep infinity"]);
+    shell.prints("open");
+    host.orch(&["volume", "mv", "v_d", "host1"])
+        .fails()
+        .says(&["the debug shell v-db-1-debug-", "end the debug shell"]);
+    shell.signal(Signal::SIGKILL);
+    until(WAIT_TIMEOUT, "the stand-in is gone", || {
+        !host.orch(&["volume", "inspect", "v_d"]).ok().stdout.contains("-debug-")
+    });
+    host.orch(&["volume", "mv", "v_d", "host1"]).ok();
+    host.up();
+    assert_eq!(host.exec("db", "stat -c '%u:%g %a' /data"), "1000:0 775");
+}
+
+#[test]
 fn volumes_of_all_nodes_are_listed_and_removed_there() {
     let hosts = with_database(1);
     let host = hosts.host(1);

@@ -148,6 +148,60 @@ fn debug_of_a_crashing_container_has_its_files_and_outlives_its_restarts() {
 }
 
 #[test]
+fn debug_of_a_paused_container_has_its_files_and_leaves_it_paused() {
+    let host = Host::with_busybox();
+    host.stack("name: s\nservices: {app: {image: busybox, init: true, command: sleep infinity, volumes: [/data]}}");
+    host.up();
+    host.exec("app", "echo own >/note");
+    let before = host.running();
+    host.orch(&["pause"]).ok();
+    let script = "cat /note; echo other >/note; echo kept >/data/file";
+    host.orch(&["debug", "app", "sh", "-ec", script]).ok().prints(&["own"]).says(&["s-app-1 is paused"]);
+    until(WAIT_TIMEOUT, "the stand-in is gone", || !has_stand_in(&host));
+    assert_eq!(host.container("app")["state"], "paused");
+    host.orch(&["unpause"]).ok();
+    assert_eq!(host.exec("app", "cat /note /data/file"), "own\nkept");
+    assert_eq!(host.running(), before);
+}
+
+#[test]
+fn stand_in_has_its_own_age_and_refusals_call_it_a_debug_shell() {
+    let host = Host::with_busybox();
+    host.stack("name: s\nservices: {app: {image: busybox, init: true, command: sleep infinity, volumes: ['v:/v']}}\nvolumes: {v: {}}");
+    host.up();
+    host.orch(&["snapshot", "create", "first"]).ok();
+    host.orch(&["volume", "export", "s_v", "-o", "v.tar"]).ok();
+    host.orch(&["stop"]).ok();
+    let shell = host.start(&["debug", "app", "sh", "-c", "echo open; sleep infinity"]);
+    shell.prints("open");
+    let newest_first = host.orch(&["container", "ls", "-a", "--format", "json"]).ok().json_lines();
+    assert!(newest_first[0]["name"].as_str().unwrap().starts_with("s-app-1-debug-"), "{newest_first:?}");
+    for command in [&["snapshot", "restore", "first"][..], &["volume", "import", "--force", "s_v", "v.tar"]] {
+        host.orch(command).fails().says(&["in use by the debug shell s-app-1-debug-", "end the debug shell"]);
+    }
+    shell.signal(Signal::SIGKILL);
+    until(WAIT_TIMEOUT, "the stand-in is gone", || !has_stand_in(&host));
+    host.orch(&["snapshot", "restore", "first"]).ok();
+}
+
+#[test]
+fn no_label_makes_a_container_a_stand_in() {
+    let host = Host::with_busybox();
+    let original = host.orch(&["container", "create", "busybox", "true"]).ok().text().to_owned();
+    let label = format!("orch.stand-in-for={original}");
+    host.write("Dockerfile", &format!("FROM busybox\nLABEL {label}\n"));
+    host.stack("services: {app: {build: ., init: true, command: sleep infinity}}");
+    host.up();
+    host.orch(&["container", "run", "-d", "--init", "--label", &label, "busybox", "sleep", "infinity"]).ok();
+    let running = || host.orch(&["container", "ls", "-q"]).ok().stdout;
+    let before = running();
+    assert_eq!(before.lines().count(), 2);
+    host.orch(&["container", "rm", &original]).ok();
+    host.kill_agent();
+    assert_eq!(running(), before);
+}
+
+#[test]
 fn missing_interpreter_is_named() {
     let host = Host::with_busybox();
     host.write("windows", "#!/bin/sh\r\necho\r\n");

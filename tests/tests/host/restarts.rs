@@ -169,3 +169,37 @@ fn container_is_the_same_after_each_kind_of_restart() {
 fn container_without_root_is_the_same_after_each_kind_of_restart() {
     stays_the_same(HostKind::Rootless, &[("user", "user: app")]);
 }
+
+#[test]
+fn emptied_volume_is_filled_again_only_for_a_new_container() {
+    let host = Host::with_busybox();
+    host.write("Dockerfile", "FROM busybox\nRUN mkdir /spool /memory && touch /spool/seed /memory/seed\n");
+    host.stack(
+        "
+name: s
+services: {app: {build: ., init: true, command: sleep infinity, volumes: ['spool:/spool', 'memory:/memory']}}
+volumes: {spool: {}, memory: {driver_opts: {type: tmpfs, device: tmpfs}}}
+",
+    );
+    host.orch(&["create"]).ok();
+    host.orch(&["volume", "export", "s_spool", "-o", "empty.tar"]).ok();
+    host.up();
+    let files = || host.exec("app", "find /spool /memory -type f");
+    host.exec("app", "rm /spool/seed");
+    host.orch(&["restart"]).ok();
+    assert_eq!(files(), "/memory/seed");
+    host.orch(&["stop"]).ok();
+    host.kill_agent();
+    host.orch(&["cp", "app:/etc/passwd", "passwd"]).ok();
+    host.orch(&["start"]).ok();
+    assert_eq!(files(), "/memory/seed");
+
+    host.orch(&["up", "-d", "--wait", "--force-recreate"]).ok();
+    assert_eq!(files(), "/spool/seed\n/memory/seed");
+
+    // The container has not run with the files of an import.
+    host.orch(&["stop"]).ok();
+    host.orch(&["volume", "import", "--force", "s_spool", "empty.tar"]).ok();
+    host.orch(&["start"]).ok();
+    assert_eq!(files(), "/spool/seed\n/memory/seed");
+}

@@ -11,9 +11,8 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
-use nix::sys::stat::{Mode, fchmod, mkdirat};
+use nix::sys::stat::{Mode, mkdirat};
 
-use super::super::capabilities::overrides_permissions;
 use super::super::empty_mounts;
 use super::super::plan::{LaunchPlan, MountSource, PlannedMount, Propagation, RootPlan};
 use super::{Compiler, LaunchError, open_error, text};
@@ -239,7 +238,7 @@ impl Compiler<'_> {
             }
             MountSource::Bind { source, subpath, create, recursive, replace, mapped, propagation } => {
                 if *create {
-                    make_source(source, plan.process.uid == 0 && !overrides_permissions(plan.process.capabilities))?;
+                    make_source(source)?;
                 }
                 let tree = self.bind(source, subpath, (*recursive, *propagation), attrs, *mapped)?;
                 let stat = raw::fstat(tree.as_raw_fd()).map_err(|errno| open_error("look at", source, errno))?;
@@ -383,23 +382,23 @@ pub(crate) fn bind_tree(
     attrs: u64,
 ) -> Result<OwnedFd, LaunchError> {
     if create {
-        make_source(source, false)?;
+        make_source(source)?;
     }
     let tree = open_bind(source, subpath, recursive)?;
     set_attributes(&tree, source, (recursive, Propagation::Private), attrs)?;
     Ok(tree)
 }
 
-/// Creates a missing source. With `is_for_plain_root`, the container's process is root but obeys permissions, so its group may write.
-fn make_source(source: &Path, is_for_plain_root: bool) -> Result<(), LaunchError> {
+/// Creates a missing source.
+fn make_source(source: &Path) -> Result<(), LaunchError> {
     let missing: Vec<&Path> = source.ancestors().take_while(|path| !path.exists()).collect();
     for path in missing.into_iter().rev() {
-        make_folder(path, is_for_plain_root).map_err(|error| open_error("create the directory", source, error))?;
+        make_folder(path).map_err(|error| open_error("create the directory", source, error))?;
     }
     Ok(())
 }
 
-fn make_folder(path: &Path, is_for_plain_root: bool) -> io::Result<()> {
+fn make_folder(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
     let parent = open(parent, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
@@ -408,10 +407,7 @@ fn make_folder(path: &Path, is_for_plain_root: bool) -> io::Result<()> {
     }
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let made = openat(&parent, name, flags, Mode::empty())?;
-    if inherit::parents_owner(parent.as_raw_fd(), made.as_raw_fd()) && is_for_plain_root {
-        std::os::unix::fs::fchown(&made, None, Some(0))?;
-        fchmod(&made, Mode::from_bits_truncate(0o775))?;
-    }
+    inherit::parents_owner(parent.as_raw_fd(), made.as_raw_fd());
     Ok(())
 }
 

@@ -13,10 +13,11 @@ use orch_spec::task::DesiredTask;
 use super::configuration::{name_files, standalone_network};
 use super::outcome::{TaskFailure, finish};
 use super::sandbox::{owner_namespace, sandbox};
+use crate::lower::CallerData;
 use crate::random::random_id;
 use crate::refusal::detail;
 use crate::task::Activity;
-use crate::{Shared, chain};
+use crate::{Shared, chain, now_ms};
 
 /// How long an operation on the task may delay its stand-in: a stop with the default grace period takes ten seconds.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,7 +45,11 @@ impl StandIn {
             NetworkNs::None
         });
         let settings = StartSettings { network: Some(network), ..name_files(shared, &task) };
-        let created = shared.engine.create_stand_in(original, stand_in.id.clone(), crate::lower::files(&task));
+        let created_at = i64::try_from(now_ms().saturating_mul(1_000_000)).unwrap_or(i64::MAX);
+        let caller = CallerData { created_at, ..CallerData::default() };
+        // Plain data: it always serialises.
+        let caller = serde_json::to_value(caller).unwrap_or_default();
+        let created = shared.engine.create_stand_in(original, stand_in.id.clone(), crate::lower::files(&task), caller);
         let started = created.and_then(|()| shared.engine.start_with(&stand_in.id, settings));
         finish(shared, &task.id);
         shared.touch();

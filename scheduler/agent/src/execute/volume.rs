@@ -26,7 +26,7 @@ pub(super) fn create_volume(shared: &Arc<Shared>, name: &str) -> bool {
             Err(format!("volume {name}: volume driver `{}` is not supported, only `local`", volume.driver))
         }
         Some(volume) if bound_path(&volume).is_some() => Ok(()),
-        Some(volume) => create_local_volume(shared, volume),
+        Some(volume) => create_local_volume(shared, &volume),
         None => Ok(()),
     };
     finish(shared, name, created)
@@ -43,7 +43,15 @@ pub(super) fn stamp_volume(shared: &Arc<Shared>, name: &str) -> bool {
         None => volume?.data.as_ref()?.take(copy),
     };
     let labels = volume.map(|volume| volume.labels.clone()).unwrap_or_default();
-    finish(shared, name, shared.engine.volumes().restamp(name, &labels, decide).map_err(|error| chain(&error)))
+    finish(
+        shared,
+        name,
+        shared
+            .engine
+            .volumes()
+            .restamp(name, volume.and_then(group_of), &labels, decide)
+            .map_err(|error| chain(&error)),
+    )
 }
 
 /// Reads a task's volumes once more: the plan may be older than the loss of a disk.
@@ -75,7 +83,12 @@ fn finish(shared: &Arc<Shared>, name: &str, created: Result<(), String>) -> bool
     }
 }
 
-fn create_local_volume(shared: &Arc<Shared>, volume: VolumeAssignment) -> Result<(), String> {
+/// The containers whose user may get the new volume: those of its own stack. To all others it is external.
+fn group_of(volume: &VolumeAssignment) -> Option<&str> {
+    (!volume.stack.is_empty()).then_some(volume.stack.as_str())
+}
+
+fn create_local_volume(shared: &Arc<Shared>, volume: &VolumeAssignment) -> Result<(), String> {
     let name = &volume.name;
     let file_system = FileSystem::of(&volume.driver_opts).map_err(|why| format!("volume {name}: {why}"))?;
     match shared.engine.volumes().inspect(name) {
@@ -87,11 +100,13 @@ fn create_local_volume(shared: &Arc<Shared>, volume: VolumeAssignment) -> Result
         Err(_) if file_system.is_none() && !shared.engine.volume_users(name).is_empty() => {
             Err(VolumeError::Lost { name: name.clone() }.to_string())
         }
-        Err(_) => match shared.engine.volumes().create_with(name, volume.labels, file_system) {
-            // Created by another request in the meantime.
-            Ok(_) | Err(VolumeError::Exists { .. }) => Ok(()),
-            Err(e) => Err(chain(&e)),
-        },
+        Err(_) => {
+            match shared.engine.volumes().create_for(group_of(volume), name, volume.labels.clone(), file_system) {
+                // Created by another request in the meantime.
+                Ok(_) | Err(VolumeError::Exists { .. }) => Ok(()),
+                Err(e) => Err(chain(&e)),
+            }
+        }
     }
 }
 
@@ -102,7 +117,12 @@ pub(super) fn create_anonymous(shared: &Shared, task: &TaskAssignment) -> Result
         let file_system = task.options.volume_options.get(&mount.target).map_or(Ok(None), FileSystem::of)?;
         if file_system.is_some() || !labels.is_empty() {
             let name = crate::lower::anonymous_volume(task, &mount.target);
-            shared.engine.volumes().ensure_anonymous(&name, labels.clone(), file_system).map_err(|e| chain(&e))?;
+            let group = crate::lower::group(task);
+            shared
+                .engine
+                .volumes()
+                .ensure_anonymous(group, &name, labels.clone(), file_system)
+                .map_err(|e| chain(&e))?;
         }
     }
     Ok(())

@@ -238,7 +238,7 @@ impl Steps {
                 user.config.labels.get(label::STACK).map(String::as_str) != stack
             };
             if let Some(other) = users.iter().find(is_other).filter(|_| stack.is_some()) {
-                return Err(VolumeError::Busy { name, by: format!("container {}", other.config.name) }.into());
+                return Err(VolumeError::mounted_by(name, other.config.holder()).into());
             }
             if stack.is_some() || volume.is_empty() {
                 engine.check_restorable(&volume)?;

@@ -199,6 +199,7 @@ async fn wait_until_unused(
         if is_held && copy.used_by.is_empty() {
             return Ok(copy.live());
         }
+        copy.check_no_debug_shell()?;
         let is_task = |name: &&String| leader.control.read(|state| state.task_named(name).is_some());
         if let Some(other) = copy.used_by.iter().find(|name| !is_task(name)) {
             let text = format!("volume {name} is in use by container {other}, which belongs to no stack");

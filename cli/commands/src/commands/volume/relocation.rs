@@ -156,6 +156,7 @@ async fn check_standalone_containers(client: &Client, volume: &ControlVolume) ->
             Err(ClientError::Refused(detail)) if detail.code == ErrorCode::NotFound => continue,
             copy => copy?,
         };
+        copy.check_no_debug_shell().map_err(ClientError::Refused)?;
         let is_task = |user: &&String| tasks.iter().any(|task| task.container_name == **user);
         if let Some(user) = copy.used_by.iter().find(|user| !is_task(user)) {
             let message = format!("volume {name} is in use by container {user}, which belongs to no stack");
