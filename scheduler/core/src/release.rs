@@ -7,6 +7,7 @@
 
 pub(crate) mod answers;
 mod before_down;
+mod before_run;
 mod changes;
 mod former;
 mod occasion;
@@ -145,7 +146,9 @@ impl State {
         {
             releases.note_write(write, entry.now_ms, self.index);
         }
+        self.note_removed_parts(&entry.command, answer);
         self.note_rm(&entry.command);
+        self.note_run(&entry.command, answer);
         let Some(targets) = &mut answer.targets else { return };
         if occasion.is_removal {
             self.note_removal(targets);
@@ -189,6 +192,7 @@ impl State {
         let changed: BTreeSet<String> = deployed.differences.keys().cloned().collect();
         let is_release = !changed.is_empty() && !self.fail_by_action(&mut releases, name, occasion);
         let snapshot = self.claim_snapshot(&mut releases, occasion, is_release);
+        let snapshot = releases.claim_before_run(occasion, &changed).or(snapshot);
         if is_release {
             if !releases.continues(occasion, &changed, moment.now_ms) {
                 let release = Release { snapshot, ..self.new_release(moment, occasion, initiator) };
@@ -472,6 +476,7 @@ impl State {
             releases.files.clone_from(&stack.files);
         }
         releases.is_reset |= !has_volumes;
+        releases.before_run.take_if(|_| !has_volumes);
         releases.drop_useless();
         let down = self.releases.iter().filter(|(name, _)| !self.stacks.contains_key(*name));
         let mut down: Vec<_> = down.map(|(name, it)| (it.present().map(|it| it.index), name.clone())).collect();

@@ -263,6 +263,10 @@ pub(crate) const REPEATED_MIGRATIONS: u32 = 28;
 pub(crate) const COMPOSE_JOBS: u32 = 28;
 /// `down -v` with names can remove the named volumes of these services.
 pub(crate) const VOLUMES_OF_SERVICES: u32 = 28;
+/// A `run` keeps the settings and the last version of a stack that is down. `undo` returns to the snapshot before its migration.
+pub(crate) const RUNS_KEEP_DATA: u32 = 28;
+/// The containers of `run` take turns with the replicas for the shared `pre_start` steps.
+pub(crate) const TURNS_OF_STEPS: u32 = 28;
 
 /// The newest rule of this version. The first release has none.
 pub const NEWEST: u32 = INHERITED_VOLUMES;

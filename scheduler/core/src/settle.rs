@@ -23,7 +23,7 @@ use crate::network::endpoint::Confirmations;
 use crate::operation::{Changes, Moment};
 use crate::state::{Service, State, Timer};
 use crate::task::gate::Cache;
-use crate::task::place;
+use crate::task::{place, pre_start};
 
 /// What is left to check, in the order in which [`Settling::run`] takes it. Services are named by stack and service.
 #[derive(Default)]
@@ -108,6 +108,7 @@ impl<'s> Settling<'s> {
     }
 
     fn step_rollout(&mut self, stack: &str, service: &str) {
+        let step_before = self.step_of_update(stack, service);
         if rollout::step(self.state, self.moment, stack, service, self.changes) {
             if former::settles_stack_after_each_step(self.state) {
                 self.mark_replanned(stack);
@@ -118,10 +119,18 @@ impl<'s> Settling<'s> {
                 self.mark_placement();
             }
         }
+        // Containers of `run` wait for the shared steps.
+        if self.step_of_update(stack, service) != step_before {
+            self.mark_service(stack, service);
+        }
         // Joined containers whose network owner was replaced had to wait for the end of the update.
         if self.service(stack, service).is_some_and(|service| !service.is_rolling()) {
             self.mark_relocation(stack);
         }
+    }
+
+    fn step_of_update(&self, stack: &str, service: &str) -> Option<TaskId> {
+        pre_start::step_of_update(self.state, stack, service).map(|task| task.id.clone())
     }
 
     fn step_job(&mut self, stack: &str, service: &str) {

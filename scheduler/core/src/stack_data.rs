@@ -318,8 +318,8 @@ impl State {
     /// When the stack is unknown, the name is taken, or a volume cannot be reached.
     pub fn plan_snapshot(&self, stack: &str, naming: Option<&Naming>, now_ms: u64) -> Result<StackSnapshot, Refusal> {
         let is_for_up = naming.is_some_and(|naming| naming.cause == Cause::Up);
-        let down = if is_for_up { self.stack_before_down(stack) } else { None };
-        let record = self.stacks.get(stack).or(down.as_ref()).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
+        let down = if is_for_up || self.stacks.contains_key(stack) { self.stack_before_down(stack) } else { None };
+        let record = down.as_ref().or(self.stacks.get(stack)).ok_or_else(|| Missing::Stack(stack.to_owned()))?;
         if record.removing.is_some() {
             return Err(Refusal::Busy { stack: stack.to_owned() });
         }

@@ -159,6 +159,11 @@ pub(super) async fn take_snapshots(
     }
 }
 
+/// The user of a `run` may not expect that it changes the data.
+pub(super) fn warning_of_run(SnapshotView { name, .. }: &SnapshotView) -> String {
+    format!("this run uses a new version of the stack; snapshot {name} has the data from before it")
+}
+
 /// Takes the snapshots of the stacks that get a new content. A password may have leaked, so no failed snapshot holds a secret back.
 async fn snapshots_before_content(
     data: &Data,

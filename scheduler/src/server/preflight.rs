@@ -176,6 +176,9 @@ impl Checked<'_> {
             Impact::Removes(_) | Impact::Other => String::new(),
         };
         let removes_data = self.server.control.read(|state| state.protected_stack(&self.command).is_some());
+        if matches!(self.command, Command::RunOneOff(_)) {
+            preparation.warnings.extend(preparation.snapshots.iter().map(before_up::warning_of_run));
+        }
         let split_folders = || self.server.control.read(|state| state.split_folders(&deployed));
         let split_before = split_folders();
         let (index, mut answer) = self.server.log.0.propose_with(self.command, goal).await?;

@@ -62,6 +62,7 @@ mod replacing;
 mod requests;
 mod resets;
 mod restarts;
+mod run_migrations;
 mod server_errors;
 mod snapshots;
 mod stack_builds;

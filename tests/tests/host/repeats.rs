@@ -64,16 +64,69 @@ volumes: {{rows: {{}}, keys: {{}}, both: {{}}}}"
     host.orch(&["down", "-v", "--dry-run", "db"]).ok().says(&["would remove volume shop_rows"]);
     host.orch(&["down", "db"]).ok();
     assert_eq!(volumes(&host), "shop_both shop_keys shop_rows");
-    host.orch(&["down", "-v", "db"]).ok().says(&["shop_rows", "volume shop_both is kept for another service"]);
+    host.orch(&["down", "-v", "db"]).ok().says(&["shop_rows", "volume shop_both is kept for cache"]);
     host.up();
     assert_eq!(host.exec("db", "find /data /both -type f"), "/both/old");
     host.orch(&["-p", "shop", "down", "-v", "db"]).ok();
     assert_eq!(volumes(&host), "shop_both shop_keys");
     host.up();
     host.orch(&["down"]).ok();
-    host.orch(&["down", "-v", "cache"]).ok();
-    assert_eq!(volumes(&host), "shop_rows");
+    host.orch(&["down", "-v", "cache"]).ok().says(&["volume shop_both is kept for db"]);
+    assert_eq!(volumes(&host), "shop_both shop_rows");
     assert_eq!(host.orch(&["ls", "-q"]).ok().text(), "");
+}
+
+#[test]
+fn down_v_of_a_service_names_the_others_that_keep_its_volume_and_a_job_keeps_no_database() {
+    let host = Host::with_busybox();
+    let file = |others: &str| {
+        host.stack(&format!(
+            "name: shop
+services:
+  db: {{{IDLE}, volumes: ['data:/data']}}
+{others}
+jobs:
+  dump: {{image: busybox, command: ls /data, volumes: ['data:/data:ro']}}
+volumes: {{data: {{}}}}"
+        ));
+        host.up();
+    };
+    file(&format!("  side: {{{IDLE}, volumes_from: [db]}}\n  viewer: {{{IDLE}, volumes: ['data:/data:ro']}}"));
+    host.exec("db", "touch /data/old");
+    host.orch(&["down", "viewer"]).ok();
+    let kept = "volume shop_data is kept for side, viewer; `orch down -v db side viewer` removes it";
+    host.orch(&["down", "-v", "--dry-run", "db"]).ok().says(&[kept]);
+    host.orch(&["down", "-v", "db"]).ok().says(&[kept]);
+    host.orch(&["down", "-v", "dump"]).ok().says(&["is kept for db, side, viewer"]);
+    host.orch(&["down"]).ok();
+    host.orch(&["down", "-v", "viewer"]).ok().says(&["is kept for db, dump, side"]);
+    host.up();
+    assert_eq!(host.exec("db", "ls /data"), "old");
+    host.orch(&["down", "-v", "db", "side", "viewer"]).ok();
+    assert_eq!(volumes(&host), "");
+    file("");
+    host.orch(&["down", "-v", "db"]).ok();
+    assert_eq!(volumes(&host), "");
+}
+
+#[test]
+fn undo_after_down_v_of_a_service_leaves_the_data_of_the_others() {
+    let host = Host::with_busybox();
+    host.stack(&format!(
+        "name: shop
+x-snapshots: {{before_up: true}}
+services:
+  db: {{{IDLE}, volumes: ['rows:/data', /own]}}
+  web: {{{IDLE}, volumes: ['uploads:/data', /own]}}
+volumes: {{rows: {{}}, uploads: {{}}}}"
+    ));
+    host.up();
+    host.exec("db", "touch /data/old /own/old");
+    host.orch(&["down", "-v", "db"]).ok();
+    host.exec("web", "touch /data/new /own/new");
+    host.orch(&["undo"]).ok().says(&["only the removed data is restored", "shop_uploads"]);
+    assert_eq!(host.exec("db", "echo /data/* /own/*"), "/data/old /own/old");
+    assert_eq!(host.exec("web", "echo /data/* /own/*"), "/data/new /own/new");
 }
 
 #[test]
@@ -87,7 +140,7 @@ services:
 volumes: {{uploads: {{}}, models: {{}}}}"
     ));
     host.orch(&["--profile", "gpu", "up", "-d"]).ok();
-    host.orch(&["down", "-v"]).ok().says(&["volume shop_uploads is kept for another service"]);
+    host.orch(&["down", "-v"]).ok().says(&["volume shop_uploads is kept for gpu; `orch --profile '*' down -v`"]);
     assert_eq!(volumes(&host), "shop_models shop_uploads");
     host.orch(&["down", "gpu"]).ok();
     host.up();

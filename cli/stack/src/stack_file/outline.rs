@@ -128,6 +128,7 @@ fn read_all(settings: &Settings) -> Option<Read> {
         (name.to_string(), OutlinedService { is_inactive: false, is_built, image })
     });
     let mounts = entries("services").map(|(name, service)| (name.to_string(), volume_keys(&service.node)));
+    let jobs = entries("services").filter(|(_, service)| service.node.get("triggers").is_some());
     let is_overridden = settings.project_name.is_some() || std::env::var_os("COMPOSE_PROJECT_NAME").is_some();
     let is_named = loaded.spec.is_some() && loaded.is_name_certain && loaded.unset_in_name.is_empty() && !is_overridden;
     let is_shown =
@@ -140,6 +141,7 @@ fn read_all(settings: &Settings) -> Option<Read> {
             unused_volumes: unused.filter_map(|(_, volume)| text(&volume.node, "name")).collect(),
             inactive_volumes: BTreeSet::new(),
             mounts: mounts.filter(|(_, keys)| !keys.is_empty()).collect(),
+            jobs: jobs.map(|(name, _)| name.to_string()).collect(),
             files: loaded.stack_files.clone(),
             error: loaded.problems.iter().find(|problem| problem.is_error()).map(|problem| problem.message.clone()),
         },

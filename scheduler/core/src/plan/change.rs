@@ -43,7 +43,7 @@ pub(crate) fn plan(state: &State, stack: &str, change: &Change, moment: Moment) 
         Effect::Down(_) if matches!(selection.services, Services::Tasks(_)) => {
             return Err(SpecFault::Options("`down` takes services, not tasks".to_owned()).into());
         }
-        Effect::Down(options) => down::plan_selected(state, stack, &selected, options, moment)?,
+        Effect::Down(options) => down::plan_selected(state, stack, &selected, selection.outline(), options, moment)?,
         Effect::Act(action, options) => {
             let request = action_on(stack, &selection.services, &selected, *action, options);
             check_tasks(state, &request, precondition)?;

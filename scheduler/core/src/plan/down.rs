@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use orch_spec::id::TaskId;
-use orch_spec::request::{DownOptions, Selected};
+use orch_spec::request::{DownOptions, Outline, Selected};
 
 use super::draft::Draft;
 use super::order::order_stops;
@@ -40,7 +40,7 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
     if stack.is_none() {
         Draft::new(state, &request.stack, moment).check_services(&request.services)?;
     }
-    let mut planned = plan_selected(state, &request.stack, &selected, &options, moment)?;
+    let mut planned = plan_selected(state, &request.stack, &selected, None, &options, moment)?;
     // Docker's clients remove services by this command.
     planned.records.audience = super::Audience::NoOne;
     if !kept.is_empty() {
@@ -76,6 +76,7 @@ pub(super) fn plan_selected(
     state: &State,
     stack: &str,
     selected: &Selected,
+    file: Option<&Outline>,
     options: &DownOptions,
     moment: Moment,
 ) -> Result<Planned, Refusal> {
@@ -120,17 +121,14 @@ pub(super) fn plan_selected(
     if takes_all_data {
         volumes = remove_volumes(&mut draft, &selected.volumes, &downs, earlier.is_some_and(|it| it.volumes));
     } else if !selected.volumes.is_empty() {
-        let others =
-            state.stacks.values().filter(|other| other.name != stack).flat_map(|other| other.services.values());
-        let mut staying: Vec<&Service> = others.collect();
-        if !selected.is_whole {
-            staying.extend(draft.stack.services.values());
+        let mut free = BTreeSet::new();
+        for volume in selected.volumes.iter().filter_map(|name| state.volumes.get(name)) {
+            if let Some(note) = why_kept(state, volume, selected, file) {
+                notes.push(note);
+            } else {
+                free.insert(volume.name.clone());
+            }
         }
-        let mounted: BTreeSet<&String> =
-            staying.iter().flat_map(|service| state.revision(service.revision).volumes.values()).collect();
-        let (kept, free): (BTreeSet<_>, BTreeSet<_>) =
-            selected.volumes.iter().cloned().partition(|it| mounted.contains(it));
-        notes.extend(kept.iter().map(|name| format!("volume {name} is kept for another service")));
         for name in &free {
             state.check_not_exchanged(name)?;
         }
@@ -142,6 +140,36 @@ pub(super) fn plan_selected(
     let mut planned = draft.finish_with(targets);
     planned.answer.notes = notes;
     Ok(planned)
+}
+
+/// Names the services for which a selected volume stays, and the command that removes it. `None`: no service holds it.
+fn why_kept(state: &State, volume: &Volume, selected: &Selected, file: Option<&Outline>) -> Option<String> {
+    let name = &volume.name;
+    let elsewhere = state.mounting_elsewhere(volume);
+    if !elsewhere.is_empty() {
+        return Some(format!("volume {name} is kept for another stack: it is used by {}", elsewhere.join(", ")));
+    }
+    let holders = Vec::from_iter(state.own_holders(volume, selected, file));
+    if selected.is_whole || holders.is_empty() {
+        return None;
+    }
+    let has_containers = |service: &String| {
+        state
+            .stacks
+            .get(&volume.stack)
+            .is_some_and(|it| it.services.contains_key(service) || it.tasks.contains_key(service))
+    };
+    let is_known =
+        |service: &String| has_containers(service) || file.is_some_and(|it| it.services.contains_key(service));
+    let command = if selected.named.is_empty() {
+        "--profile '*' down -v".to_owned()
+    } else if holders.iter().all(is_known) {
+        let all = Vec::from_iter(selected.named.iter().chain(&holders).map(String::as_str));
+        format!("down -v {}", all.join(" "))
+    } else {
+        format!("volume rm {name}")
+    };
+    Some(format!("volume {name} is kept for {}; `orch {command}` removes it", holders.join(", ")))
 }
 
 fn remove_tasks(

@@ -221,6 +221,24 @@ impl<'s> Draft<'s> {
         Err(Missing::Service { stack: stack.name.clone(), service: service.clone(), has: has.into_iter().collect() })
     }
 
+    /// The anonymous volumes of an update's `pre_start` step go with its container. No later container would mount them.
+    fn remove_volumes_of_steps(&mut self) {
+        let state = self.state;
+        let Some(stack) = state.stacks.get(&self.stack.name) else { return };
+        if former::steps_leave_volumes(state) {
+            return;
+        }
+        let is_step = |task: &&Task| {
+            let job = stack.services.get(&task.service).and_then(|run| run.job(&task.service));
+            let owner = job.and_then(|name| stack.services.get(name)).map(|it| &state.revision(it.revision).spec);
+            owner.is_some_and(|spec| !spec.deploy.mode.is_job() && !spec.pre_start.is_empty())
+        };
+        let removed = self.records.tasks.values().filter(|task| task.is_retiring()).filter(is_step);
+        for id in Vec::from_iter(removed.map(|task| task.id.clone())) {
+            self.task_mut(&id).remove_volumes(true);
+        }
+    }
+
     /// Keeps tasks from starting only because the plan removes the dependency that they wait for.
     fn hold_dependents(&mut self) {
         let was_replica =
@@ -252,6 +270,14 @@ impl<'s> Draft<'s> {
 
     /// Holds no dependents, because no user would start them again.
     pub(crate) fn finish_unattended(mut self) -> Planned {
+        self.remove_volumes_of_steps();
+        if self.stack.data.is_down && !self.stack.services.is_empty() {
+            self.stack.data.is_down = false;
+            // No backup was due while the stack was down.
+            if self.stack.data.scheduled().is_some() {
+                self.stack.data.scheduled_since = self.moment.now_ms;
+            }
+        }
         let removed = self.records.tasks.values().filter(|task| task.is_retiring());
         let removed = removed.filter_map(|task| self.state.tasks.get(&task.id)).filter(|task| task.is_replica());
         for task in Vec::from_iter(removed) {

@@ -10,7 +10,7 @@ use super::draft::Draft;
 use super::order::order_task;
 use super::task::{self, Blueprint, Succession, former};
 use super::up::{self, Selection};
-use super::{Moment, Planned, Verb, objects, revision};
+use super::{Moment, Planned, Verb, objects, revision, stack_data};
 use crate::error::{Clash, Missing, Refusal, SpecFault};
 use crate::log::command::{RunOneOff, UpOptions};
 use crate::operation::Targets;
@@ -31,6 +31,7 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
     }
     super::job_run::check_manual_run(&request.service, &request.one_off)?;
     let mut draft = up::start_draft(state, &spec, &request.files, moment)?;
+    stack_data::keep_settings(&mut draft);
     draft.ignores_orphans = request.ignore_orphans;
     let selection = up::select(&mut draft, &spec, std::slice::from_ref(&request.service), request.no_deps)?;
     let needed: BTreeSet<String> = selection.all.into_iter().filter(|name| *name != request.service).collect();

@@ -12,7 +12,7 @@ use super::Verb;
 use super::draft::{Draft, FormerSecrets};
 use crate::error::{DataFault, Missing, Refusal};
 use crate::log::command::UpOptions;
-use crate::state::{Hold, Task, Volume};
+use crate::state::{Hold, StackData, Task, Volume};
 
 /// What a restore or a rollback adds to an `up`.
 pub(crate) struct Restored<'r> {
@@ -60,6 +60,17 @@ pub(super) fn record_copy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(),
     }
     draft.stack.data.copy.clone_from(&spec.copy);
     Ok(())
+}
+
+/// Gives the record that `run` makes for a stack that is down the last settings of that stack. A time to live has ended with the `down`.
+pub(super) fn keep_settings(draft: &mut Draft<'_>) {
+    let state = draft.state;
+    if former::run_forgets_settings(state) || state.released_stack(&draft.stack.name).is_none() {
+        return;
+    }
+    let Some(last) = state.settings_of(&draft.stack.name) else { return };
+    let copy = draft.stack.data.copy.take();
+    draft.stack.data = StackData { copy, expires_at: None, expiring_since: 0, is_down: true, ..last };
 }
 
 /// Gives the new tasks of completed one-shots their results. They get no containers, like those whose volume has moved. They

@@ -2,9 +2,10 @@
 //!
 //! Its cause is that of all snapshots for `undo`, which former versions can read. Its name sets it apart.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_spec::request::{Action, Effect};
+use orch_spec::request::{Action, Effect, Services};
 use orch_spec::snapshot::Cause;
 use orch_spec::task::DesiredTask;
 
@@ -14,6 +15,16 @@ use crate::operation::{Answer, Verb};
 use crate::state::{NodeState, Release, ReleaseOrigin, Releases, SkipReason, SnapshotPart, StackSnapshot, State, Task};
 
 const NAME_PREFIX: &str = "down-";
+
+fn is_down_of_all(command: &Command) -> bool {
+    match command {
+        Command::RemoveStack(down) => down.services.is_empty(),
+        Command::Change { change, .. } => {
+            matches!(change.effect, Effect::Down(_)) && change.selection.services == Services::All
+        }
+        _ => false,
+    }
+}
 
 impl StackSnapshot {
     /// Whether `down -v` or `rm -v` has taken it.
@@ -101,10 +112,32 @@ impl State {
         }
     }
 
+    /// Records in the snapshot before a `down -v SERVICE` or `rm -v` which of its parts the command has left in place.
+    pub(super) fn note_removed_parts(&mut self, command: &Command, answer: &Answer) {
+        let (Some(name), Some(targets)) = (self.protected_stack(command), &answer.targets) else { return };
+        let fresh = self.releases.get(&name).and_then(|it| it.fresh_snapshot.as_ref());
+        let id = fresh.filter(|(_, end)| self.is_fresh(*end)).map(|(id, _)| id.clone());
+        let Some(snapshot) = id.and_then(|id| self.snapshots.get_mut(&id)).filter(|it| it.is_of_down()) else { return };
+        let is_removed = |service: &str| {
+            targets.services.contains(service)
+                || answer.plan.unordered().any(|it| it.verb == Verb::Remove && it.service == service)
+        };
+        let stays = |part: &&SnapshotPart| {
+            !is_down_of_all(command)
+                && !targets.volumes.contains(&part.name)
+                && !part.anonymous().is_some_and(|(service, ..)| is_removed(service))
+        };
+        let mut staying: BTreeSet<String> = snapshot.parts.iter().filter(stays).map(|part| part.key.clone()).collect();
+        if let Some(earlier) = &snapshot.unremoved {
+            staying.retain(|key| earlier.contains(key));
+        }
+        snapshot.unremoved = Some(staying);
+    }
+
     /// The name of the snapshot before a `down -v` or `rm -v` with this plan; `None` = it removes no data that a snapshot can have.
     pub fn naming_before_down(&self, name: &str, plan: &Answer, now_ms: u64) -> Option<Naming> {
         let down = self.stack_before_down(name);
-        let stack = self.stacks.get(name).or(down.as_ref())?;
+        let stack = down.as_ref().or(self.stacks.get(name))?;
         // An earlier `down -v` has taken the snapshot.
         if stack.removing.is_some_and(|removing| removing.volumes) {
             return None;

@@ -73,3 +73,8 @@ pub(super) fn has_no_snapshots_of_down(state: &State) -> bool {
 pub(super) fn data_restore_drops_down_services(state: &State) -> bool {
     !state.follows(rules::DOWN_SERVICES_STAY)
 }
+
+/// A `run` had a snapshot only if it made a release.
+pub(super) fn run_takes_no_snapshot(state: &State) -> bool {
+    !state.follows(rules::RUNS_KEEP_DATA)
+}

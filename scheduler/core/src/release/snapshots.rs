@@ -31,6 +31,10 @@ fn has_before_up(data: &StackData) -> bool {
     data.policy.as_ref().is_some_and(|policy| policy.before_up)
 }
 
+fn is_run_with_before_up(command: &Command) -> bool {
+    matches!(command, Command::RunOneOff(run) if run.spec.as_ref().is_some_and(|it| it.snapshot_policy().before_up))
+}
+
 /// Whether an `up` has left a stack as the snapshot `before` has it: with the same settings, replicas and anonymous volumes.
 fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack) -> bool {
     let renews_volumes = occasion.options.is_some_and(|options| options.renew_anonymous_volumes)
@@ -96,7 +100,8 @@ impl State {
     pub fn snapshots_before(&self, entry: &Entry) -> Vec<(String, bool)> {
         let request = if let Command::ApplyStack(request) = &entry.command { Some(request) } else { None };
         let origin = Occasion::new(&entry.command, &Answer::default()).origin;
-        if origin == ReleaseOrigin::FailureAction || !self.may_need_snapshot(request) {
+        let may_need = self.may_need_snapshot(request) || is_run_with_before_up(&entry.command);
+        if origin == ReleaseOrigin::FailureAction || !may_need {
             return Vec::new();
         }
         let mut next = self.clone();
@@ -140,6 +145,9 @@ impl State {
                 request.options.snapshot && changes_anything
                     || has_before_up(&stack.data) && touches_data
                     || request.options.renew_anonymous_volumes && self.renews_protected_data(name, answer)
+            }
+            Command::RunOneOff(request) if next.is_migrating_run(request, answer) => {
+                has_before_up(&stack.data) || is_run_with_before_up(command)
             }
             _ => {
                 // Only `up` gives a stack that was down its settings again.
@@ -246,6 +254,7 @@ impl State {
         if let Some(releases) = self.releases.get(stack) {
             let steps = [releases.last_ready(), releases.first_attempt(), self.step_before_passwords(releases)];
             needed.extend(steps.into_iter().flatten().filter_map(|(_, next)| next.snapshot.as_ref()));
+            needed.extend(releases.before_run.as_ref().map(|(_, id)| id));
         }
         let oldest_kept = all.get(..=all.len().saturating_sub(KEPT_FOR_UNDO)).unwrap_or_default();
         let series = oldest_kept.iter().rev().take_while(|it| it.cause == Cause::Restore);
@@ -263,6 +272,7 @@ impl State {
             own.take_if(|own| own == id);
         }
         releases.fresh_snapshot.take_if(|(own, _)| own == id);
+        releases.before_run.take_if(|(_, own)| own == id);
         releases.drop_useless();
         self.releases.retain(|_, releases| !releases.kept.is_empty() || releases.fresh_snapshot.is_some());
         self.drop_revisions();

@@ -267,6 +267,10 @@ impl State {
         if present.is_some_and(|it| matches!(it.result, ReleaseResult::Failed(_))) {
             return Ok(());
         }
+        // A `run` has migrated the data since the removal.
+        if deployed.is_some() && releases.is_some_and(|it| it.before_run.is_some() && it.removed.is_empty()) {
+            return Ok(());
+        }
         let has = |name: &String| deployed.is_some_and(|it| it.services.contains_key(name));
         let is_gone =
             deployed.is_none() || present.is_some_and(|it| !it.services.is_empty() && !it.services.keys().any(has));

@@ -44,9 +44,14 @@ impl State {
         Some(self.stack_in(name, Some(release)))
     }
 
+    /// Whether a stack has no record, or one only for the containers of `run`.
+    pub(crate) fn is_stack_down(&self, name: &str) -> bool {
+        self.stacks.get(name).is_none_or(|stack| stack.data.is_down && stack.removing.is_none())
+    }
+
     /// A stack that is down and has left volumes, as it was. Its snapshot gives `undo` a version to return to.
     pub(crate) fn stack_before_down(&self, name: &str) -> Option<Stack> {
-        if self.stacks.contains_key(name) || former::has_no_releases(self) {
+        if !self.is_stack_down(name) || former::has_no_releases(self) {
             return None;
         }
         let release = self.releases.get(name).filter(|it| !it.is_reset).and_then(Releases::present);

@@ -12,7 +12,7 @@ use crate::task::one_shot::Intent;
 
 /// The keys by which a service acts without a request.
 pub(super) fn unattended(revision: &Revision) -> Vec<&'static str> {
-    let keys = [(schedule::KEY, revision.spec.is_scheduled()), (auto_update::KEY, revision.updates_itself)];
+    let keys = [(schedule::KEY, revision.spec.has_schedule()), (auto_update::KEY, revision.updates_itself)];
     keys.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key).collect()
 }
 

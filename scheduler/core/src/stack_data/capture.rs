@@ -177,7 +177,7 @@ impl State {
 
     /// The stack as it is deployed, or as it was before `down`.
     pub fn content_of(&self, stack: &Stack) -> SnapshotContent {
-        if self.stacks.contains_key(&stack.name) {
+        if !self.is_stack_down(&stack.name) {
             return self.content_in(stack, None);
         }
         self.content_in(stack, self.releases.get(&stack.name).and_then(Releases::present))

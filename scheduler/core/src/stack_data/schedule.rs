@@ -31,7 +31,8 @@ const MAX_RETRY_DELAY_MS: u64 = 15 * 60_000;
 impl StackData {
     /// The stack's `x-snapshots`, if that has a schedule. The data of a stack with a time to live is not worth a backup.
     pub fn scheduled(&self) -> Option<Policy> {
-        self.policy.as_deref().filter(|policy| policy.schedule.is_some() && self.expires_at.is_none()).cloned()
+        let may_run = self.expires_at.is_none() && !self.is_down;
+        self.policy.as_deref().filter(|policy| policy.schedule.is_some() && may_run).cloned()
     }
 
     /// The repository that the stack's `x-snapshots` names.
@@ -313,7 +314,7 @@ impl State {
         };
         let released = || self.released_stack(stack).map(|it| it.data);
         if let Some(deployed) = self.stacks.get(stack) {
-            return Some(deployed.data.clone());
+            return Some(StackData { is_down: false, ..deployed.data.clone() });
         }
         let mut settings = released().or_else(remembered)?;
         self.renew_backup_keys(&mut settings);

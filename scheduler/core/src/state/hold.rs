@@ -27,7 +27,8 @@ impl StackData {
 
     /// Whether its schedule sends backups to a repository.
     pub(crate) fn sends_backups(&self) -> bool {
-        self.policy.as_deref().is_some_and(|it| it.schedule.is_some() && it.repo.is_some()) && self.expires_at.is_none()
+        let may_run = self.expires_at.is_none() && !self.is_down;
+        self.policy.as_deref().is_some_and(|it| it.schedule.is_some() && it.repo.is_some()) && may_run
     }
 }
 
@@ -38,7 +39,7 @@ impl Stack {
         let mut updated = Vec::new();
         for (name, service) in self.services.iter().filter(|(name, _)| self.is_of_file(name)) {
             let revision = revision_of(service);
-            if revision.spec.is_scheduled() {
+            if revision.spec.has_schedule() {
                 jobs.push(name.as_str());
             }
             if revision.updates_itself {

@@ -23,6 +23,9 @@ pub struct Releases {
     pub fresh_snapshot: Option<(String, u64)>,
     /// The ID of the snapshot from before a later change that made no release: a restore of data alone, or `up --snapshot` of the same file.
     pub later_snapshot: Option<String>,
+    /// The service whose new version a `run` has migrated the data to, and the ID of the snapshot from before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before_run: Option<(String, String)>,
     /// The ID of the last restore that was an `undo`.
     pub last_undo: Option<String>,
     /// What the stack had beside its services at its last `down`.

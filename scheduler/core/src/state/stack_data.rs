@@ -47,6 +47,9 @@ pub struct StackData {
     /// A restore has brought the schedule back, and no `up` has confirmed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<ScheduleHold>,
+    /// The stack is down, and has a record only for the containers of `run`. Its version is its last release, and its schedule rests.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_down: bool,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -165,6 +168,9 @@ pub struct StackSnapshot {
     /// For the snapshot of a restore: what its client is to learn. Another leader may be the one that answers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoreSummary>,
+    /// For the snapshot of a `down -v` or `rm -v`: the keys of the parts that this command has left in place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unremoved: Option<BTreeSet<String>>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
     /// The snapshot comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.

@@ -159,3 +159,8 @@ pub(super) fn one_off_skips_pre_start(state: &State) -> bool {
 pub(super) fn ignores_indirect_migrations(state: &State) -> bool {
     !state.follows(rules::REPEATED_MIGRATIONS)
 }
+
+/// A container of `run` neither waited for the shared `pre_start` steps of others, nor did they wait for its own.
+pub(super) fn one_off_takes_no_turn(state: &State) -> bool {
+    !state.follows(rules::TURNS_OF_STEPS)
+}

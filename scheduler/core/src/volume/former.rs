@@ -22,3 +22,8 @@ pub(super) fn ignores_stamps(state: &State) -> bool {
 pub(super) fn leaves_unused_copies(state: &State) -> bool {
     !state.follows(rules::REQUEST_RESULTS)
 }
+
+/// Before [`rules::VOLUMES_OF_SERVICES`], a `down -v` overlooked the services that have a volume by `volumes_from`.
+pub(super) fn heirs_hold_no_volumes(state: &State) -> bool {
+    !state.follows(rules::VOLUMES_OF_SERVICES)
+}

@@ -3,6 +3,8 @@
 //! The absence of holders permits a removal, and never causes one. Containers hold their volumes on their node; the state adds what a node
 //! cannot see, and sends that with the assignment.
 
+mod of_down;
+
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -29,6 +29,11 @@ pub(super) fn refuse(report: &mut Report, stack: &Node) {
             for (key, why) in REFUSED.into_iter().filter(|(key, _)| step.some(key).is_some()) {
                 refuse(&format!("`{key}`"), step.key_span(key), why);
             }
+            for (key, entry) in step.get("sysctls").into_iter().flat_map(Node::entries) {
+                if key.starts_with("net.") || key.starts_with("net/") {
+                    refuse(&format!("the sysctl `{key}`"), entry.key, IN_ITS_NETWORK);
+                }
+            }
             let devices = step.get("devices").map(Node::items).unwrap_or_default();
             for source in devices.iter().filter_map(|device| device.get("source")) {
                 if source.as_text().is_some_and(|text| !text.starts_with('/')) {

@@ -284,6 +284,13 @@ impl ServiceSpec {
         self.deploy.mode.is_job() && self.extensions.contains_key(schedule::KEY)
     }
 
+    /// Whether the job has times at which it starts by itself. A top-level job may have none.
+    #[must_use]
+    pub fn has_schedule(&self) -> bool {
+        let has_times = |times: &Data| !matches!(times, Data::List(list) if list.is_empty());
+        self.is_scheduled() && self.triggers().is_none_or(|triggers| triggers.get("schedule").is_some_and(has_times))
+    }
+
     /// Whether the service comes from the top-level `jobs`.
     #[must_use]
     pub fn has_triggers(&self) -> bool {

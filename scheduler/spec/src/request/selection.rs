@@ -68,6 +68,9 @@ pub struct Outline {
     /// The keys of the volumes that each service mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub mounts: BTreeMap<String, BTreeSet<String>>,
+    /// The services that come from its top-level `jobs`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub jobs: BTreeSet<String>,
     /// A wrong or missing value, because of which its profiles are not known.
     pub error: Option<String>,
     /// The paths of the file and its overrides.
@@ -147,6 +150,8 @@ pub struct Selected {
     pub is_whole: bool,
     /// The named volumes to remove, unless something else needs them.
     pub volumes: BTreeSet<String>,
+    /// The services that the user has named, with or without containers. Empty for a command on all.
+    pub named: BTreeSet<String>,
     /// The services that lose the anonymous volumes of their former containers.
     pub left_volumes: BTreeSet<String>,
     /// The images to remove.
@@ -282,6 +287,9 @@ impl Selection {
             let runs = names(&|it| selected.services.contains(it.of_file));
             selected.services.extend(runs);
         }
+        if let Services::Named(named) | Services::Present(named) = &self.services {
+            selected.named.clone_from(named);
+        }
         let is_all = self.services == Services::All;
         if let Effect::Down(_) = effect {
             match self.orphans {
@@ -313,7 +321,8 @@ impl Selection {
         Ok(selected)
     }
 
-    fn outline(&self) -> Option<&Outline> {
+    /// What the stack file names, if that is certain.
+    pub fn outline(&self) -> Option<&Outline> {
         match &self.file {
             FileView::Valid(outline) => Some(outline),
             FileView::None | FileView::Invalid(_) => None,

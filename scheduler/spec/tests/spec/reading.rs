@@ -225,6 +225,9 @@ volumes: {data: {}}";
     let spec = loaded.spec.as_ref().unwrap();
     assert_eq!(spec.services["backup"].schedule().unwrap().expressions(), "@daily; @weekly");
     assert!(spec.services["seed"].is_scheduled() && spec.services["seed"].schedule().is_none());
+    for (name, service) in &spec.services {
+        assert_eq!(service.has_schedule(), service.schedule().is_some(), "{name}");
+    }
     let db = &spec.services["db"];
     let step = db.of_step(&db.pre_start[0]);
     assert_eq!(step.dns, ["192.0.2.1", "192.0.2.2"]);
@@ -257,6 +260,7 @@ fn keys_of_jobs_and_steps_that_orch_cannot_carry_out_are_named() {
         (job("") + "\nservices: {a: {image: x, depends_on: [j]}}", "service `a` depends on job `j`"),
         ("services: {a: {image: x, triggers: {manual: true}}}".to_owned(), "unknown key `triggers`"),
         (step("networks: [other]"), "`pre_start[0]` of service `a` cannot have `networks`"),
+        (step("sysctls: [net.core.somaxconn=777]"), "cannot have the sysctl `net.core.somaxconn`"),
         (step("devices: [nvidia.com/gpu=all]"), "cannot have a CDI device"),
         (step("logging: {driver: none}"), "`pre_start[0].logging` of service `a` has no effect"),
         (step("ports: [80]"), "unknown key `ports`"),

@@ -136,6 +136,8 @@ pub enum Spared {
     Healthy,
     /// It has the data of this other stack.
     OfStack(String),
+    /// The snapshot is that of a removal, which has left this data in place.
+    Unremoved,
 }
 
 impl RestoreTarget {

@@ -34,3 +34,8 @@ pub(super) fn grace_period_is_final(state: &State) -> bool {
 pub(super) fn reruns_ended_services(state: &State) -> bool {
     !state.follows(rules::CONSEQUENCES)
 }
+
+/// The step of an update left its anonymous volumes when a `down` or a restore removed it.
+pub(super) fn steps_leave_volumes(state: &State) -> bool {
+    !state.follows(rules::COMPOSE_JOBS)
+}

@@ -37,3 +37,8 @@ pub(super) fn restores_backup_keys(state: &State) -> bool {
 pub(super) fn forgets_secret_origins(state: &State) -> bool {
     !state.follows(rules::SECRET_ORIGINS)
 }
+
+/// A `run` gave a stack that was down a record without its settings.
+pub(super) fn run_forgets_settings(state: &State) -> bool {
+    !state.follows(rules::RUNS_KEEP_DATA)
+}

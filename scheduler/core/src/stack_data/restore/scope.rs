@@ -10,7 +10,9 @@ use crate::consequence::Store;
 use crate::log::command::{RestoreTarget, Spared};
 use crate::situation::Situation;
 use crate::stack_data::folders::is_within;
-use crate::state::{Exchange, NodeState, Revision, SnapshotContent, SnapshotPart, Stack, StackSnapshot, State, Volume};
+use crate::state::{
+    Exchange, NodeState, Releases, Revision, SnapshotContent, SnapshotPart, Stack, StackSnapshot, State, Volume,
+};
 
 /// What a stack has now in the place of a part.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,11 +90,12 @@ pub(super) fn services_with<'c>(restored: &[&SnapshotPart], present: &'c Snapsho
 }
 
 impl State {
-    /// Narrows a restore to what its user means. It spares the volumes of other stacks. If `may_follow_loss` and the stack has lost some of the
+    /// Narrows a restore to what its user means. It spares the volumes of other stacks, and those that a removal has left.
+    /// If `may_follow_loss` and the stack has lost some of the
     /// snapshot's data, it also spares the rest, and keeps the version that fits that rest.
     pub fn narrow_restore(&self, source: &StackSnapshot, target: &mut RestoreTarget, may_follow_loss: bool) {
         let is_whole = target.takes_specification(source);
-        let RestoreTarget::Stack { name, data_only, spared, .. } = target else { return };
+        let RestoreTarget::Stack { name, data_only, spared, reset, .. } = target else { return };
         if !self.restores_partly() {
             return;
         }
@@ -111,6 +114,10 @@ impl State {
                 return;
             }
         }
+        if let Some(stack) = stack.filter(|_| reset.is_none()) {
+            let unremoved = self.unremoved_parts(source, stack, &present);
+            spared.extend(unremoved.into_iter().map(|key| (key, Spared::Unremoved)));
+        }
         // A stack copy writes to no volume of others.
         if present.copy.is_some() {
             return;
@@ -123,6 +130,23 @@ impl State {
                 spared.extend(self.other_user(name, volume).map(|other| (part.key.clone(), Spared::OfStack(other))));
             }
         }
+    }
+
+    /// The keys of the parts that the `down -v SERVICE` or `rm -v` of a snapshot has left, and that the stack still has. None after a later
+    /// release: that may have migrated them, and its version goes back.
+    fn unremoved_parts(&self, source: &StackSnapshot, stack: &Stack, spec: &StackSpec) -> Vec<String> {
+        let Some(keys) = source.unremoved.as_ref().filter(|_| source.taker() == stack.name) else { return Vec::new() };
+        let present = self.releases.get(&stack.name).and_then(Releases::present);
+        if present.is_some_and(|release| release.index > source.named) {
+            return Vec::new();
+        }
+        let has_now = self.parts_of(stack);
+        let is_in_place = |part: &&SnapshotPart| {
+            keys.contains(&part.key)
+                && has_now.iter().any(|now| now.name == part.name && now.data == part.data)
+                && self.present_data(stack, spec, part) == Present::Healthy
+        };
+        source.parts.iter().filter(is_in_place).map(|part| part.key.clone()).collect()
     }
 
     /// The volumes and folders that get other data although another stack writes to them, each with that stack.

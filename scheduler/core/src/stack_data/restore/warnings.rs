@@ -23,6 +23,7 @@ fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
     let all = format!("`orch snapshot restore --all {}`", source.name);
     let mut warnings = Vec::new();
     let mut healthy = BTreeSet::new();
+    let mut unremoved = BTreeSet::new();
     for part in &source.parts {
         let name = if part.anonymous().is_some() { &part.key } else { &part.name };
         match spared.get(&part.key) {
@@ -32,8 +33,17 @@ fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
             Some(Spared::OfStack(owner)) => warnings.push(format!(
                 "volume {name} keeps its present data, which is that of stack {owner}; {all} takes it back, too"
             )),
+            Some(Spared::Unremoved) => {
+                unremoved.insert(name.as_str());
+            }
             None => {}
         }
+    }
+    if !unremoved.is_empty() {
+        let names = Vec::from_iter(unremoved).join(", ");
+        warnings.push(format!(
+            "only the removed data is restored: the data of {names} stays as it is; {all} takes everything back"
+        ));
     }
     if !healthy.is_empty() {
         let names = Vec::from_iter(healthy).join(", ");

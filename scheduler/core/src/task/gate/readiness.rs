@@ -106,8 +106,8 @@ fn indirect_migrations<'s>(state: &'s State, task: &Task) -> BTreeSet<(&'s Strin
 pub(super) fn shared_steps(state: &State, task: &Task) -> Option<Conditions> {
     let runner = pre_start::runner(state, task)?;
     let failure = match of_container(runner, DependencyCondition::Started, false) {
-        Readiness::Failed(why) => Some(why),
-        Readiness::Ready | Readiness::Waiting(_) => None,
+        Readiness::Failed(why) if runner.service == task.service => Some(why),
+        Readiness::Failed(_) | Readiness::Ready | Readiness::Waiting(_) => None,
     };
     let reason = failure.as_deref().unwrap_or_default().trim_start_matches(DEPENDENCY_FAILURE);
     Some(Conditions { waits: vec![Wait::pre_start(&runner.container_name, reason)], failure })
