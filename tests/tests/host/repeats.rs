@@ -124,7 +124,7 @@ volumes: {{rows: {{}}, uploads: {{}}}}"
     host.exec("db", "touch /data/old /own/old");
     host.orch(&["down", "-v", "db"]).ok();
     host.exec("web", "touch /data/new /own/new");
-    host.orch(&["undo"]).ok().says(&["only the removed data is restored", "shop_uploads"]);
+    host.orch(&["undo"]).ok().says(&["only the removed data is restored", "anonymous volume web.1:/own, shop_uploads"]);
     assert_eq!(host.exec("db", "echo /data/* /own/*"), "/data/old /own/old");
     assert_eq!(host.exec("web", "echo /data/* /own/*"), "/data/new /own/new");
 }

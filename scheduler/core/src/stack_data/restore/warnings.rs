@@ -34,7 +34,11 @@ fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
                 "volume {name} keeps its present data, which is that of stack {owner}; {all} takes it back, too"
             )),
             Some(Spared::Unremoved) => {
-                unremoved.insert(name.as_str());
+                unremoved.insert(if part.anonymous().is_some() {
+                    format!("anonymous volume {name}")
+                } else {
+                    name.clone()
+                });
             }
             None => {}
         }
