@@ -320,7 +320,7 @@ fn inspect_and_refusals_name_the_holders() {
         (volume, image) if volume == json!([{"service": "p_a"}]) && image == volume => Ok(()),
         shown => Err(format!("{shown:?}")),
     });
-    host.invoke(&["volume", "rm", "p_a"]).called("docker").run().fails().says(&["in use by service p_a"]);
+    host.invoke(&["volume", "prune", "-af"]).called("docker").run().ok().says(&["`docker volume rm p_a`"]);
     host.orch(&["down", "-v"]).ok();
     assert_eq!(of_image(), json!([]));
 }
