@@ -40,7 +40,9 @@ use orch_console::settings::{Reach, Settings};
 use orch_console::{grammar, printer, unsupported};
 use orch_docker_cli::docker;
 use orch_launch::Daemon;
-use orch_stack::commands::stack::{act, ci, config, down, environment, graph, list, missing_stack, report, up, watch};
+use orch_stack::commands::stack::{
+    act, ci, config, down, edits, environment, graph, list, missing_stack, report, up, watch,
+};
 use orch_stack::commands::transfer::{outdated, pull, push};
 use orch_stack::commands::{
     compose_project, copy, debug, egress, events, ingress, logs, one_off, port_forward, release, snapshot, stack,
@@ -52,7 +54,9 @@ use cluster::authority;
 /// Parses the command line and runs the command.
 pub fn main(daemon: Daemon) -> ExitCode {
     match Dialect::of_executable() {
-        Dialect::Docker => docker::main(|arguments, dialect| run_arguments(arguments, dialect, daemon)),
+        Dialect::Docker => {
+            docker::main(|arguments, dialect| run_arguments(arguments, dialect, daemon), edits::warn_of_containers)
+        }
         dialect => run_arguments(std::env::args_os().collect(), dialect, daemon),
     }
 }

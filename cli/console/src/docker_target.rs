@@ -49,6 +49,12 @@ impl Target {
         if USUAL_SOCKETS.contains(&socket) && !Path::new(socket).exists() {
             return Ok(Self::Default);
         }
+        let path = Path::new(socket);
+        let is_of_orch = |folder: &Path| folder.join("orch.sock").exists() || folder.ends_with("orch");
+        if path.ends_with("docker.sock") && !path.exists() && path.parent().is_some_and(is_of_orch) {
+            return Err(Failure::new(Exit::Failed, format!("orch's socket {socket} is off"))
+                .hint(format!("`orch system docker-socket on` switches it on; or {way_out}")));
+        }
         let agent = std::fs::canonicalize(socket).ok().and_then(|path| Some(path.parent()?.join("orch.sock")));
         match agent.filter(|agent| agent.exists()) {
             Some(agent) => Ok(Self::Host(format!("unix://{}", agent.display()))),

@@ -41,8 +41,11 @@ pub fn is_called() -> bool {
     Dialect::of_executable() == Dialect::Docker
 }
 
-/// Runs a command line of Docker. `run_orch` runs one of orch.
-pub fn main(run_orch: impl FnOnce(Vec<OsString>, Dialect) -> ExitCode) -> ExitCode {
+/// Runs a command line of Docker. `run_orch` runs one of orch. `warn_of_edits` gets the containers that are about to read their files again.
+pub fn main(
+    run_orch: impl FnOnce(Vec<OsString>, Dialect) -> ExitCode,
+    warn_of_edits: impl AsyncFnOnce(&Settings, &Client, &[String]),
+) -> ExitCode {
     let typed: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let parsed = match parse(&typed) {
         Ok(parsed) => parsed,
@@ -88,7 +91,7 @@ pub fn main(run_orch: impl FnOnce(Vec<OsString>, Dialect) -> ExitCode) -> ExitCo
             }
             Err(error) => report(&error.into()).into(),
         },
-        Some(command) => match run(target, command) {
+        Some(command) => match run(target, command, warn_of_edits) {
             Ok(exit) => exit.into(),
             Err(error) => report(&error).into(),
         },
@@ -131,14 +134,30 @@ fn confirmation(command: &DockerCommand) -> Option<Confirmation> {
     }
 }
 
-fn run(target: Vec<String>, command: DockerCommand) -> Result<Exit> {
+/// The containers that a command may make read their files again.
+fn reloaded(command: &DockerCommand) -> &[String] {
+    match command {
+        DockerCommand::Start(args) => &args.names,
+        DockerCommand::Restart(args) => &args.names,
+        DockerCommand::Kill { signal: Some(signal), names } if orch_spec::signal::may_reload(signal) => names,
+        _ => &[],
+    }
+}
+
+fn run(
+    target: Vec<String>,
+    command: DockerCommand,
+    warn_of_edits: impl AsyncFnOnce(&Settings, &Client, &[String]),
+) -> Result<Exit> {
     let arguments = ["orch".to_owned()].into_iter().chain(target).chain(["version".to_owned()]);
     let settings =
         Settings::new(&grammar::parse(arguments)?.global, Dialect::Docker, orch_console::settings::Reach::Host)?;
     deletion::confirm(&settings, || confirmation(&command))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
-        let engine = Engine::new(connect(&settings)?);
+        let client = connect(&settings)?;
+        warn_of_edits(&settings, &client, reloaded(&command)).await;
+        let engine = Engine::new(client);
         match command {
             DockerCommand::Ps(args) => list::containers(&engine, args).await,
             DockerCommand::Images(args) => list::images(&engine, args).await,

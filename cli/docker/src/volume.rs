@@ -8,8 +8,12 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use orch_api::client::ClientError;
+use orch_api::error::ErrorCode;
 use orch_api::node::VolumeView;
+use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
+use orch_spec::Holder;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -69,10 +73,26 @@ impl Docker {
         self.events.record("volume", action, name, BTreeMap::from([("driver".to_owned(), "local".to_owned())]));
     }
 
-    /// The node decides as for a prune: a volume that a deployed service mounts stays, also without containers.
-    async fn remove_volume(&self, name: &str) -> Answer<()> {
+    /// The node decides as for a prune, which spares the data of other nodes. But as in Docker, a service without containers holds nothing.
+    async fn remove_unused_volume(&self, name: &str) -> Result<(), ClientError> {
         let query = orch_api::query::VolumeRemovalQuery { unless_kept: true, covered_by: None };
-        let removed = self.orch.call(&routes::REMOVE_NODE_VOLUME, [name], &query).await;
+        let refusal = match self.orch.call(&routes::REMOVE_NODE_VOLUME, [name], &query).await {
+            Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::InUse => refusal,
+            removed => return removed,
+        };
+        // Only the answer of a prune lists the holders.
+        let pruned = self.orch.prune_volumes([name.to_owned()].into()).await?;
+        match pruned.kept.unwrap_or_default().get(name) {
+            Some(holders) if are_services(holders) => {
+                self.orch.remove_volume(name, &VolumeRemoval::All).await.map(drop)
+            }
+            None if !pruned.removed.is_empty() => Ok(()),
+            _ => Err(ClientError::Refused(refusal)),
+        }
+    }
+
+    async fn remove_volume(&self, name: &str) -> Answer<()> {
+        let removed = self.remove_unused_volume(name).await;
         removed.map_err(|error| {
             let refusal = Refusal::from(error);
             match refusal.status {
@@ -86,6 +106,11 @@ impl Docker {
         self.volume_event("destroy", name);
         Ok(())
     }
+}
+
+/// Whether only services without containers need a volume.
+fn are_services(holders: &[Holder]) -> bool {
+    holders.iter().all(|holder| matches!(holder, Holder::Service(_)))
 }
 
 /// `GET /volumes`.
@@ -167,5 +192,14 @@ pub(crate) async fn prune(State(docker): State<Arc<Docker>>, version: Version, q
     for name in &pruned.removed {
         docker.volume_event("destroy", name);
     }
-    Ok(Json(json!({ "VolumesDeleted": pruned.removed, "SpaceReclaimed": pruned.reclaimed })).into_response())
+    let mut answer = json!({ "VolumesDeleted": pruned.removed, "SpaceReclaimed": pruned.reclaimed });
+    let mut kept = pruned.kept.unwrap_or_default();
+    kept.retain(|_, holders| are_services(holders));
+    if !kept.is_empty() {
+        let names = Vec::from_iter(kept.into_keys()).join(" ");
+        let text =
+            format!("the volumes of services without containers are kept; `docker volume rm {names}` removes them");
+        answer["Warnings"] = json!([text]);
+    }
+    Ok(Json(answer).into_response())
 }

@@ -25,6 +25,10 @@ pub(crate) fn print(problems: &[&Problem], files: &Files, settings: &Settings) {
         warnings.insert(0, summary);
     }
     for problem in errors.iter().chain(&warnings).take(PROBLEMS_SHOWN_MAX) {
+        if let Some(line) = obsolete_key(problem, files) {
+            printer::message(&line);
+            continue;
+        }
         printer::formatted_message(&render(problem, files, &renderer));
         printer::message("");
     }
@@ -43,6 +47,18 @@ pub(crate) fn print(problems: &[&Problem], files: &Files, settings: &Settings) {
         touched.dedup();
         printer::message(&format!("{} in {}", count(errors.len(), "error"), count(touched.len().max(1), "file")));
     }
+}
+
+/// The one line for an obsolete key. Many files have one, and it does no harm.
+fn obsolete_key(problem: &Problem, files: &Files) -> Option<String> {
+    if problem.code != code::OBSOLETE || problem.is_error() {
+        return None;
+    }
+    let label = problem.labels.first()?;
+    let place = format!("{}:{}", files.get(label.span.file).path, files.position(label.span).line);
+    let texts = [&problem.message, &label.text].into_iter().chain(&problem.hint).filter(|text| !text.is_empty());
+    let text = Vec::from_iter(texts.map(String::as_str)).join("; ");
+    Some(format!("warning[{}]: {place}: {text}", problem.code))
 }
 
 /// One warning in place of those of several unset variables.

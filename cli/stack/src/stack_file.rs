@@ -400,7 +400,7 @@ fn print_problems(loaded: &orch_spec::load::Loaded, settings: &Settings, news: N
     let quiet = |problem: &&Problem| problem.is_error() || !settings.quiet;
     let mut problems: Vec<&Problem> = loaded.problems.iter().filter(quiet).collect();
     let is_without_effect = |problem: &&&Problem| {
-        !problem.is_error() && [code::NOT_CARRIED_OUT, code::COMMENT_AS_VALUE].contains(&problem.code)
+        !problem.is_error() && [code::NOT_CARRIED_OUT, code::COMMENT_AS_VALUE, code::OBSOLETE].contains(&problem.code)
     };
     let messages: Vec<String> =
         problems.iter().filter(is_without_effect).map(|problem| problem.message.clone()).collect();

@@ -111,14 +111,15 @@ pub(crate) fn volume_detail(error: &VolumeError) -> ErrorDetail {
         VolumeError::Busy { .. } => {
             ErrorDetail::new(ErrorCode::InUse, text).with_hint("stop and remove what uses it first")
         }
-        VolumeError::Held { holders, .. } => match holders.first() {
+        VolumeError::Held { name, holders } => match holders.first() {
             Some(Holder::Container(name)) => ErrorDetail::new(ErrorCode::Conflict, text)
                 .with_hint(format!("`orch container rm -f {name}` removes it")),
             Some(Holder::Unknown) => {
                 ErrorDetail::new(ErrorCode::Unavailable, text).with_hint("it needs contact to a manager")
             }
             Some(Holder::Record | Holder::Assignment | Holder::Data | Holder::Service(_)) => {
-                ErrorDetail::new(ErrorCode::InUse, text).with_hint("`orch down -v` removes a stack with its volumes")
+                ErrorDetail::new(ErrorCode::InUse, text)
+                    .with_hint(format!("`orch volume rm {name}` removes it from all nodes"))
             }
             _ => ErrorDetail::new(ErrorCode::InUse, text),
         },

@@ -273,6 +273,11 @@ async fn volumes_of_image(cluster: &dyn Cluster, name: &str) -> BTreeSet<String>
     let up = nodes.iter().filter(|node| !node.is_down);
     let asking = Vec::from_iter(up.map(|node| ask(cluster, node, routes::INSPECT_IMAGE.with([], &query))));
     let images: Vec<Value> = join_all(asking).await.into_iter().flatten().collect();
-    let declared = images.iter().flat_map(|image| ["/config/Volumes", "/Config/Volumes"].map(|at| image.pointer(at)));
-    declared.filter_map(|paths| paths?.as_object()).flat_map(|paths| paths.keys().cloned()).collect()
+    images.iter().flat_map(declared_by_image).cloned().collect()
+}
+
+/// The paths that an image declares as volumes. Takes the answer of its inspection.
+pub fn declared_by_image(image: &Value) -> impl Iterator<Item = &String> {
+    let declared = ["/config/Volumes", "/Config/Volumes"].map(|at| image.pointer(at));
+    declared.into_iter().filter_map(|paths| paths?.as_object()).flat_map(serde_json::Map::keys)
 }

@@ -282,6 +282,9 @@ pub enum Missing {
         /// The services of the stack.
         has: Vec<String>,
     },
+    /// A container's name stands where a service is expected.
+    #[error("no such service: {container}")]
+    ServiceOfContainer { container: String, service: String },
     /// No such task.
     #[error("no such task: {0}")]
     Task(String),
@@ -353,8 +356,7 @@ pub enum Clash {
         wants: String,
         /// The container that publishes it.
         has: String,
-        /// Both are of a service with the same name in two stacks, which are probably checkouts of one project.
-        is_twin: bool,
+        rival: PortRival,
     },
     /// A port range without a free port.
     #[error("no free port in {first}-{last}/{protocol} for {wants}")]
@@ -697,20 +699,47 @@ impl Missing {
             Self::Version { .. } => {
                 "`orch release ls` lists the releases of its stack; `orch rollback N` returns to any".to_owned()
             }
+            Self::ServiceOfContainer { container, service } => {
+                format!("{container} is a container of service {service}; `orch container` acts on single containers")
+            }
             Self::Service { .. } => return None,
         })
+    }
+}
+
+/// What the holder of a port is to the service that wants it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortRival {
+    /// The service of the same name in another stack. The two are probably checkouts of one project.
+    Twin,
+    /// Another service of the same stack, which may be its former name.
+    Sibling,
+    Other,
+}
+
+impl PortRival {
+    /// Takes the stack and the service of both.
+    pub(crate) fn of(wants: (&str, &str), has: (&str, &str)) -> Self {
+        match (wants.0 == has.0, wants.1 == has.1) {
+            (false, true) => Self::Twin,
+            (true, false) => Self::Sibling,
+            _ => Self::Other,
+        }
     }
 }
 
 impl Clash {
     fn hint(&self) -> Option<String> {
         Some(match self {
-            Self::Port { is_twin: true, .. } => {
+            Self::Port { rival: PortRival::Twin, .. } => {
                 "for a second checkout of a project, `--copy auto` or ORCH_COPY=auto gives it the same ports on an address of its own; \
                  or publish another port"
                     .to_owned()
             }
-            Self::Port { .. } => "publish another port, or a range such as `8080-8089:80`".to_owned(),
+            Self::Port { rival: PortRival::Sibling, .. } => {
+                "publish another port; `up --remove-orphans` frees those of a renamed service".to_owned()
+            }
+            Self::Port { rival: PortRival::Other, .. } => "publish another port, or a range such as `8080-8089:80`".to_owned(),
             Self::Route { .. } => {
                 "choose another host or path; `up --remove-orphans` frees those of a renamed service".to_owned()
             }

@@ -255,6 +255,8 @@ pub(crate) const REPEATED_PLANS: u32 = 28;
 pub(crate) const DOWN_SERVICES_STAY: u32 = 28;
 /// A stop also ends a task on a down node that waits for its replacement.
 pub(crate) const STOPS_ON_DOWN_NODES: u32 = 28;
+/// `down` also takes a service of a profile that is off, if that has no container.
+pub(crate) const VACANT_SERVICES: u32 = 28;
 /// A single host refuses a rolling update to a port that several replicas would need.
 pub(crate) const REPLICA_PORTS: u32 = 28;
 /// A request waits for a migration that it starts again, and a task for the migrations of its dependencies.

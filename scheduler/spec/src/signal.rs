@@ -32,6 +32,11 @@ pub fn is_kill(text: &str) -> bool {
     number(text) == Some(9)
 }
 
+/// Whether programs take a signal as the order to read their files again: SIGHUP, SIGUSR1 or SIGUSR2.
+pub fn may_reload(text: &str) -> bool {
+    matches!(number(text), Some(1 | 10 | 12))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,6 +20,7 @@ mod devices;
 mod docker_api_answers;
 mod docker_build;
 mod docker_command;
+mod docker_habits;
 mod docker_scripts;
 mod docker_settings;
 mod down_snapshots;

@@ -23,7 +23,7 @@ use orch_docker_cli::port_text::{Port, port_text};
 use orch_spec::request::{ActOptions, Action};
 use orch_spec::task::TaskState;
 use orch_stack::commands::lookup::container_view;
-use orch_stack::commands::stack::follow;
+use orch_stack::commands::stack::{edits, follow};
 use orch_stack::commands::{copy, each, logs, one_off, statistics};
 
 /// Runs a `container` command.
@@ -143,6 +143,11 @@ async fn ls(settings: &Settings, args: ContainerLs) -> Result<Exit> {
 
 async fn change(settings: &Settings, containers: &[String], what: Operation, request: &StopRequest) -> Result<Exit> {
     let client = connect(settings)?;
+    let is_reload =
+        matches!(what, Operation::Kill) && request.signal.as_deref().is_some_and(orch_spec::signal::may_reload);
+    if is_reload || matches!(what, Operation::Start | Operation::Restart) {
+        edits::warn_of_containers(settings, &client, containers).await;
+    }
     let act = async |container: &str| {
         let view = container_view(&client, container).await?;
         match what.action(request) {

@@ -44,7 +44,7 @@ pub struct DebugShell {
     /// Do not allocate a terminal
     #[arg(short = 'T', long)]
     pub no_tty: bool,
-    /// Service, then a command and its arguments instead of a shell
+    /// Service or container, then a command and its arguments instead of a shell
     #[arg(required = true, trailing_var_arg = true, num_args = 1.., value_names = ["SERVICE", "COMMAND"])]
     pub words: Vec<String>,
 }

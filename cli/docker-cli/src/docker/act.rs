@@ -149,6 +149,10 @@ async fn prune_kind(engine: &Engine, args: DockerPrune) -> Result<Option<u64>> {
         }
         printer::line("");
     }
+    // orch adds this field to say what Docker would have removed.
+    for warning in answer["Warnings"].as_array().into_iter().flatten().filter_map(serde_json::Value::as_str) {
+        printer::message(&format!("warning: {warning}"));
+    }
     Ok(answer["SpaceReclaimed"].as_u64())
 }
 

@@ -63,6 +63,9 @@ pub(super) async fn show(engine: &Engine, verbose: bool, format: Option<&str>) -
         if format.is_some_and(|format| format != "table") {
             let whole: serde_json::Map<String, Value> =
                 KINDS.iter().zip(lists).map(|((kind, _), rows)| ((*kind).to_owned(), rows.into())).collect();
+            if format == Some("json") {
+                return printer::json(&whole).map(|()| Exit::Done);
+            }
             return printer::details(format, &[whole]).map(|()| Exit::Done);
         }
         for ((_, title), rows) in KINDS.iter().zip(&lists) {

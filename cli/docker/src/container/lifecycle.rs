@@ -297,11 +297,16 @@ impl Docker {
 /// `POST /containers/prune`.
 pub(crate) async fn prune(State(docker): State<Arc<Docker>>, query: Query) -> Answer {
     let filters = Filters::parse(query.get("filters"), &["label", "label!", "until"])?;
-    let pruned = docker.orch.prune_containers(&filters.for_prune()?).await?;
+    let filter = filters.for_prune()?;
+    let pruned = docker.orch.prune_containers(&filter).await?;
     for id in &pruned.removed {
         docker.records.forget(id);
     }
-    Ok(Json(json!({ "ContainersDeleted": pruned.removed, "SpaceReclaimed": pruned.reclaimed })).into_response())
+    let mut answer = json!({ "ContainersDeleted": pruned.removed, "SpaceReclaimed": pruned.reclaimed });
+    if let Some(text) = docker.spared_by_prune(&filter).await {
+        answer["Warnings"] = json!([text]);
+    }
+    Ok(Json(answer).into_response())
 }
 
 /// `POST /containers/{id}/rename`.

@@ -3,6 +3,8 @@
 use orch_api::control::ScaleRequest;
 use orch_api::error::Reason;
 use orch_api::node::ContainerView;
+use orch_api::prune::PruneFilter;
+use orch_api::query::ContainerListQuery;
 use orch_api::routes;
 use orch_spec::model::{RestartCondition, ServiceSpec};
 use orch_spec::request::{ActOptions, Action, RequestResult};
@@ -10,6 +12,7 @@ use orch_spec::swarm;
 use orch_spec::task::StatusReason;
 
 use super::missing;
+use super::record::own_labels;
 use super::state::is_alive;
 use crate::Docker;
 use crate::refusal::{Answer, Refusal};
@@ -34,6 +37,22 @@ impl Docker {
             let _ = self.orch.call(&routes::SCALE_STACK, [&view.stack], &request).await?;
         }
         Ok(())
+    }
+
+    /// Names the stopped containers of stacks that Docker would have removed by this filter.
+    pub(super) async fn spared_by_prune(&self, filter: &PruneFilter) -> Option<String> {
+        let views = self.orch.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await.ok()?;
+        let is_spared = |view: &&ContainerView| {
+            let created = view.created_at.parse::<jiff::Timestamp>().unwrap_or_default();
+            let created = u64::try_from(created.as_millisecond()).unwrap_or(0);
+            !view.stack.is_empty() && !is_alive(view) && filter.matches(&view.name, &own_labels(&view.labels), created)
+        };
+        let mut names: Vec<&str> = views.iter().filter(is_spared).map(|view| view.name.as_str()).collect();
+        if names.is_empty() {
+            return None;
+        }
+        names.sort_unstable();
+        Some(format!("the stopped containers of stacks are kept; `docker rm {}` removes them", names.join(" ")))
     }
 
     /// Changes a container of a stack and waits until that is done.

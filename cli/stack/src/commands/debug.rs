@@ -1,9 +1,9 @@
-//! `debug`: a shell with the tools of a node, beside a container of a service.
+//! `debug`: a shell with the tools of a node, beside a container.
 
 use std::io::IsTerminal;
 
 use anyhow::Result;
-use orch_api::client::ClientError;
+use orch_api::client::{Client, ClientError};
 use orch_api::request::lacks_route;
 use orch_api::routes;
 use orch_console::args::{DebugShell, ExecOptions, name_and_command};
@@ -11,32 +11,54 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 
+use super::lookup::container_view;
 use super::one_off::{COMMAND_NOT_FOUND, exec_request};
 use super::session::{self, SessionOptions};
 use super::stack::act;
 use crate::stack_file;
 
+/// The digits of an ID in listings. Fewer may be the name of a service, such as `db`.
+const SHORT_ID_DIGITS: usize = 12;
+
 /// Runs the shell or the command, and returns its exit code.
 ///
 /// # Errors
-/// When the service has no container, or its node refuses.
+/// When there is no such container, or its node refuses.
 pub async fn run(settings: &Settings, args: DebugShell) -> Result<Exit> {
     let DebugShell { env, user, workdir, privileged, index, no_tty, words } = args;
-    let (service, command) = name_and_command(&words);
-    let stack = stack_file::name(settings)?;
+    let (name, command) = name_and_command(&words);
     let client = connect(settings)?;
-    let tasks = act::with_container(&client, &stack, service).await?;
-    let Some(task) = tasks.into_iter().find(|task| index.is_none_or(|index| task.slot == index)) else {
-        let number = index.map(|index| format!(" #{index}")).unwrap_or_default();
-        return Err(Failure::new(Exit::Failed, format!("service {service} has no container{number}"))
-            .hint(format!("`orch ps -a` lists all containers; `orch create {service}` creates them"))
-            .into());
-    };
+    let container = find(settings, &client, name, index).await?;
     let tty = !no_tty && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let request = exec_request(&ExecOptions { detach: false, env, user, workdir, privileged }, command, tty, true);
-    let connection = client.call(&routes::DEBUG, [&task.status.container], &request).await.map_err(explain)?;
+    let connection = client.call(&routes::DEBUG, [&container], &request).await.map_err(explain)?;
     let options = SessionOptions { stdin: true, tty, signals: true, detach_keys: "", hidden: &[] };
     Ok(session::run(connection, &options).await?.exit())
+}
+
+/// The ID of the container that a name stands for. The selected stack comes first, and then the containers of the connected node.
+async fn find(settings: &Settings, client: &Client, name: &str, index: Option<u32>) -> Result<String> {
+    let found = container_view(client, name).await.ok();
+    let is_meant = |view: &orch_api::node::ContainerView| view.name == name || name.len() >= SHORT_ID_DIGITS;
+    let of_node = found.filter(is_meant).map(|view| view.id);
+    if !stack_file::selects_stack(settings)? {
+        let hint = "`orch container ls -a` lists the containers; for a service, name its stack with `-p NAME`";
+        let missing = || Failure::new(Exit::Failed, format!("no such container: {name}")).hint(hint).into();
+        return of_node.ok_or_else(missing);
+    }
+    let is_in_file =
+        || stack_file::known_services(settings).is_some_and(|(_, known)| known.iter().any(|it| it == name));
+    let tasks = match (act::with_container(client, &stack_file::name(settings)?, name).await, of_node) {
+        (Err(_), Some(id)) if !is_in_file() => return Ok(id),
+        (tasks, _) => tasks?,
+    };
+    let Some(task) = tasks.into_iter().find(|task| index.is_none_or(|index| task.slot == index)) else {
+        let number = index.map(|index| format!(" #{index}")).unwrap_or_default();
+        return Err(Failure::new(Exit::Failed, format!("service {name} has no container{number}"))
+            .hint(format!("`orch ps -a` lists all containers; `orch create {name}` creates them"))
+            .into());
+    };
+    Ok(task.status.container)
 }
 
 fn explain(error: ClientError) -> anyhow::Error {

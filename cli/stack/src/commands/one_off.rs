@@ -27,8 +27,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::build::StackBuilds;
 use super::session::{self, Ended, SessionOptions};
-use super::stack::act;
 use super::stack::follow;
+use super::stack::{act, missing_stack};
 use super::transfer::provision::Images;
 use super::transfer::pull;
 use crate::stack_file::{self, Loaded};
@@ -44,15 +44,23 @@ pub async fn replica(
     service: &str,
     index: Option<u32>,
 ) -> Result<TaskView> {
-    let running = act::running(client, stack, &[service.to_owned()]).await?;
+    let names = [service.to_owned()];
+    let not_running = || Failure::new(Exit::Failed, settings.dialect.not_running(service, index));
+    let running = match act::listed_running(settings, client, stack, &names).await {
+        Err(error) if missing_stack::not_started(&error, settings, &names).is_some() => {
+            super::compose_project::refuse(client, stack).await?;
+            return Err(not_running().hint(format!("`orch up -d {service}` starts it")).into());
+        }
+        running => running?,
+    };
     // Without a number, the first replica that runs, else the newest container of `run`.
     let found = running
         .into_iter()
         .filter(|task| index.is_none_or(|index| task.slot == index && !task.one_off))
         .min_by_key(|task| (task.one_off, task.slot, Reverse(task.status.created_at.filter(|_| task.one_off))));
     found.ok_or_else(|| {
-        Failure::new(Exit::Failed, settings.dialect.not_running(service, index))
-            .hint(format!("`orch ps -a` lists all containers; `orch start {service}` starts them; `orch debug {service}` opens a shell in one that has stopped"))
+        not_running()
+            .hint(format!("`orch ps -a` lists all containers; `orch up -d {service}` starts them; `orch debug {service}` opens a shell in one that has stopped"))
             .into()
     })
 }

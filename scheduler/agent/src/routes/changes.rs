@@ -129,7 +129,11 @@ pub(super) async fn update(
     let container = find(&shared, &id)?;
     let task = TaskId::from(container.0.as_str());
     let restart = request.restart.as_deref().map(restart_policy).transpose()?;
-    // Refuses a container of a stack before anything is changed.
+    if !shared.lock().locals.contains_key(&task) {
+        return Err(ErrorDetail::new(ErrorCode::Conflict, format!("container {id} belongs to a stack"))
+            .with_hint("change its service in the stack file, and run `orch up`")
+            .into());
+    }
     local::change_task(&shared, &task, |task| {
         if let Some(restart) = restart {
             Arc::make_mut(&mut task.spec).restart = Some(restart);

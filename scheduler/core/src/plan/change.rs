@@ -79,12 +79,20 @@ fn leave_out_tools(state: &State, stack: &str, selected: &mut Selected) {
 
 fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {
     let stack = state.stacks.get(name);
-    let services = stack.into_iter().flat_map(|stack| &stack.services).map(|(name, service)| {
+    let records = || stack.into_iter().flat_map(|stack| &stack.services);
+    // The runs of a job count as its tasks.
+    let occupied: BTreeSet<&str> = records()
+        .filter(|(service, _)| state.service_tasks(name, service).next().is_some())
+        .map(|(name, service)| service.job(name).unwrap_or(name))
+        .collect();
+    let services = records().map(|(name, service)| {
         let spec = &state.revision(service.revision).spec;
         let of_file = service.job(name).unwrap_or(name);
         let has_profiles = !spec.profiles.is_empty();
         let is_orphan = service.orphan;
-        (name.as_str(), DeployedService { of_file, image: &spec.image, has_profiles, is_orphan })
+        let is_vacant =
+            !occupied.contains(of_file) && !spec.is_scheduled() && !former::profiles_spare_vacant_services(state);
+        (name.as_str(), DeployedService { of_file, image: &spec.image, has_profiles, is_orphan, is_vacant })
     });
     let volumes = state.volumes.values().filter(|volume| volume.stack == name);
     let mounts = |(name, service): (&'s String, &Service)| {

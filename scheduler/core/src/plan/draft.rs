@@ -217,6 +217,9 @@ impl<'s> Draft<'s> {
         let stack = &self.stack;
         let is_unknown = |name: &&String| !stack.services.contains_key(*name) && !stack.tasks.contains_key(*name);
         let Some(service) = names.into_iter().find(is_unknown) else { return Ok(()) };
+        if let Some(task) = self.state.stack_tasks(&stack.name).find(|task| task.container_name == *service) {
+            return Err(Missing::ServiceOfContainer { container: service.clone(), service: task.service.clone() });
+        }
         let has: BTreeSet<String> = stack.services.keys().chain(stack.tasks.keys()).cloned().collect();
         Err(Missing::Service { stack: stack.name.clone(), service: service.clone(), has: has.into_iter().collect() })
     }

@@ -10,7 +10,7 @@ use orch_spec::model::{EndpointMode, PublishMode, ServiceSpec};
 use super::allocate::{self, Claim};
 use super::draft::Draft;
 use super::task::{overlaps, publishes};
-use crate::error::{Clash, Refusal};
+use crate::error::{Clash, PortRival, Refusal};
 use crate::network::endpoint::service_key;
 use crate::state::{MeshPort, Revision, Service, Vip, vip_holder};
 
@@ -99,9 +99,11 @@ fn ports(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<Vec<Mes
             return Err(match holder(first, &given) {
                 Some(has) if first == last => {
                     let has_port = |record: &Service| record.mesh_ports.iter().any(|it| it.published == first);
-                    let is_twin =
-                        other_services(draft, service).any(|(name, _, record)| name == service && has_port(record));
-                    Clash::Port { port: first, protocol, wants, has, is_twin }
+                    let other = other_services(draft, service).find(|(.., record)| has_port(record));
+                    let rival = other.map_or(PortRival::Other, |(name, stack, _)| {
+                        PortRival::of((&draft.stack.name, service), (stack, name))
+                    });
+                    Clash::Port { port: first, protocol, wants, has, rival }
                 }
                 _ => Clash::PortRange { first, last, protocol, wants },
             }
@@ -126,7 +128,8 @@ fn check_own(draft: &Draft<'_>, service: &str, spec: &ServiceSpec) -> Result<(),
             if record.mesh_ports.iter().any(clashes) {
                 let wants = format!("service {service}");
                 let has = format!("service {name} of stack {stack}");
-                return Err(Clash::Port { port: range.start, protocol, wants, has, is_twin: name == service }.into());
+                let rival = PortRival::of((&draft.stack.name, service), (stack, name));
+                return Err(Clash::Port { port: range.start, protocol, wants, has, rival }.into());
             }
         }
     }

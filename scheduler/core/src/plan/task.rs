@@ -15,7 +15,7 @@ use orch_spec::task::{DesiredTask, PortAssignment, TaskState};
 use super::allocate::{self, Claim};
 use super::draft::Draft;
 use super::objects::is_name;
-use crate::error::{Clash, Missing, Refusal, SpecFault};
+use crate::error::{Clash, Missing, PortRival, Refusal, SpecFault};
 use crate::state::{
     AnonymousVolumes, Availability, Departure, HandOver, NewTask, Revision, RevisionId, State, Task, holder_of,
 };
@@ -469,9 +469,13 @@ fn settle_claims(claims: &mut Claims<'_>) -> Result<(), Refusal> {
             let wants = task.container_name.clone();
             return Err(match holder(first) {
                 Some(has) if first == last => {
-                    let is_twin = has.stack != task.stack && has.service == task.service && !task.one_off;
+                    let rival = if task.one_off {
+                        PortRival::Other
+                    } else {
+                        PortRival::of((&task.stack, &task.service), (&has.stack, &has.service))
+                    };
                     let has = has.container_name.clone();
-                    Clash::Port { port: first, protocol, wants, has, is_twin }
+                    Clash::Port { port: first, protocol, wants, has, rival }
                 }
                 _ => Clash::PortRange { first, last, protocol, wants },
             }

@@ -134,6 +134,8 @@ pub struct DeployedService<'a> {
     pub has_profiles: bool,
     /// The last `up` did not have it.
     pub is_orphan: bool,
+    /// Only its record is left: it has no task, no run and no schedule.
+    pub is_vacant: bool,
 }
 
 /// A resolved [`Selection`].
@@ -239,7 +241,11 @@ impl Selection {
         let names = |is_wanted: &dyn Fn(&DeployedService<'_>) -> bool| -> BTreeSet<String> {
             stack.services.iter().filter(|(_, it)| is_wanted(it)).map(|(name, _)| (*name).to_owned()).collect()
         };
-        let is_inactive = |service: &DeployedService<'_>| in_file(service.of_file).is_some_and(|it| it.is_inactive);
+        // A profile spares containers. A mere record would keep the stack's networks and volumes through `down`.
+        let is_inactive = |service: &DeployedService<'_>| {
+            let goes = service.is_vacant && matches!(effect, Effect::Down(_));
+            !goes && in_file(service.of_file).is_some_and(|it| it.is_inactive)
+        };
         let exists = |name: &str| stack.services.contains_key(name) || stack.with_tasks.contains(name);
 
         let mut selected = Selected::default();
@@ -377,7 +383,12 @@ impl Selection {
             FileView::Valid(file) => file.services.get(name).is_some_and(|it| it.is_built),
             FileView::Invalid(_) => false,
         };
-        let deployed = selected.services.difference(&selected.keep_volumes).filter_map(|name| {
+        let is_spared = |name: &str| {
+            let in_file = self.outline().and_then(|file| file.services.get(name));
+            self.services == Services::All && in_file.is_some_and(|it| it.is_inactive)
+        };
+        let meant = selected.services.difference(&selected.keep_volumes).filter(|name| !is_spared(name));
+        let deployed = meant.filter_map(|name| {
             let image = stack.services.get(name.as_str())?.image;
             (which == Images::All || image == built_name(name) && is_built(name)).then(|| image.to_owned())
         });

@@ -15,7 +15,7 @@ use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, Services};
 use orch_spec::task::TaskState;
 
 use super::follow::{Follow, follow};
-use super::{change, edits};
+use super::{as_compose, change, edits};
 use crate::commands::compose_project;
 use crate::stack_file;
 use crate::stack_file::outline;
@@ -54,8 +54,12 @@ impl<'a> Act<'a> {
                 printer::message(&format!("would {action:?} no container of stack {stack}").to_lowercase());
             }
         } else if let (Some(what), _) = change::make(&client, &stack, change, goal).await? {
-            follow(&client, settings, &Follow { shows_plan: action == Action::Restart, ..what.within(timeout) })
-                .await?;
+            let what = Follow { shows_plan: action == Action::Restart, ..what.within(timeout) };
+            let observed = follow(&client, settings, &what).await?;
+            if what.expected.goal == Goal::Ready && settings.dialect.is_compose() {
+                let started = what.expected.applied.plan.operations.iter().map(|it| it.service.clone());
+                as_compose::warn_of_exits(&observed, &started.collect());
+            }
         }
         Ok(Exit::Done)
     }
@@ -69,8 +73,36 @@ pub(crate) fn start_goal(wait: bool) -> Goal {
 /// `start`.
 pub async fn start(settings: &Settings, args: Start) -> Result<Exit> {
     let act = Act::new(settings, Services::of(&args.services), Action::Start, ActOptions::default()).await?;
+    check_startable(&act, &args.services).await?;
     edits::warn(settings, &act.client, &act.stack, &args.services).await;
     act.run(start_goal(args.wait), args.wait_timeout).await
+}
+
+/// Names the services that `start` cannot start. As Compose does, its link fails only if the whole stack has no container.
+async fn check_startable(act: &Act<'_>, names: &[String]) -> Result<(), Failure> {
+    // The planner refuses a stack or a name that does not exist.
+    let Ok(view) = act.client.call(&routes::STACK, [&act.stack], &()).await else { return Ok(()) };
+    if check_listed(act.settings, &view, names).is_err() {
+        return Ok(());
+    }
+    let replicas = || view.tasks.iter().filter(|task| !task.one_off);
+    let is_empty = replicas().next().is_none();
+    let mut lacking = without_containers(&view, names);
+    if names.is_empty() && is_empty {
+        lacking = view.services.iter().map(|service| service.name.clone()).collect();
+    }
+    let needs_none =
+        |name: &String| view.services.iter().any(|it| it.name == *name && (it.desired == 0 || it.job.is_some()));
+    lacking.retain(|name| !needs_none(name) && replicas().all(|task| task.service != *name));
+    for name in lacking {
+        let text = format!("service \"{name}\" has no container to start");
+        let hint = format!("`orch up -d {name}` creates one");
+        if is_empty && act.settings.dialect.is_compose() {
+            return Err(Failure::new(Exit::Failed, text).hint(hint));
+        }
+        printer::message(&format!("warning: {text}; {hint}"));
+    }
+    Ok(())
 }
 
 /// `stop`.
@@ -94,6 +126,9 @@ pub async fn kill(settings: &Settings, args: Kill) -> Result<Exit> {
     if orch_spec::signal::is_kill(&args.signal) {
         act.run(Goal::Stopped, None).await?;
     } else {
+        if orch_spec::signal::may_reload(&args.signal) {
+            edits::warn(settings, &act.client, &act.stack, &args.services).await;
+        }
         deliver(act, &args.signal).await?;
     }
     if !args.remove_orphans {

@@ -6,9 +6,12 @@ use anyhow::Result;
 use orch_api::client::Client;
 use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
+use orch_console::printer;
 use orch_spec::model::StackSpec;
+use orch_spec::task::TaskState;
 
 use crate::commands::transfer::pull::chosen;
+use crate::progress::ObservedStack;
 
 /// Checks the services that `up` starts; `None` = all.
 ///
@@ -36,4 +39,17 @@ pub(super) async fn check_up(client: &Client, spec: &StackSpec, services: Option
         }
     }
     Ok(())
+}
+
+/// After `--wait`, names the containers of these services that have exited although no service waits for that. Compose fails for them.
+pub(super) fn warn_of_exits(observed: &ObservedStack, services: &BTreeSet<String>) {
+    let may_complete = |name: &String| observed.services.get(name).is_some_and(|it| it.one_shot || it.job.is_some());
+    for task in observed.tasks.values().filter(|task| !task.one_off && services.contains(&task.service)) {
+        if task.status.state == TaskState::Exited && task.status.exit_code == Some(0) && !may_complete(&task.service) {
+            let name = &task.container_name;
+            printer::message(&format!(
+                "warning: container {name} exited (0); orch's --wait accepts that, Compose's fails"
+            ));
+        }
+    }
 }

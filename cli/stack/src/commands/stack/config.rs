@@ -102,6 +102,13 @@ fn print(settings: &Settings, args: &Config, loaded: &Loaded) -> Result<Exit> {
     } else if args.variables {
         variables(&loaded.variables(), args.format.as_deref(), settings)?
     } else if let Some(wanted) = &args.hash {
+        let is_known =
+            |name: &&str| spec.services.contains_key(*name) || spec.inactive_services.iter().any(|it| it == name);
+        if wanted != "*"
+            && let Some(name) = wanted.split(',').find(|name| !is_known(name))
+        {
+            return Err(Failure::new(Exit::Failed, format!("no such service: {name}")).into());
+        }
         let mut text = String::new();
         for (name, service) in &spec.services {
             if wanted == "*" || wanted.split(',').any(|word| word == name) {

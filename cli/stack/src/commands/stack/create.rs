@@ -8,6 +8,7 @@ use orch_console::settings::Settings;
 
 use super::apply::{apply, apply_request, images, options};
 use super::follow::{Follow, follow};
+use super::left_volumes::LeftVolumes;
 use super::plan::{planned, print_plan};
 use super::{host_check, local_files};
 
@@ -25,7 +26,9 @@ pub async fn run(settings: &Settings, args: Create) -> Result<Exit> {
         print_plan(&response, false)?;
         return Ok(Exit::Done);
     }
+    let left_volumes = LeftVolumes::before(settings, &client, &request).await;
     let applied = apply(settings, &client, &request, &images).await?;
+    left_volumes.warn_of_reuse(&client, &request, &applied).await;
     follow(&client, settings, &Follow::new(&loaded.spec.name, services, Goal::Created, applied)).await?;
     Ok(Exit::Done)
 }

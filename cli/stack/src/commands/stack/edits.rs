@@ -1,4 +1,6 @@
-//! Warns of edited files before `start` and `restart`. Those keep the containers, and with a bind mount they would see the edit.
+//! Warns of edited files before `start`, `restart` and a signal to reload. Those keep the containers, and with a bind mount they would see the edit.
+
+use std::collections::BTreeMap;
 
 use orch_api::change::ServiceEdits;
 use orch_api::client::Client;
@@ -8,10 +10,26 @@ use orch_console::printer;
 use orch_console::settings::Settings;
 
 use super::local_files;
+use crate::commands::lookup::container_view;
 use crate::stack_file::{self, Loaded};
 
 /// The variables that a warning names; the others are counted.
 const MAX_VARIABLES: usize = 3;
+
+/// [`warn`] for those of these containers that belong to the project of the current folder.
+pub async fn warn_of_containers(settings: &Settings, client: &Client, containers: &[String]) {
+    let mut stacks: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for container in containers {
+        if let Ok(view) = container_view(client, container).await
+            && !view.stack.is_empty()
+        {
+            stacks.entry(view.stack).or_default().push(view.service);
+        }
+    }
+    for (stack, services) in &stacks {
+        warn(settings, client, stack, services).await;
+    }
+}
 
 /// Compares the project's files with these services of a stack; empty = all. No error here keeps the command from its work.
 pub(super) async fn warn(settings: &Settings, client: &Client, stack: &str, services: &[String]) {

@@ -109,7 +109,7 @@ pub(super) fn published_ports(view: &StackView, task: &TaskView) -> Vec<Publishe
 
 /// All containers of a stack, as `ps -a --format json` prints them, but without the arguments of their commands, which may have passwords.
 pub(super) async fn json_lines(client: &orch_api::client::Client, view: &StackView) -> Result<String> {
-    let containers = client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default();
+    let containers = client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await.unwrap_or_default();
     let line = |task| {
         let mut row = row(view, task, &containers);
         row.docker.command = row.docker.command.trim_matches('"').split(' ').next().unwrap_or_default().to_owned();
@@ -169,11 +169,11 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
         return print_empty(&format, settings.quiet, &titles);
     };
     let view = view_or_empty(settings, &client, &stack, &args.services).await?;
-    let tasks = chosen_tasks(&view, &args)?;
+    let tasks = chosen_tasks(&view, &args, is_compose)?;
     // Commands and labels must be requested from the nodes; only Compose's table shows a command.
     let containers: Vec<ContainerView> = match format {
         Format::Table if !is_compose || settings.quiet => Vec::new(),
-        _ => client.call(&routes::CONTAINERS, [], &ContainerListQuery::default()).await.unwrap_or_default(),
+        _ => client.call(&routes::CONTAINERS, [], &ContainerListQuery { all: true }).await.unwrap_or_default(),
     };
     let mut rows: Vec<PsRow> = tasks.into_iter().map(|task| row(&view, task, &containers)).collect();
     if args.only_services && !(is_compose && settings.quiet) {
@@ -263,8 +263,8 @@ async fn explain_waits(client: &orch_api::client::Client, view: &StackView, rows
     }
 }
 
-/// The tasks that the options of `ps` select.
-fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>> {
+/// The tasks that the options of `ps` select. Compose lists the containers of `run` only with `--all` or a state.
+fn chosen_tasks<'v>(view: &'v StackView, args: &Ps, is_compose: bool) -> Result<Vec<&'v TaskView>> {
     let mut states = args.status.clone();
     for filter in &args.filter {
         match filter.split_once('=') {
@@ -292,7 +292,8 @@ fn chosen_tasks<'v>(view: &'v StackView, args: &Ps) -> Result<Vec<&'v TaskView>>
             args.all
                 || !states.is_empty()
                 || (alive(task.status.state) && !task.one_off)
-                || task.status.state == TaskState::Running
+                || (task.status.state == TaskState::Running
+                    && (!is_compose || args.services.contains(&task.container_name)))
         })
         .filter(|task| states.is_empty() || states.contains(&shown_state(task.status.state, task.status.sleeping)))
         .collect())

@@ -18,6 +18,7 @@ use orch_spec::task::{Health, TaskState};
 use super::act::start_goal;
 use super::attached::{self, Before};
 use super::follow::Follow;
+use super::left_volumes::LeftVolumes;
 use super::watch::Watcher;
 use super::{apply, as_compose, data, host_check, local_files, outcome, plan};
 use crate::commands::transfer::provision::Images;
@@ -40,10 +41,12 @@ pub async fn run(settings: &Settings, mut args: Up) -> Result<Exit> {
     }
     up.check_services().await?;
     let attachment = up.prepare_attachment().await?;
+    let left_volumes = LeftVolumes::before(settings, &client, &up.request).await;
 
     // The only step that changes the stack.
     let response = up.apply().await?;
 
+    left_volumes.warn_of_reuse(&client, &up.request, &response).await;
     up.report_changes(&response).await;
     match attachment {
         Some(attachment) => up.stay_attached(response, attachment).await,
@@ -230,6 +233,9 @@ impl<'a> Deployment<'a> {
             }
             Err(error) => return Err(error),
         };
+        if self.args.wait && self.settings.dialect.is_compose() {
+            as_compose::warn_of_exits(&observed, &self.started_services());
+        }
         if !self.args.no_start && !self.args.common.no_deps {
             warn_of_optional_dependencies(self.loaded, self.services.as_ref(), &observed);
         }

@@ -116,7 +116,10 @@ fn deployed<'a>(name: &'a str, view: &'a StackView, volumes: &'a [VolumeView]) -
     let services = view.services.iter().map(|service| {
         let of_file = service.job.as_ref().and_then(|job| job.run.as_ref()).map_or(&service.name, |run| &run.job);
         let (has_profiles, is_orphan) = (!service.profiles.is_empty(), service.orphan);
-        (service.name.as_str(), DeployedService { of_file, image: &service.image, has_profiles, is_orphan })
+        (
+            service.name.as_str(),
+            DeployedService { of_file, image: &service.image, has_profiles, is_orphan, is_vacant: false },
+        )
     });
     Deployed {
         name,

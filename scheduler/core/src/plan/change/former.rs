@@ -18,6 +18,11 @@ pub(super) fn knows_no_selections(state: &State) -> bool {
     !state.follows(rules::REQUEST_RESULTS)
 }
 
+/// `down` kept a service of a profile that is off, with its networks and volumes, also if it had no container.
+pub(super) fn profiles_spare_vacant_services(state: &State) -> bool {
+    !state.follows(rules::VACANT_SERVICES)
+}
+
 /// A `start` or `restart` without a stack file ran the tools again that had ended.
 pub(super) fn starts_tools_without_file(state: &State) -> bool {
     !state.follows(rules::UNNAMED_SERVICES)

@@ -1,0 +1,69 @@
+//! A new container continues the anonymous volumes that `down` or `rm` has left. Compose starts empty, so under its name orch says that.
+
+use std::collections::BTreeSet;
+
+use orch_api::client::Client;
+use orch_api::control::{ApplyRequest, ApplyResponse, OperationAction};
+use orch_api::query::ImageQuery;
+use orch_api::routes;
+use orch_console::printer;
+use orch_console::settings::Settings;
+use orch_spec::model::{MountSource, ServiceSpec};
+use orch_spec::task::anonymous_volume;
+
+/// The anonymous volumes of the connected node that no container had before a request.
+pub(super) struct LeftVolumes(BTreeSet<String>);
+
+impl LeftVolumes {
+    /// Asks before the request is sent: afterwards, a new volume looks the same.
+    pub(super) async fn before(settings: &Settings, client: &Client, request: &ApplyRequest) -> Self {
+        if !settings.dialect.is_compose() || request.options.renew_anonymous_volumes {
+            return Self(BTreeSet::new());
+        }
+        let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await.unwrap_or_default();
+        Self(volumes.into_iter().filter(|it| it.anonymous && it.used_by.is_empty()).map(|it| it.name).collect())
+    }
+
+    /// Names those that the new containers of the plan get.
+    pub(super) async fn warn_of_reuse(&self, client: &Client, request: &ApplyRequest, response: &ApplyResponse) {
+        let created = response.plan.operations.iter().filter(|it| it.action == OperationAction::Create);
+        let created: BTreeSet<&String> = created.map(|it| &it.task).collect();
+        if self.0.is_empty() || created.is_empty() {
+            return;
+        }
+        let stack = &request.spec.name;
+        let tasks = client.call(&routes::STACK, [stack], &()).await.unwrap_or_default().tasks;
+        for (name, service) in &request.spec.services {
+            let new = tasks.iter().filter(|task| task.service == *name && created.contains(&task.id));
+            let slots: Vec<u32> = new.map(|task| task.slot).collect();
+            if slots.is_empty() {
+                continue;
+            }
+            let mut paths = anonymous_paths(client, service).await;
+            paths.retain(|path| {
+                slots.iter().any(|slot| self.0.contains(&anonymous_volume(None, stack, name, *slot, path)))
+            });
+            if !paths.is_empty() {
+                let paths = Vec::from_iter(paths).join(", ");
+                printer::message(&format!(
+                    "warning: service {name} reuses its former anonymous volume at {paths}; `up -V` starts with an empty one"
+                ));
+            }
+        }
+    }
+}
+
+/// Where a service has anonymous volumes: by its file, and by its image unless the file mounts something else there.
+async fn anonymous_paths(client: &Client, service: &ServiceSpec) -> BTreeSet<String> {
+    let image = client.call(&routes::INSPECT_IMAGE, [], &ImageQuery::new(&service.image)).await.unwrap_or_default();
+    let plain = |path: &str| path.trim_end_matches('/').to_owned();
+    let mut paths: BTreeSet<String> = orch_api::volume::declared_by_image(&image).map(|path| plain(path)).collect();
+    for mount in &service.volumes {
+        if matches!(mount.source, MountSource::Volume { name: None, .. }) {
+            paths.insert(plain(&mount.target));
+        } else {
+            paths.remove(&plain(&mount.target));
+        }
+    }
+    paths
+}
