@@ -38,6 +38,9 @@ pub async fn top(settings: &Settings, args: Services) -> Result<Exit> {
         }
         return Ok(Exit::Done);
     }
+    if tasks.is_empty() {
+        return Ok(Exit::Done);
+    }
     // One table, with the columns of `ps -ef`.
     let mut rows = Vec::new();
     for task in tasks {
