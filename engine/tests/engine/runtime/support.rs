@@ -306,7 +306,10 @@ pub(crate) fn mounts() -> String {
 /// New mounts of the calling thread. Fewer than before do not matter: when the host removes a mount point, the mounts on it disappear in
 /// every namespace.
 pub(crate) fn mounts_beside(before: &str) -> Vec<String> {
-    mounts().lines().filter(|line| !before.lines().any(|known| known == *line)).map(str::to_owned).collect()
+    // The ID and the device. The paths change when another test deletes or renames a folder.
+    let identity = |line: &str| Vec::from_iter(line.split(' ').step_by(2).take(2).map(str::to_owned));
+    let known = Vec::from_iter(before.lines().map(identity));
+    mounts().lines().filter(|line| !known.contains(&identity(line))).map(str::to_owned).collect()
 }
 
 /// A root file system with busybox and nothing else but users.
