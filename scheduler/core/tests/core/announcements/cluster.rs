@@ -260,6 +260,9 @@ impl Cluster {
     }
 
     pub(super) fn take_snapshot(&mut self, stack: &str, name: &str) -> Result<Answer, Refusal> {
+        // The leader gives this warning, outside of the state machine.
+        let other = self.state.snapshot_named(self.state.original_of(stack), name).ok();
+        let warning = other.and_then(|other| self.state.check_replaceable(stack, other).ok()?);
         let id = self.new_id();
         let naming = Some(Naming { name: Some(name.to_owned()), cause: Cause::Manual, force: true });
         self.apply(None, Command::Data(DataCommand::Begin { id: id.clone(), stack: stack.to_owned(), naming }))?;
@@ -276,7 +279,9 @@ impl Cluster {
             images: Default::default(),
             force: true,
         };
-        self.apply(None, Command::Data(complete))
+        let mut answer = self.apply(None, Command::Data(complete))?;
+        answer.warnings.extend(warning);
+        Ok(answer)
     }
 
     /// Copies the parts of a snapshot that a restore needs, and returns its command.
