@@ -14,6 +14,8 @@ mod view;
 
 use std::collections::BTreeSet;
 
+use orch_spec::model::NetworkMode;
+
 pub(crate) use paths::present_routes;
 pub(crate) use runs::starts_unasked;
 pub(crate) use view::Situation;
@@ -54,7 +56,10 @@ fn changed_services<'a, 's>(
     for new in after.members() {
         let old = before.member(new.name).or_else(|| renamed(new, &leaving));
         let is_same = |old: &Member<'_>| std::ptr::eq(old.revision, new.revision) && old.replicas == new.replicas;
-        if !old.is_some_and(|old| is_same(old) && !before.runs_without(old)) || after.changes_network_of(new) {
+        // A joined container has the way out of its network owner.
+        let is_joined = matches!(new.revision.spec.network_mode, NetworkMode::Service(_));
+        let stays = old.is_some_and(|old| is_same(old) && !before.runs_without(old));
+        if !stays || is_joined || after.changes_network_of(new) {
             pairs.push((old, new));
         }
     }

@@ -106,7 +106,7 @@ fn whatever_gets_worse_is_announced() {
 }
 
 /// Each seed with what once went unannounced in it.
-const REGRESSIONS: [(u64, &str); 10] = [
+const REGRESSIONS: [(u64, &str); 11] = [
     (5, "an anonymous volume"),
     (8, "a mount of a replica that waited for a drained node"),
     (820_078, "a replaced secret in a container on a down node"),
@@ -117,6 +117,7 @@ const REGRESSIONS: [(u64, &str); 10] = [
     (820_354, "a volume of a service that was down during a restore of data"),
     (830_120, "an anonymous volume of a service that joins a namespace on another node"),
     (830_311, "a port of a removed service that a rollback brought back"),
+    (840_399, "the way out of a joined container"),
 ];
 
 #[test]
