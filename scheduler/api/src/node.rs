@@ -489,7 +489,7 @@ pub struct ImageView {
     /// A rollback, a job, a hook or a service without containers needs it: `prune` keeps it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needed: bool,
-    /// The first thing that needs it, for people: `a snapshot of stack shop`.
+    /// The kind of the first thing that needs it, for people: `a snapshot`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub needed_by: String,
     /// `name@sha256:…`, as registries know it.

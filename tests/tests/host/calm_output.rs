@@ -164,7 +164,7 @@ fn image_of_a_snapshot_names_its_holder() {
     host.up();
     host.orch(&["snapshot", "create", "good"]).ok();
     host.orch(&["down", "-v"]).ok();
-    host.orch(&["image", "ls"]).ok().prints(&["a snapshot of stack s"]);
+    host.orch(&["image", "ls"]).ok().prints(&["a snapshot"]);
     let mut remove = vec!["image", "rm"];
     let names = host.images();
     remove.extend(names.iter().map(String::as_str));

@@ -11,6 +11,7 @@ use orch_api::change::ImageRemovalPlan;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::{Held, ImageView};
 use orch_api::query::{ImageListQuery, ImageQuery, ImageRemovalQuery, TagQuery};
+use orch_engine::holds::Holder;
 use orch_engine::image::{Image, ImageError, ImportOptions, Platform};
 
 use super::{Answer, Refusal, blocking, image_detail};
@@ -53,7 +54,7 @@ pub(super) async fn list(
             let view = view(&inner, image);
             let holders =
                 if view.containers == 0 { inner.engine.images().holders(image.id, &needs) } else { Vec::new() };
-            let needed_by = holders.first().map(ToString::to_string).unwrap_or_default();
+            let needed_by = holders.first().map(kind_of).unwrap_or_default().to_owned();
             ImageView { needed: !holders.is_empty(), needed_by, ..view }
         };
         Ok(images.iter().map(listed).collect())
@@ -65,6 +66,17 @@ pub(super) async fn list(
     }
     let hostname = crate::uname::hostname();
     Ok(Json(merged(std::iter::once((hostname, own)).chain(elsewhere))))
+}
+
+/// A holder without its name: clients that are bound to one stack get this list, too.
+fn kind_of(holder: &Holder) -> &'static str {
+    match holder {
+        Holder::Rollback(_) => "a rollback",
+        Holder::Snapshot(_) | Holder::Snapshots(_) => "a snapshot",
+        Holder::Restore(_) => "a restore",
+        Holder::Pull | Holder::Export => "a transfer",
+        _ => "a service",
+    }
 }
 
 /// Merges the lists of all nodes: one entry per image, with its nodes and all its names.
