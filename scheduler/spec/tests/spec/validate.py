@@ -4,7 +4,7 @@ import json
 import sys
 import warnings
 
-import jsonschema
+import jsonschema  # type: ignore[import-untyped, unused-ignore]
 from ruamel.yaml import YAML
 from ruamel.yaml.constructor import SafeConstructor
 
@@ -18,7 +18,7 @@ jsonschema.Draft7Validator.check_schema(schema)
 validator = jsonschema.Draft7Validator(schema)
 
 
-def violation(text):
+def violation(text: str) -> str | None:
     for document in YAML(typ="safe", pure=True).load_all(text):
         # As in JSON, all keys are texts.
         error = jsonschema.exceptions.best_match(validator.iter_errors(json.loads(json.dumps(document))))
