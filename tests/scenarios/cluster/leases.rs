@@ -97,6 +97,37 @@ fn cut_off(former: usize, disable: impl FnOnce(&Host), enable: impl FnOnce(&Host
 }
 
 #[test]
+fn standalone_writer_of_a_volume_has_the_lease_of_its_service() {
+    let hosts = Hosts::managers(3);
+    hosts.load("busybox");
+    let host = hosts.host(3);
+    host.stack(
+        "name: shop
+services:
+  db:
+    image: busybox
+    command: sleep infinity
+    volumes: ['data:/data']
+    deploy: {x-stop-after-disconnect: 5s, placement: {constraints: [node.hostname == host3]}}
+volumes: {data: {}}",
+    );
+    host.orch(&["up", "--wait"]).ok();
+    for (mount, argument) in
+        [("--volumes-from=shop-db-1", MARK), ("-vshop_data:/data", MARK), ("-vshop_data:/data:ro", "999")]
+    {
+        host.orch(&["container", "run", "-d", mount, "busybox", "sleep", argument]).ok();
+    }
+    assert!(runs_on(host));
+
+    hosts.partition(&[3], &[1, 2]);
+    eventually(REPLACEMENT_TIMEOUT, "the writers end", || if runs_on(host) { Err("one runs") } else { Ok(()) });
+    let processes = host.processes();
+    assert!(processes.all().into_iter().any(|pid| processes.command(pid).contains("999")), "the reader runs");
+    hosts.heal();
+    hosts.wait_for_nodes(1);
+}
+
+#[test]
 fn container_ends_on_a_node_that_is_cut_off_without_an_agent() {
     cut_off(3, Host::kill_agent, |host| host.start_agent());
 }

@@ -17,6 +17,7 @@ use orch_spec::task::{DesiredTask, PortAssignment};
 
 use crate::host::random::random_id;
 use crate::resources::image::fetch::fetch_named;
+use crate::resources::lease;
 use crate::state::record::{LocalTask, RecordError};
 use crate::{DEFAULT_NETWORK, Shared, chain};
 
@@ -68,6 +69,7 @@ pub(crate) async fn create(
     };
 
     let task = TaskAssignment {
+        lease_ms: lease::of_shared_volumes(&shared.lock().assignment, &request.spec),
         id: TaskId::from(id.as_str()),
         container_name: name.clone(),
         spec: Arc::new(request.spec),

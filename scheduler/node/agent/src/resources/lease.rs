@@ -1,10 +1,12 @@
 //! Renews the leases of this node's containers. Their shims kill them when the renewals stay away.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use orch_api::lease::{Lease, LeaseRenewal};
-use orch_assignment::TaskAssignment;
+use orch_assignment::{Assignment, TaskAssignment};
 use orch_engine::lease::{HostLease, boot_time_ms};
+use orch_spec::model::{MountSource, ServiceSpec};
 use tokio::sync::watch;
 
 use crate::{Shared, chain};
@@ -13,6 +15,22 @@ use crate::{Shared, chain};
 fn present(shared: &Shared) -> Lease {
     let HostLease { renewed_at, epoch } = shared.engine.lease();
     Lease { renewed_at, epoch }
+}
+
+/// The lease of a standalone container: that of the services whose volumes it writes to. Those volumes may fail over when the lease ends.
+pub(crate) fn of_shared_volumes(assignment: &Assignment, spec: &ServiceSpec) -> Option<u64> {
+    let mut written = BTreeSet::new();
+    for mount in spec.volumes.iter().filter(|mount| !mount.read_only) {
+        if let MountSource::Volume { name: Some(name), .. } = &mount.source {
+            written.insert(name);
+        }
+    }
+
+    let owners = assignment.tasks.iter().filter(|task| {
+        let is_source = spec.volumes_from.iter().any(|from| !from.read_only && from.source == task.container_name);
+        task.volumes.values().any(|name| is_source || written.contains(name))
+    });
+    owners.filter_map(|task| task.lease_ms).min()
 }
 
 /// The epoch in which a start of the task is decided now; `None` if it has a lease and is no longer to start.
