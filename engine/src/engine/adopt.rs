@@ -80,7 +80,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     if let Some((pid, _)) = running.find(|(pid, start_time)| Identity { pid: *pid, start_time: *start_time }.exists()) {
         layout.adopt_base_of(pid, &cgroup_root(&config.instance))?;
     }
-    let written_paths = WrittenPaths::read(&config.data_dir).map_err(IoError::on("read", &config.data_dir))?;
+    let written_paths = WrittenPaths::read(&config.data_dir);
     let inner = Arc::new(Inner {
         config,
         data,

@@ -47,9 +47,14 @@ pub(super) struct WrittenPaths {
 }
 
 impl WrittenPaths {
-    pub(super) fn read(data_dir: &Path) -> io::Result<Self> {
+    /// A damaged list must not keep the containers down. The control plane remembers the written folders of stacks by itself.
+    pub(super) fn read(data_dir: &Path) -> Self {
         let file = data_dir.join(FILE);
-        Ok(Self { entries: read_json(&file)?.unwrap_or_default(), file })
+        let entries = read_json(&file).unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to read which folders of the host containers have written to");
+            None
+        });
+        Self { entries: entries.unwrap_or_default(), file }
     }
 
     pub(super) fn contains(&self, place: &Place) -> bool {
@@ -115,12 +120,20 @@ mod tests {
     }
 
     #[test]
+    fn damaged_list_begins_again() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(FILE), "[{").unwrap();
+        WrittenPaths::read(directory.path()).add(place("/pg", 1));
+        assert!(WrittenPaths::read(directory.path()).contains(&place("/pg", 1)));
+    }
+
+    #[test]
     fn written_folder_is_lost_until_it_returns_or_a_container_starts_without_it() {
         let directory = tempfile::tempdir().unwrap();
         let (written, other) = (place("/pg", 1), place("/pg", 2));
-        WrittenPaths::read(directory.path()).unwrap().add(written.clone());
+        WrittenPaths::read(directory.path()).add(written.clone());
 
-        let mut paths = WrittenPaths::read(directory.path()).unwrap();
+        let mut paths = WrittenPaths::read(directory.path());
         assert!(paths.contains(&place("/moved", 1)) && !paths.contains(&other));
         assert!(paths.is_lost(&written.path, None) && paths.is_lost(&written.path, Some(&other)));
         assert!(!paths.is_lost(&written.path, Some(&written)));
