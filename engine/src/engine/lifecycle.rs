@@ -628,11 +628,14 @@ impl Inner {
 
     fn dismiss(&self, link: &Arc<ShimLink>) {
         let _not_while_starting = link.starting.write();
-        if link.call(Request::Leave, Vec::new()).is_ok() {
-            let deadline = Instant::now() + SHIM_EXIT_TIMEOUT;
-            while !link.is_reaped() && Instant::now() < deadline {
-                std::thread::sleep(SHIM_EXIT_POLL_INTERVAL);
-            }
+        let Ok((_, slow_to_close)) = link.call(Request::Leave, Vec::new()) else { return };
+
+        let deadline = Instant::now() + SHIM_EXIT_TIMEOUT;
+        while !link.is_reaped() && Instant::now() < deadline {
+            std::thread::sleep(SHIM_EXIT_POLL_INTERVAL);
+        }
+        if !slow_to_close.is_empty() {
+            let _ = std::thread::Builder::new().name("close-marks".to_owned()).spawn(|| drop(slow_to_close));
         }
     }
 

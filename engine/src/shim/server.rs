@@ -445,7 +445,9 @@ impl Server {
             }
             Request::Leave if !self.runs_something() => {
                 self.dismissed = true;
-                (Reply::Done, Vec::new())
+                // The last close of a group of fanotify takes some 15 ms. The agent does that later, so that no `down` waits for it.
+                let marks = self.launcher.marks().events().and_then(|group| group.try_clone_to_owned().ok());
+                (Reply::Done, marks.into_iter().collect())
             }
             Request::Leave => {
                 (Reply::Refused { message: format!("{} containers are running", self.containers.len()) }, Vec::new())
