@@ -14,7 +14,7 @@ pub(super) fn record_time_to_live(draft: &mut Draft<'_>, spec: &StackSpec, optio
             }
             draft.stack.data.expires_at = Some(draft.moment.now_ms.saturating_add(ttl_ms));
         }
-        None if has_ttl && options.ignore_ttl => {}
+        None if has_ttl && (options.ignore_ttl || draft.is_way_back()) => {}
         None if has_ttl => {
             draft.warn(format!("stack {} keeps its time to live, and is then removed with its volumes", spec.name));
         }
