@@ -7,6 +7,7 @@ pub(crate) mod listing;
 pub(crate) mod origin;
 pub(crate) mod record;
 pub(crate) mod verdict;
+pub(crate) mod written;
 
 use std::io;
 use std::path::PathBuf;

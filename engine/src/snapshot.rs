@@ -65,6 +65,11 @@ pub enum SnapshotError {
     /// A folder of the host cannot be copied or replaced.
     #[error("the included folder {} cannot be used: {why}", path.display())]
     Folder { path: PathBuf, why: String },
+    /// The volumes have a disk of their own.
+    #[error(
+        "volume {volume} is on another disk than the snapshots, and a restore cannot move files there; put the whole data directory on one disk"
+    )]
+    OtherDisk { volume: String },
     /// The caller has given up.
     #[error("cancelled")]
     Cancelled,
@@ -372,6 +377,28 @@ impl SnapshotStore {
             move_to(&turn.place(key))?;
         }
         self.kept(turn, key)
+    }
+
+    /// Runs `act` with the place for the folder of a volume.
+    pub(crate) fn with_place<T>(
+        &self,
+        id: &str,
+        key: &str,
+        act: impl FnOnce(PathBuf) -> Result<T, VolumeError>,
+    ) -> Result<T, VolumeError> {
+        let turn = self.turn(id);
+        turn.create()?;
+        // It would describe a copy that has been there.
+        let _ = std::fs::remove_file(self.index_file(id, key));
+        act(turn.place(key))
+    }
+
+    /// Writes a part that was moved into a snapshot to the disk. Returns its size, if the snapshot has it.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn measure(&self, id: &str, key: &str) -> Result<Option<Size>, SnapshotError> {
+        self.kept(self.turn(id), key)
     }
 
     fn kept(&self, turn: Turn<'_>, key: &str) -> Result<Option<Size>, SnapshotError> {

@@ -6,8 +6,18 @@
 pub mod sent_files;
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+/// A person needs this long to notice a mistake. The volume of a test stays no longer.
+const MIN_STAY: Duration = Duration::from_secs(5 * 60);
+const MAX_STAY: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// How long removed data of this age stays.
+pub fn stay_of_removed(age: Duration) -> Duration {
+    age.clamp(MIN_STAY, MAX_STAY)
+}
 
 /// Where a node still has the files of a volume that a command has taken from its stack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +49,8 @@ pub enum Holder {
     Snapshot(String),
     /// A restore or a failover of this stack, until the former data is in its snapshot.
     Restore(String),
+    /// The volume is being removed, and its files become the part `key` of the snapshot with this ID.
+    Removal { snapshot: String, key: String },
     /// A move to another node.
     Move,
     /// This deployed service, with or without containers.
@@ -121,6 +133,7 @@ impl fmt::Display for Holder {
             Self::Copying => write!(f, "a copy of its files that is being made"),
             Self::Snapshot(stack) => write!(f, "a snapshot of stack {stack} that is being taken"),
             Self::Restore(stack) => write!(f, "a restore of stack {stack}"),
+            Self::Removal { .. } => write!(f, "the snapshot of its removal"),
             Self::Move => write!(f, "a move to another node"),
             Self::Service(name) => write!(f, "service {name}"),
             Self::Rollback(name) => write!(f, "the rollback of service {name}"),
@@ -153,6 +166,12 @@ mod tests {
     fn holder_of_a_later_version_yields_to_nothing() {
         let later: Holder = serde_json::from_str(r#"{"lease":"n1"}"#).unwrap();
         assert!(matches!(later, Holder::Other(_)) && !later.yields_to(Reason::Named));
+    }
+
+    #[test]
+    fn volume_stays_as_long_as_it_has_existed_from_five_minutes_to_a_week() {
+        let minutes = |age: u64| stay_of_removed(Duration::from_secs(age * 60)).as_secs() / 60;
+        assert_eq!([0, 5, 90, 10_080, 525_600].map(minutes), [5, 5, 90, 10_080, 10_080]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ impl Inner {
     /// Frees the space of a removed volume, unless the trash can keep it.
     pub(super) fn free_removed(&self, removed: Removed) {
         match removed {
-            Removed::Trashed => self.volumes.trash().make_room(0),
+            Removed::Kept => self.volumes.trash().make_room(0),
             Removed::Discarded(path) => self.delete_discarded(path),
         }
     }

@@ -55,11 +55,15 @@ impl Engine {
     }
 
     /// Gives a folder that another node has now another name, so that no container starts on it. `copy`: the digest of that node's
-    /// files. Returns the new path.
+    /// files. Returns the new path; a repeated call finds it again.
     ///
     /// # Errors
     /// When a container uses the folder, or its files differ from the copy. It then keeps its name.
     pub fn set_folder_aside(&self, path: &Path, copy: &str) -> Result<PathBuf, EngineError> {
+        if path.symlink_metadata().is_err() {
+            return self.find_set_aside(path, copy);
+        }
+
         let aside = rename_to_free_name(path)?;
 
         // After the renaming, so that no start can come between.
@@ -68,6 +72,23 @@ impl Engine {
             return Err(error);
         }
         Ok(aside)
+    }
+
+    /// The folder that an earlier call has renamed. A folder may also be missing because its disk is not mounted.
+    fn find_set_aside(&self, path: &Path, copy: &str) -> Result<PathBuf, EngineError> {
+        for number in 1.. {
+            let aside = name_aside(path, number)?;
+            if aside.symlink_metadata().is_err() {
+                break;
+            }
+            if self.folder_files(&aside)?.summarise()?.digest == copy {
+                return Ok(aside);
+            }
+        }
+        Err(EngineError::Conflict(format!(
+            "{} is missing, so its files cannot be compared with the copy",
+            path.display()
+        )))
     }
 
     fn check_unchanged(&self, path: &Path, aside: &Path, copy: &str) -> Result<(), EngineError> {
@@ -103,14 +124,17 @@ fn rename_to_free_name(path: &Path) -> Result<PathBuf, EngineError> {
     let here = nix::fcntl::AT_FDCWD;
     let mut number = 1;
     loop {
-        let suffix = if number == 1 { ".moved".to_owned() } else { format!(".moved-{number}") };
-        let aside = beside(path, &suffix)?;
+        let aside = name_aside(path, number)?;
         match rename::to_new_name((here, path), (here, &aside)) {
             Ok(()) => return Ok(aside),
             Err(nix::errno::Errno::EEXIST) => number += 1,
             Err(errno) => return Err(IoError::on("rename", path)(errno.into()).into()),
         }
     }
+}
+
+fn name_aside(path: &Path, number: u32) -> Result<PathBuf, EngineError> {
+    beside(path, &if number == 1 { ".moved".to_owned() } else { format!(".moved-{number}") })
 }
 
 fn beside(path: &Path, suffix: &str) -> Result<PathBuf, EngineError> {

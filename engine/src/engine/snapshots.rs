@@ -12,7 +12,7 @@ use super::{Container, Engine, Inner};
 use crate::config::{ContainerId, MountKind};
 use crate::holds::Holder;
 use crate::snapshot::{Progress, Size, SnapshotError, SnapshotStore, Take, folder};
-use crate::volume::{Restore, VolumeError, VolumeInfo};
+use crate::volume::{Removal, Restore, VolumeError, VolumeInfo};
 
 impl Engine {
     /// The snapshots of this host.
@@ -160,7 +160,7 @@ impl Engine {
         restore: &Restore,
     ) -> Result<Option<Size>, SnapshotError> {
         let volumes = &self.inner.volumes;
-        self.snapshots().exchange(id, key, |place| {
+        let restore_by = |place: &Path| {
             // An attempt that was interrupted may have done the move, or the exchange too.
             if !place.exists() && !volumes.is_restored_by(&restore.volume, id) {
                 match source {
@@ -172,6 +172,16 @@ impl Engine {
                 }
             }
             volumes.restore(id, place, restore, || self.inner.active_user(&restore.volume))
+        };
+        if self.can_move_into_snapshots() {
+            return self.snapshots().exchange(id, key, restore_by);
+        }
+
+        // The snapshot cannot take the files that are replaced, so the trash does.
+        self.snapshots().exchange(id, key, |_| {
+            let place = volumes.place_for_restore(id, &restore.volume);
+            restore_by(&place)?;
+            volumes.trash_replaced(&restore.volume, &place)
         })
     }
 
@@ -210,6 +220,20 @@ impl Engine {
         let _held = Pause::hold(self, &[path]);
         self.check_folder_is_idle(path, |_| false)?;
         self.snapshots().reset_folder(from, key, path.as_ref(), progress)
+    }
+
+    /// Removes a volume, and makes its files the folder `key` of the snapshot `id`. If that has a volume, they go to the trash.
+    ///
+    /// # Errors
+    /// See [`Self::remove_volume`]. The volume stays after any failure.
+    pub fn remove_volume_into(&self, name: &str, id: &str, key: &str) -> Result<(), VolumeError> {
+        self.snapshots().with_place(id, key, |place| self.remove_volume(name, &Removal::Saved(place), Vec::new))
+    }
+
+    /// Whether the volumes and the snapshots are on one disk, so that a rename moves files between them.
+    pub fn can_move_into_snapshots(&self) -> bool {
+        let mut folders = self.snapshots().root().ancestors();
+        folders.find(|folder| folder.exists()).is_some_and(|folder| self.inner.volumes.can_move_to(folder))
     }
 
     /// Makes a volume the folder `key` of the snapshot `id`, if it has the data with this id. Returns the size of that folder.

@@ -1,4 +1,4 @@
-//! Whether containers have written to a file or folder of the host.
+//! Whether containers have written to a store: a volume, or a file or folder of the host.
 //!
 //! The shim's marks tell it ([`crate::runtime::writes`]). Without them, as without root or after a power cut, the times of change since the
 //! container's start do; an edit by the host then counts, too. What neither can tell counts as written.
@@ -13,6 +13,7 @@ use super::{Container, ContainerInfo, Engine, Inner};
 use crate::config::ContainerConfig;
 use crate::files::lasting_id::lasting_id;
 use crate::files::mount_table::mount_points;
+use crate::image_files::written::has_written_files;
 use crate::runtime::record::{WRITES_FILE, WriteRecord, read_json};
 use crate::runtime::writes::Writes;
 
@@ -50,6 +51,12 @@ impl Engine {
             is_lost: written.is_lost(path, place.as_ref()),
         });
         answers.collect()
+    }
+
+    /// Whether a volume has files at or below a path that no image has put there. Also if they cannot be read.
+    pub fn is_volume_written(&self, name: &str, below: &Path) -> bool {
+        let Ok(volume) = self.volumes().inspect(name) else { return true };
+        volume.file_system.is_some() || has_written_files(&volume.data, below).unwrap_or(true)
     }
 
     /// The written sources of a container that has run, which its next start would find missing or empty.

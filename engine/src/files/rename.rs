@@ -20,6 +20,12 @@ pub(crate) fn to_new_name<P: NixPath + ?Sized>(
     }
 }
 
+/// Whether a rename can move a file between two folders. Linux compares the mounts before it looks for the file.
+pub(crate) fn can_move(from: &std::path::Path, to: &std::path::Path) -> bool {
+    const NO_FILE: &str = ".no-such-file";
+    renameat(AT_FDCWD, &from.join(NO_FILE), AT_FDCWD, &to.join(NO_FILE)) != Err(Errno::EXDEV)
+}
+
 /// Exchanges two paths in one step. There is no fallback: between several renames a crash would leave one of them without its content.
 pub(crate) fn exchange(one: &std::path::Path, other: &std::path::Path) -> io::Result<()> {
     renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE).map_err(|errno| match errno {

@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 
 use orch_stamp::{Proof, Stamp};
 
-use super::{Stored, Trashed, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check, mount_points};
-use crate::container::directory::discard;
+use super::{
+    INCOMPLETE_VOLUME_PREFIX, Stored, Trashed, VOLUME_FILE, VolumeError, VolumeInfo, VolumeStore, check, mount_points,
+};
+use crate::container::directory::{discard, remove_tree};
 use crate::files::io_error::IoError;
-use crate::files::rename::exchange;
+use crate::files::rename::{can_move, exchange};
 use crate::holds::{Holder, Object, Reason, Unheld};
+use crate::host::clock::now;
 use crate::runtime::record::read_json;
 
 /// Why the files of a volume may be deleted.
@@ -18,6 +21,8 @@ use crate::runtime::record::read_json;
 pub enum Removal {
     /// A person has asked for it.
     Requested,
+    /// The same, and a snapshot has this place for its folder.
+    Saved(PathBuf),
     /// A person has asked to remove what is unused.
     Pruned,
     /// Another node has just shown this copy. It counts only if that has all writes of the one here.
@@ -29,7 +34,7 @@ pub enum Removal {
 impl Removal {
     fn reason(&self) -> Reason {
         match self {
-            Self::Requested => Reason::Named,
+            Self::Requested | Self::Saved(_) => Reason::Named,
             Self::Covered(_) => Reason::Covered,
             Self::Pruned | Self::Unused(_) => Reason::Unused,
         }
@@ -37,7 +42,7 @@ impl Removal {
 
     /// Whether the files may be the last copy of their data.
     fn may_be_mistake(&self) -> bool {
-        matches!(self, Self::Requested | Self::Pruned)
+        matches!(self, Self::Requested | Self::Saved(_) | Self::Pruned)
     }
 }
 
@@ -45,7 +50,8 @@ impl Removal {
 #[derive(Debug)]
 #[must_use = "the caller frees the space"]
 pub(crate) enum Removed {
-    Trashed,
+    /// Into the trash or a snapshot.
+    Kept,
     /// They wait for their deletion at this path.
     Discarded(PathBuf),
 }
@@ -54,7 +60,7 @@ impl VolumeInfo {
     /// Refuses to delete its files for a reason that does not hold.
     pub(super) fn check_removal(&self, why: &Removal) -> Result<(), VolumeError> {
         let holds = match why {
-            Removal::Requested | Removal::Pruned => true,
+            Removal::Requested | Removal::Saved(_) | Removal::Pruned => true,
             Removal::Covered(proof) => self.stamp.as_ref().is_some_and(|stamp| stamp.is_covered_by(proof)),
             Removal::Unused(copy_of) => copy_of.is_some() && self.copy_of == *copy_of && self.stamp.is_some(),
         };
@@ -105,11 +111,20 @@ impl VolumeStore {
             return Err(VolumeError::HasMount { name: volume.name.clone(), path: folder.join(below) });
         }
 
+        // The snapshot may have a copy, which gives way, or an earlier volume of this name, which does not.
+        if let Removal::Saved(place) = why
+            && !place.join(VOLUME_FILE).exists()
+        {
+            let copy = place.exists().then(|| discard(place, &self.discarded));
+            let copy = copy.transpose().map_err(IoError::on("remove", place))?;
+            vacate(&folder, place, successor).map_err(IoError::on("move into its snapshot", &folder))?;
+            return Ok(copy.map_or(Removed::Kept, Removed::Discarded));
+        }
         if why.may_be_mistake() && volume.has_data() {
             let vacate = |place: &Path| vacate(&folder, place, successor);
             let is_kept = self.trash.put(&volume.name, self.stored(&volume.name)?, vacate);
             if is_kept.map_err(IoError::on("remove", &folder))? {
-                return Ok(Removed::Trashed);
+                return Ok(Removed::Kept);
             }
         }
 
@@ -117,8 +132,19 @@ impl VolumeStore {
             Some(successor) => exchange(successor, &folder).map(|()| successor),
             None => Ok(folder.as_path()),
         };
-        let discarded = former.and_then(|former| discard(former, &self.discarded));
+        let discarded = former.and_then(|former| self.discard(former));
         Ok(Removed::Discarded(discarded.map_err(IoError::on("remove", &folder))?))
+    }
+
+    /// Gives a folder a name under which the next start deletes it. The volumes may have a disk of their own.
+    fn discard(&self, folder: &Path) -> io::Result<PathBuf> {
+        match discard(folder, &self.discarded) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                let unused = self.root.join(format!("{INCOMPLETE_VOLUME_PREFIX}discarded-{}", now()));
+                std::fs::rename(folder, &unused).map(|()| unused)
+            }
+            discarded => discarded,
+        }
     }
 
     /// Makes a volume of the trash a volume again. One that has its name by now goes to the trash instead.
@@ -140,7 +166,7 @@ impl VolumeStore {
             }
             stamp = present.stamp.clone().filter(Stamp::is_live);
             if let Removed::Discarded(path) = self.delete(&present, &Removal::Requested, &unheld, None)? {
-                crate::container::directory::remove_tree(&path).map_err(IoError::on("remove", &path))?;
+                remove_tree(&path).map_err(IoError::on("remove", &path))?;
             }
         }
 
@@ -162,6 +188,27 @@ impl VolumeStore {
             .map_err(IoError::on("move a volume of the trash to", place))?
             .map(drop)
             .ok_or_else(|| VolumeError::NotInTrash { id: id.to_owned() })
+    }
+
+    /// A place on the disk of the volumes, for the files that the restore `id` gives a volume.
+    pub(crate) fn place_for_restore(&self, id: &str, name: &str) -> PathBuf {
+        self.root.join(format!(".restore-{id}-{name}"))
+    }
+
+    /// Puts the former files of a volume, which a restore has left at `place`, into the trash.
+    pub(crate) fn trash_replaced(&self, name: &str, place: &Path) -> Result<(), VolumeError> {
+        if !place.exists() {
+            return Ok(());
+        }
+
+        let stored = read_json(&place.join(VOLUME_FILE)).ok().flatten().unwrap_or_default();
+        self.trash.put(name, stored, |to| std::fs::rename(place, to)).map_err(IoError::on("remove", place))?;
+        Ok(remove_tree(place).map_err(IoError::on("remove", place))?)
+    }
+
+    /// Whether a rename can move a volume to a folder.
+    pub(crate) fn can_move_to(&self, folder: &Path) -> bool {
+        can_move(&self.root, folder)
     }
 
     /// Writes the names of the volumes to the disk.

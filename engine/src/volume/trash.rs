@@ -66,7 +66,8 @@ impl Trashed {
 
     /// When it is erased unless the disk gets short first, ns since 1970.
     pub fn expires(&self) -> i64 {
-        self.removed.saturating_add(i64::try_from(policy::stay(self.age).as_nanos()).unwrap_or(i64::MAX))
+        self.removed
+            .saturating_add(i64::try_from(orch_holder::stay_of_removed(self.age).as_nanos()).unwrap_or(i64::MAX))
     }
 
     fn is_reserved(&self) -> bool {

@@ -5,6 +5,8 @@
 
 mod backup;
 mod backup_images;
+mod before_change;
+mod capture;
 mod document;
 mod due;
 mod folder_move;
@@ -21,9 +23,11 @@ mod restore;
 mod schedule;
 mod sent_files;
 pub(crate) mod shared_binds;
+mod stopped_capture;
 mod survey;
 mod take;
 mod trash;
+mod unwritten;
 mod verify;
 
 use std::collections::BTreeMap;
@@ -31,10 +35,12 @@ use std::sync::Arc;
 
 use axum::Router;
 pub(crate) use backup::{Creation, Repository};
+pub(crate) use before_change::{Change, failure_of_removal};
+pub(crate) use capture::{Capture, LastSave};
 use orch_api::error::ErrorDetail;
 use orch_core::{Answer, Command, DataCommand, State};
 use parking_lot::Mutex;
-pub(crate) use quiet::Quiet;
+pub(crate) use quiet::Stopped;
 pub(crate) use restore::{Manner, Source, Undone};
 use tokio::sync::Notify;
 pub(crate) use verify::Verification;

@@ -70,3 +70,24 @@ fn move_replaces_no_files_and_leaves_no_running_service_without_its_volume() {
     assert_eq!(hosts.running(1).len(), 2);
     assert_eq!(manager.exec("db", "xargs </data/rows"), "orders saved");
 }
+
+#[test]
+fn move_takes_no_other_files_for_a_missing_folder_and_goes_on_after_its_renaming() {
+    let (hosts, folder) = shop_on_the_worker("", "");
+    let (manager, worker) = (hosts.host(1), hosts.host(2));
+    manager.orch(&["stop"]).ok();
+    manager.sh(Place::Host, &format!("mkdir {folder}; echo stale >{folder}/rows"));
+    worker.sh(Place::Host, &format!("mv {folder} {folder}.unmounted"));
+    manager.orch(&["volume", "mv", &folder, "host1"]).code(1).says(&["is missing"]);
+
+    let archive = manager.folder().join("rows.tar").display().to_string();
+    // As after a crash between the renaming and the record of the new home.
+    worker.sh(
+        Place::Host,
+        &format!("mv {folder}.unmounted {folder}; tar -cf {archive} --posix -C {folder} .; mv {folder} {folder}.moved"),
+    );
+    manager.sh(Place::Host, &format!("rm {folder}/rows; tar -xpf {archive} -C {folder}"));
+    manager.orch(&["volume", "mv", &folder, "host1"]).ok().says(&["pg.moved"]);
+    manager.up();
+    assert_eq!(manager.exec("db", "xargs </data/rows"), "orders saved");
+}

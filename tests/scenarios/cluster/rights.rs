@@ -391,6 +391,27 @@ fn new_owner_of_a_name_gets_nothing_that_the_former_one_has_removed() {
 }
 
 #[test]
+fn new_owner_of_a_name_does_not_get_the_snapshot_of_a_removal() {
+    let hosts = cluster();
+    hosts.host(LAPTOP).stack(&(shop(VOLUME) + "\nx-snapshots: {before_up: true}"));
+    let (alice, _) = client(&hosts, "alice", &["--role", "deploy", "--stack", "shop"]);
+    let alice = |arguments: &[&str]| call(&hosts, &alice, arguments);
+    alice(&["up", "--wait"]).ok();
+    alice(&["exec", "-T", "web", "sh", "-c", "echo orders >/data/f"]).ok();
+    alice(&["down", "-v"]).ok();
+    let name = alice(&["snapshot", "ls", "-q"]).ok().text().to_owned();
+
+    let (bob, _) = client(&hosts, "bob", &["--role", "deploy", "--stack", "shop"]);
+    for command in
+        [&["undo"][..], &["snapshot", "restore", &name], &["up", "--from", &name], &["snapshot", "rm", &name]]
+    {
+        call(&hosts, &bob, command).fails().says(&["removed before this client got the stack"]);
+    }
+    alice(&["undo"]).ok();
+    assert_eq!(alice(&["exec", "-T", "web", "cat", "/data/f"]).ok().text(), "orders");
+}
+
+#[test]
 fn bound_client_replaces_no_volume_of_others_that_its_snapshot_names() {
     let hosts = cluster();
     let admin = hosts.host(ADMIN);

@@ -2,7 +2,8 @@
 
 use orch_tests::host::Host;
 use orch_tests::image::{archive, root_archive};
-use orch_tests::registry::Registry;
+use orch_tests::machine::Place;
+use orch_tests::registry::{Registry, Settings};
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 use crate::backups::{SHOP, snapshot};
@@ -135,6 +136,22 @@ fn passphrase_changes_once_no_other_stack_needs_the_former_one() {
     host.orch(&["-p", "shop", "snapshot", "pull", "night"]).ok();
 }
 
+#[test]
+fn former_passphrase_comes_back_only_with_a_word() {
+    let host = deployed(&database());
+    back_up(&host, "night");
+    let change = ["up", "-d", "--change-passphrase", "--refuse-consequences"];
+    host.write("passphrase", "new");
+    host.orch(&change).ok();
+    host.orch(&["down"]).ok();
+    host.orch(&change).ok();
+
+    host.write("passphrase", "correct\n");
+    host.orch(&change).code(1).says(&["get a former passphrase again"]);
+    host.invoke(&["snapshot", "ls", "--repo", "repo"]).env("ORCH_PASSPHRASE", "correct").run().code(1);
+    host.orch(&change[..3]).ok().says(&["get a former passphrase again"]);
+}
+
 /// A further host with the same stack file as `first`, and the path of their repository.
 fn beside(first: &Host) -> (Host, String) {
     let (host, repo) = (Host::with_busybox(), first.folder().join("repo").display().to_string());
@@ -214,6 +231,33 @@ fn push_to_lost_registry(host: &Host, image: &str) {
     registry.is_docker_hub();
     host.orch(&["image", "push", image]).ok();
     host.registries(NO_REGISTRIES);
+}
+
+#[test]
+fn backup_has_an_image_that_its_registry_has_forgotten() {
+    let lost = Host::with_busybox();
+    let start = || Registry::start(&lost, Place::Neighbour, 5000, &Settings::default());
+    let registry = start();
+    let image = format!("{}/shop", registry.address());
+    lost.registries(&format!("{NO_REGISTRIES}[registry.\"{}\"]\ninsecure = true\n", registry.address()));
+    lost.orch(&["image", "tag", "busybox", &image]).ok();
+    lost.orch(&["image", "push", &image]).ok();
+    lost.write("passphrase", "correct");
+    lost.stack(&shop("@yearly", &database().replace("busybox", &image)));
+    lost.up();
+    back_up(&lost, "monday");
+
+    registry.stop();
+    let _empty = start();
+    back_up(&lost, "tuesday");
+
+    let (bare, repo) = (Host::new(), lost.folder().join("repo").display().to_string());
+    let restore = |name| {
+        let arguments = ["-p", "shop", "snapshot", "restore", name, "--repo", &repo];
+        bare.invoke(&arguments).env("ORCH_PASSPHRASE", "correct").run()
+    };
+    restore("monday").fails();
+    restore("tuesday").ok();
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! One host: `down -v` of a stack with `before_up` or a schedule leaves a snapshot that `undo` finds.
 
 use orch_tests::host::Host;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 fn deployed(policy: &str) -> Host {
     let host = Host::with_busybox();
@@ -66,27 +67,6 @@ fn down_takes_no_snapshot_of_a_copy_or_without_a_loss_and_releases_keep_it() {
 }
 
 #[test]
-fn down_v_removes_nothing_if_its_snapshot_fails() {
-    let host = Host::new();
-    host.move_to_small_disk();
-    host.load("busybox");
-    host.stack(
-        "name: shop
-x-snapshots: {before_up: true}
-services: {db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}}
-volumes: {data: {}}",
-    );
-    host.up();
-    host.exec("db", "yes | head -c $(df -k /data | awk 'END {printf \"%d\", $(NF-2) * 700}') >/data/f");
-    let running = host.running();
-    host.orch(&["down", "-v"]).code(1).says(&["nothing is removed", "`orch volume rm`"]);
-    assert_eq!(host.running(), running);
-    host.exec("db", "test -s /data/f");
-    host.orch(&["down"]).ok();
-    host.orch(&["volume", "rm", "shop_data"]).ok();
-}
-
-#[test]
 fn second_undo_after_down_v_keeps_the_new_orders() {
     let host = deployed("before_up: true");
     host.orch(&["down", "-v"]).ok();
@@ -105,7 +85,7 @@ fn repeated_up_and_down_v_keep_the_snapshot_with_the_orders() {
         host.up();
         host.orch(&["down", "-v"]).ok();
     }
-    assert_eq!(snapshots(&host), 6);
+    assert_eq!(snapshots(&host), 7, "the trash would keep each of them");
     host.orch(&["snapshot", "restore", &first]).ok();
     assert_eq!(host.exec("db", "cat /data/f"), "orders");
 }
@@ -157,25 +137,29 @@ services:
 }
 
 #[test]
-fn containers_run_again_if_their_last_save_fits_into_no_snapshot() {
-    let host = Host::new();
-    host.move_to_small_disk();
-    host.load("busybox");
-    host.stack(
-        "name: shop
-x-snapshots: {before_up: true}
+fn snapshot_before_up_waits_for_a_server_that_is_saving_already() {
+    let host = Host::with_busybox();
+    let write_stack = |version: u32| {
+        host.stack(&format!(
+            "name: shop
+x-snapshots: {{before_up: true}}
 services:
   db:
     image: busybox
-    command: [sh, -c, 'trap \"cp /dev/shm/f /data/f; exit\" TERM; sleep infinity & wait']
-    volumes: ['data:/data']
-volumes: {data: {}}",
-    );
+    command: [sh, -c, 'trap \"sleep 3; echo saved by {version} >>/data/f; exit\" TERM; touch /dev/shm/up; sleep infinity & wait']
+    healthcheck: {{test: [CMD, test, -e, /dev/shm/up], interval: 100ms, retries: 100}}
+    volumes: [/data]"
+        ));
+    };
+    write_stack(1);
     host.up();
-    host.exec("db", "yes | head -c $(df -k /data | awk 'END {printf \"%d\", $(NF-2) * 700}') >/dev/shm/f");
 
-    host.orch(&["down", "-v"]).code(1).says(&["nothing is removed", "run again"]);
-    host.exec("db", "test -s /data/f");
+    write_stack(2);
+    let _restart = host.start(&["restart"]);
+    until(WAIT_TIMEOUT, "db is stopping", || host.orch(&["ps", "-a"]).stdout.contains("stopping"));
+    host.up();
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "head -1 /data/f"), "saved by 1");
 }
 
 #[test]
@@ -225,31 +209,156 @@ volumes: {data: {}}",
     assert_eq!(host.exec("db", "cat /data/f /photos/f"), "orders\ncat");
 }
 
-#[test]
-fn down_v_frees_a_full_disk_only_if_an_earlier_snapshot_stays() {
+fn on_small_disk(command: &str) -> Host {
     let host = Host::new();
     host.move_to_small_disk();
     host.load("busybox");
+    host.stack(&format!(
+        "name: shop
+x-snapshots: {{before_up: true}}
+services: {{db: {{image: busybox, init: true, command: [sh, -c, '{command}'], volumes: ['data:/data', /anonymous]}}}}
+volumes: {{data: {{}}}}"
+    ));
+    host.up();
+    host
+}
+
+#[test]
+fn snapshot_of_down_v_is_the_volume_itself_and_needs_no_room() {
+    let host = on_small_disk("sleep infinity");
+    host.exec("db", "echo orders | tee /data/f /anonymous/f; cat /dev/zero >/data/filler 2>/dev/null; true");
+    let inode = host.exec("db", "stat -c %i /data/f");
+
+    host.orch(&["down", "-v"]).ok().says(&["snapshot down-"]);
+    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "");
+    let found = format!("find {}/engine/snapshots -name f -printf '%i\\n'", host.data().display());
+    let inodes = host.bash(&found).run().ok().text().to_owned();
+    assert!(inodes.lines().count() == 2 && inodes.lines().any(|line| line == inode), "{inodes}");
+
+    host.orch(&["down", "-v", "--erase"]).ok();
+    assert_eq!(snapshots(&host), 0);
+}
+
+#[test]
+fn containers_run_again_if_their_last_save_fits_into_no_snapshot() {
+    let host = on_small_disk("trap \"cp /dev/shm/f /anonymous/f; exit\" TERM; sleep infinity & wait");
+    host.exec("db", "yes | head -c $(df -k /data | awk 'END {printf \"%d\", $(NF-2) * 700}') >/dev/shm/f");
+
+    host.orch(&["up", "-d", "-V"]).code(1).says(&["run again"]);
+    host.exec("db", "test -s /anonymous/f");
+}
+
+#[test]
+fn undo_of_down_v_of_a_service_leaves_the_other_services_alone() {
+    let host = Host::with_busybox();
     host.stack(
         "name: shop
 x-snapshots: {before_up: true}
-services: {db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data']}}
-volumes: {data: {}}",
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data', 'cache:/cache']}
+  web: {image: busybox, init: true, command: [sleep, infinity], volumes: ['media:/media', /anonymous]}
+volumes: {data: {}, media: {}, cache: {x-snapshot: false}}",
     );
     host.up();
-    let fill = || host.exec("db", "cat /dev/zero >>/data/filler 2>/dev/null; true");
-    let is_refused = || host.orch(&["down", "-v"]).code(1).says(&["nothing is removed"]);
+    host.exec("db", "echo orders | tee /data/f /cache/f");
 
-    fill();
-    is_refused();
+    host.orch(&["down", "-v", "db"]).ok().says(&["keeps the data without shop_cache"]);
+    host.exec("web", "echo later | tee /media/f /anonymous/f /f");
+    let undone = host.orch(&["undo"]).ok().says(&["`orch undo shop_cache`"]);
+    assert!(!undone.stderr.contains("keeps its present data"), "{}", undone.stderr);
+    assert_eq!(host.exec("db", "cat /data/f"), "orders");
+    assert_eq!(host.exec("web", "cat /media/f /anonymous/f /f"), "later\nlater\nlater");
+}
 
-    host.exec("db", "rm /data/filler; echo orders >/data/f");
-    host.orch(&["snapshot", "create", "monday"]).ok();
-    host.exec("db", "yes | head -c $(df -k /data | awk 'END {printf \"%d\", $(NF-2) * 700}') >/data/filler");
-    is_refused();
+const IDLE: &str = "image: busybox, init: true, command: [sleep, infinity]";
 
-    fill();
-    host.orch(&["down", "-v"]).ok().says(&["the disk is full", "snapshot monday, taken", " ago"]);
-    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "");
-    assert_eq!(host.orch(&["snapshot", "ls", "-q"]).ok().text(), "monday");
+#[test]
+fn data_that_down_v_leaves_has_a_snapshot_before_the_next_release() {
+    let host = Host::with_busybox();
+    host.orch(&["volume", "create", "ledger"]).ok();
+    let release = |start: &str| {
+        host.stack(&format!(
+            "name: shop
+x-snapshots: {{before_up: true}}
+services:
+  db: {{image: busybox, init: true, command: [sh, -c, '{start}; sleep infinity'], volumes: ['ledger:/ledger', 'data:/data']}}
+volumes: {{data: {{}}, ledger: {{external: true}}}}"
+        ));
+        host.up();
+    };
+    release("true");
+    host.exec("db", "echo orders | tee /ledger/f /data/f");
+
+    host.orch(&["down", "-v"]).ok();
+    release("echo broken >/ledger/f");
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /ledger/f /data/f"), "orders\norders");
+}
+
+#[test]
+fn removals_in_a_row_are_one_step_for_undo() {
+    let host = Host::with_busybox();
+    host.stack(&format!(
+        "name: shop
+x-snapshots: {{before_up: true}}
+services: {{db: {{{IDLE}, volumes: ['data:/data']}}, web: {{{IDLE}, volumes: ['media:/data']}}}}
+volumes: {{data: {{}}, media: {{}}}}"
+    ));
+    host.up();
+    host.exec("db", "echo orders >/data/f");
+
+    host.orch(&["down", "-v", "db"]).ok();
+    host.exec("web", "echo later >/data/f");
+    host.orch(&["down", "-v", "web"]).ok();
+    assert_eq!(snapshots(&host), 1);
+    host.orch(&["undo"]).ok();
+    assert_eq!(["db", "web"].map(|service| host.exec(service, "cat /data/f")), ["orders", "later"]);
+}
+
+#[test]
+fn snapshot_of_rm_v_has_a_volume_that_another_container_inherits() {
+    let host = Host::with_busybox();
+    host.stack(&format!(
+        "name: shop
+x-snapshots: {{before_up: true}}
+services: {{db: {{{IDLE}, volumes: [/data]}}, side: {{{IDLE}, volumes_from: [db]}}}}"
+    ));
+    host.up();
+    host.exec("db", "echo orders >/data/f");
+
+    host.orch(&["rm", "-sfv", "db"]).ok();
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["undo"]).ok().says(&["snapshot down-"]);
+    assert_eq!(host.exec("db", "cat /data/f"), "orders");
+}
+
+#[test]
+fn undo_of_down_v_runs_no_seed_again() {
+    let host = Host::with_busybox();
+    host.write("conf/f", "settings");
+    host.stack(&format!(
+        "name: shop
+x-snapshots: {{before_up: true}}
+services:
+  seed: {{image: busybox, command: [sh, -c, 'echo seed >/data/f'], volumes: ['data:/data']}}
+  db: {{{IDLE}, volumes: ['data:/data', './conf:/conf'], depends_on: {{seed: {{condition: service_completed_successfully}}}}}}
+volumes: {{data: {{}}}}"
+    ));
+    host.up();
+    host.exec("db", "echo orders >/data/f");
+
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "orders");
+}
+
+#[test]
+fn undo_takes_back_up_v_of_a_stack_that_is_down() {
+    for policy in ["", "before_up: true", "schedule: '@yearly'"] {
+        let host = deployed(policy);
+        host.orch(&["down"]).ok();
+        host.orch(&["up", "--wait", "-V"]).ok();
+        host.orch(&["undo"]).ok();
+        assert_eq!(host.exec("db", "cat /anonymous/f"), "orders", "{policy}");
+    }
 }

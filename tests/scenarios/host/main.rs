@@ -87,3 +87,4 @@ mod trash;
 mod unprivileged;
 mod why;
 mod written_folders;
+mod written_volumes;

@@ -392,6 +392,41 @@ fn killed_agent_loses_nothing_in_a_removal_or_in_its_undo() {
 }
 
 #[test]
+fn undo_takes_back_down_v_if_the_volumes_have_a_disk_of_their_own() {
+    let host = Host::with_busybox();
+    host.stop_agent();
+    host.sh(Place::Host, &format!("mount -t tmpfs tmpfs {}/engine/volumes", host.data().display()));
+    host.start_agent();
+    let host = deployed_on(host);
+
+    host.orch(&["down", "-v"]).ok();
+    host.up();
+    host.exec("db", "echo new >/data/f");
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f /anonymous/f"), "orders\norders");
+    host.orch(&["undo", "shop_data"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "new");
+
+    host.orch(&["snapshot", "create", "first"]).ok();
+    host.orch(&["snapshot", "restore", "first"]).code(1).says(&["another disk"]);
+    host.orch(&["down", "-v", "--erase"]).ok();
+}
+
+#[test]
+fn killed_agent_loses_nothing_on_the_way_into_the_snapshot_of_a_removal() {
+    let host = deployed();
+    host.bash("printf '\\nx-snapshots: {before_up: true}' >>stack.yaml").run().ok();
+    for sign in ["volumes/", "/f", "data/data/"] {
+        host.up();
+        kill_agent_during(&host, &["down", "-v"], "snapshots", sign);
+        host.orch(&["down", "-v"]).ok();
+
+        host.orch(&["undo"]).ok();
+        assert_eq!(host.exec("db", "cat /data/f /anonymous/f"), "orders\norders");
+    }
+}
+
+#[test]
 fn undo_runs_no_seed_again() {
     let host = Host::with_busybox();
     let seed = "  seed: {image: busybox, command: [sh, -c, 'echo demo >/data/f'], volumes: ['data:/data']}\n  web:";

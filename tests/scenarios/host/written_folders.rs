@@ -103,6 +103,12 @@ services:
         host.exec(service, "echo cache >/app/cache");
     }
 
+    let snapshot = host.orch(&["snapshot", "create"]).ok();
+    let project = host.folder().display().to_string();
+    for (folder, is_named) in [("", true), ("/api", true), ("/src", false)] {
+        assert_eq!(snapshot.stderr.contains(&format!("{project}{folder} (bind")), is_named, "{}", snapshot.stderr);
+    }
+
     let second = host.orch(&["-p", "second", "up", "--wait"]).ok();
     assert!(!second.stderr.contains("warning"), "{}", second.stderr);
     host.orch(&["down"]).ok();

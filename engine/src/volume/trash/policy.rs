@@ -1,10 +1,7 @@
-//! How long the trash keeps a volume, and when it must make room.
+//! When the trash must make room.
 
 use std::time::Duration;
 
-/// A person needs this long to notice a mistake. The volume of a test stays no longer.
-const MIN_STAY: Duration = Duration::from_secs(5 * 60);
-const MAX_STAY: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The trash keeps nothing unless one part in this many of the disk is free.
 const RESERVE_DIVISOR: u64 = 10;
 /// Bytes per second that a fast disk takes. The free space must last from one check to the next.
@@ -12,11 +9,6 @@ const FASTEST_WRITER: u64 = 4 << 30;
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// The clock may be set, and empty files take inodes without bytes.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How long a volume of this age stays.
-pub(super) fn stay(age: Duration) -> Duration {
-    age.clamp(MIN_STAY, MAX_STAY)
-}
 
 /// The space of a disk, counted as `df` does: without the blocks that only root may use.
 #[derive(Debug, Clone, Copy)]
@@ -47,12 +39,6 @@ mod tests {
 
     fn disk(free_gib: u64) -> Disk {
         Disk { used_bytes: (100 - free_gib) << 30, free_bytes: free_gib << 30, inodes: 1000, free_inodes: 500 }
-    }
-
-    #[test]
-    fn volume_stays_as_long_as_it_has_existed_from_five_minutes_to_a_week() {
-        let minutes = |age: u64| stay(Duration::from_secs(age * 60)).as_secs() / 60;
-        assert_eq!([0, 5, 90, 10_080, 525_600].map(minutes), [5, 5, 90, 10_080, 10_080]);
     }
 
     #[test]

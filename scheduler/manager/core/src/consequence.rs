@@ -38,6 +38,14 @@ pub enum Consequence {
     SharedByReplicas { service: String, volume: String },
     /// A replica has left the node that has its anonymous volumes.
     LeftVolume { service: String, slot: u32, paths: Vec<String>, node: NodeId, hostname: String },
+    /// A service may get another node than the one that has its anonymous volumes.
+    StayingVolume { service: String, paths: String },
+    /// New containers do not get the anonymous volumes of their predecessors.
+    EmptyVolume { service: String, paths: String },
+    /// A service begins to run on every node, and only one has its data.
+    BecomesGlobal { service: String, store: Store, hostname: String },
+    /// A service inherits the volumes of a global one, so no node has its data for good.
+    InheritsFromGlobal { service: String, source: String },
     /// A service has left a node on which it has written to a folder.
     LeftFolder { service: String, folder: String, hostname: String, node: NodeId },
     /// A single replica gets `order: start-first`, so two containers write to its data during each update.
@@ -181,6 +189,10 @@ pub enum Protection {
     Retention {
         stack: String,
     },
+    /// The backups get a passphrase again that was replaced.
+    FormerPassphrase {
+        stack: String,
+    },
     /// Snapshots leave this data out.
     Snapshots(Store),
     Replica {
@@ -208,7 +220,12 @@ impl Consequence {
             | Self::CoveredByMemory { .. } => "lost-mount",
             Self::RemovedService { .. } => "removed-service",
             Self::SharedData { .. } | Self::SharedByReplicas { .. } | Self::TwoWriters { .. } => "shared-data",
-            Self::LeftVolume { .. } | Self::LeftFolder { .. } => "left-volume",
+            Self::LeftVolume { .. }
+            | Self::LeftFolder { .. }
+            | Self::StayingVolume { .. }
+            | Self::EmptyVolume { .. }
+            | Self::BecomesGlobal { .. }
+            | Self::InheritsFromGlobal { .. } => "left-volume",
             Self::LostWrites { .. } => "lost-writes",
             Self::FormerSecret { .. } => "former-secret",
             Self::WiderPort { .. } | Self::NewPort { .. } => "open-port",
@@ -243,6 +260,10 @@ impl Consequence {
             | Self::SharedByReplicas { service, .. }
             | Self::LeftVolume { service, .. }
             | Self::LeftFolder { service, .. }
+            | Self::StayingVolume { service, .. }
+            | Self::EmptyVolume { service, .. }
+            | Self::BecomesGlobal { service, .. }
+            | Self::InheritsFromGlobal { service, .. }
             | Self::MovedImageVolume { service, .. }
             | Self::TwoWriters { service, .. }
             | Self::UnguardedRoute { service, .. }

@@ -107,7 +107,7 @@ pub use volume::moves as volume_move;
 
 // Folders of the hosts.
 pub use log::command::{FolderSurvey, MovedFolder};
-pub use state::{Finding, Folder, FolderWriter, PathContent, data_binds, is_system_path};
+pub use state::{Finding, Folder, FolderWriter, MountedFiles, PathContent, data_binds, is_system_path};
 
 // Snapshots, backups and replicas of volumes.
 pub use log::command::{DataCommand, Naming, Reset, RestoreStack, RestoreTarget, Spared};
@@ -139,5 +139,6 @@ pub use state::{Authored, ChosenRepository, GivenPolicy, Grant, Grants, SecretId
 // Problems and notifications.
 pub use consequence::{Consequence, Lifted, OpenPort, Opening, Protection, Store};
 pub use problem::Now;
+pub use situation::NewMounts;
 pub use state::Unconfirmed;
 pub use state::{Message, Notification, NotificationCommand, NotificationSettings, Problem, ProblemKind};

@@ -50,7 +50,7 @@ pub(crate) use auto_update::plan_auto_update;
 pub(crate) use blocked_update::{plan_after_pause, plan_before_relocation};
 pub(crate) use diff::changed_keys;
 pub use diff::explain_changes;
-pub(crate) use draft::{Audience, PreviousSecrets, Records, ResetScope};
+pub(crate) use draft::{Audience, PreviousSecrets, Records, RestoreScope};
 pub use edit::Edits;
 pub(crate) use effect::{Difference, are_other_images, differ_only_in_files, difference};
 pub(crate) use left_behind::has_anonymous_volumes;

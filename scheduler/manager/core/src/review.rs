@@ -141,6 +141,7 @@ fn check_restore(
     let Some(client) = bound else { return Ok(()) };
 
     client.require_stack(&source.stack)?;
+    state.check_owns_snapshot(client, source)?;
     let (request, _) = state.restore_request(source, target)?;
     Ok(client.check_restore(state, &request)?)
 }

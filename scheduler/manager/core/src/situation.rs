@@ -9,11 +9,14 @@ mod paths;
 mod protection;
 mod runs;
 pub(crate) mod table;
+mod unwritten;
 mod view;
 
 use orch_spec::model::NetworkMode;
 
+pub(crate) use data::continued_mistake;
 pub(crate) use paths::present_routes;
+pub use unwritten::NewMounts;
 pub(crate) use view::Situation;
 use view::{Member, ServicePresence};
 
@@ -168,6 +171,10 @@ impl Situation<'_> {
             C::Unattended { key, .. } => runs::unattended(member.revision).contains(&key.as_str()),
             // They have happened.
             C::RunsAgain { .. }
+            | C::StayingVolume { .. }
+            | C::EmptyVolume { .. }
+            | C::BecomesGlobal { .. }
+            | C::InheritsFromGlobal { .. }
             | C::RenamedVolume { .. }
             | C::Starts { .. }
             | C::LostWrites { .. }

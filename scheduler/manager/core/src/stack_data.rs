@@ -14,6 +14,7 @@ mod folder_trouble;
 mod folders;
 mod import_size;
 mod kept_secrets;
+mod last_save;
 mod latest;
 mod legacy;
 mod lineage;
@@ -23,6 +24,7 @@ mod quiet;
 mod removal;
 mod replica;
 mod restore;
+mod saved_removal;
 mod schedule;
 mod status;
 mod survey;
@@ -124,7 +126,8 @@ impl State {
         for snapshot in self.listed_snapshots(None) {
             let is_kept =
                 matches!(snapshot.cause, Cause::Manual | Cause::Failover | Cause::Restore) || snapshot.is_of_down();
-            if is_kept && snapshot.parts.iter().any(|part| part.node == *node) {
+            let on_its_way = snapshot.awaited.iter().filter(|_| snapshot.is_of_down());
+            if is_kept && snapshot.parts.iter().chain(on_its_way).any(|part| part.node == *node) {
                 names.push(format!("{}/{}", snapshot.stack, snapshot.name));
             }
         }
@@ -171,7 +174,7 @@ impl State {
                     due.insert(Due::Abandon { id: id.clone() });
                 }
                 SnapshotPhase::Collecting | SnapshotPhase::Ready => {
-                    let missing = snapshot.uncollected().filter(|part| !self.is_known_as_down(&part.node));
+                    let missing = snapshot.uncollected().filter(|part| self.can_collect(snapshot, part));
                     due.extend(missing.map(|part| Due::Collect { id: id.clone(), key: part.key.clone() }));
                 }
                 SnapshotPhase::Removing
@@ -189,6 +192,11 @@ impl State {
 
         due.extend(self.due_replica_steps());
         due
+    }
+
+    fn can_collect(&self, snapshot: &StackSnapshot, part: &SnapshotPart) -> bool {
+        let awaits_removal = snapshot.is_of_down() && self.may_yet_arrive(&snapshot.stack, part);
+        !awaits_removal && !self.is_known_as_down(&part.node)
     }
 
     /// Whether a stack has a retiring task on a node that can still stop it.
@@ -396,6 +404,10 @@ impl State {
 
         let mut snapshot = self.snapshot_of(Some(record), stack, naming.map(|naming| naming.cause), now_ms);
         snapshot.parts = self.parts_of(record);
+        if let Some(keys) = naming.and_then(|naming| naming.unremoved.as_ref()) {
+            snapshot.parts.retain(|part| keys.contains(&part.key));
+            snapshot.unremoved = Some(keys.clone());
+        }
         let may_be_partial = self.skip_lost_parts(&mut snapshot, naming);
         for part in &snapshot.parts {
             self.check_reachable(part)?;
@@ -420,7 +432,7 @@ impl State {
     pub fn is_as_recorded(&self, snapshot: &StackSnapshot, adopted: &[SnapshotPart]) -> bool {
         let planned = if adopted.is_empty() {
             let name = snapshot.is_of_down().then(|| snapshot.name.clone());
-            let naming = Naming { name, cause: snapshot.cause, force: true };
+            let naming = Naming { name, cause: snapshot.cause, force: true, unremoved: snapshot.unremoved.clone() };
             self.plan_snapshot(&snapshot.taker(), Some(&naming), 0)
         } else {
             self.plan_snapshot_with(&snapshot.taker(), adopted, 0)
@@ -540,11 +552,18 @@ impl State {
         let Some(snapshot) = self.snapshots.get_mut(id) else { return };
         if let Some(place) = snapshot.awaited.iter().position(|part| part.key == key) {
             let part = snapshot.awaited.remove(place);
+            let has_failed = self.volumes.get(&part.name).is_some_and(|volume| !volume.error.is_empty());
+            if snapshot.kept_until.is_some() && (has_failed || size.is_none()) {
+                snapshot.note_unremoved(&part, size.is_some());
+            }
             if size.is_some() && snapshot.parts.iter().all(|known| known.key != key) {
                 snapshot.parts.push(SnapshotPart { size, ..part });
             }
         }
 
+        if snapshot.is_of_down() && snapshot.parts.is_empty() {
+            return self.remove_snapshot(moment, id);
+        }
         if snapshot.phase != SnapshotPhase::Collecting {
             return;
         }

@@ -38,6 +38,7 @@ mod tasks;
 mod timer;
 mod tracked;
 mod unconfirmed;
+mod unwritten;
 mod version;
 mod wait;
 
@@ -96,6 +97,7 @@ pub use tasks::Tasks;
 pub use timer::Timer;
 pub use tracked::{OpenRequest, Progress, TrackedRequest, Wish};
 pub use unconfirmed::Unconfirmed;
+pub use unwritten::MountedFiles;
 pub use version::{ServiceSettings, ServiceVersion};
 pub use wait::Wait;
 
@@ -189,6 +191,9 @@ pub struct State {
     /// The sources of bind mounts, by stack and path. They outlive their stack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub folders: BTreeMap<String, BTreeMap<String, Folder>>,
+    /// The mounts that had no writes just before a change, by stack. They stay until the containers of that time have stopped.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unwritten: BTreeMap<String, Vec<MountedFiles>>,
     /// The host names that replicas keep, by stack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub host_names: BTreeMap<String, HostNames>,

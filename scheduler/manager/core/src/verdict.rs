@@ -47,6 +47,9 @@ pub(crate) struct Verdict {
     /// Those of them that wait for a person.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) unconfirmed: Vec<Consequence>,
+    /// What would be announced if containers had written to the files. They may still do so when they stop.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) waived: Vec<Consequence>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }

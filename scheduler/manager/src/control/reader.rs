@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::clock::now_ms;
-use orch_core::{Answer, Command, Entry, State};
+use orch_core::{Answer, Command, Entry, Naming, Refusal, State};
 use tokio::sync::watch;
 
 use crate::control::request;
@@ -83,15 +83,36 @@ impl Reader {
 
     /// Applies a command of the present request to a copy of the state. `None` = the command would be refused.
     pub(crate) fn try_out(&self, command: &Command) -> Option<Answer> {
+        self.result_of(command).ok()
+    }
+
+    /// The same with the refusal.
+    pub(crate) fn result_of(&self, command: &Command) -> Result<Answer, Refusal> {
         let entry = self.trial_entry(command);
         let mut state = self.read(State::clone);
-        state.review_and_apply(&entry).result.ok()
+        state.review_and_apply(&entry).result
     }
 
     /// See [`State::kept_by_updates`].
     pub(crate) fn kept_by_updates(&self, stop: &orch_core::Act, command: &Command) -> orch_core::Act {
         let entry = self.trial_entry(command);
-        self.read(|state| state.kept_by_updates(stop, &entry))
+        let (_, state) = self.snapshot();
+        let mut next = State::clone(&state);
+        if next.review_and_apply(&entry).result.is_err() {
+            return orch_core::Act { tasks: Vec::new(), ..stop.clone() };
+        }
+        state.kept_by_updates(stop, &next)
+    }
+
+    /// See [`State::copy_before_removal`]. The entry says why a command is refused.
+    pub(crate) fn copy_before_removal(&self, command: &Command) -> Result<Option<Naming>, Refusal> {
+        let entry = self.trial_entry(command);
+        let (_, state) = self.snapshot();
+        let mut next = State::clone(&state);
+        if next.review_and_apply(&entry).result.is_err() {
+            return Ok(None);
+        }
+        state.copy_before_removal(&next, now_ms())
     }
 
     fn trial_entry(&self, command: &Command) -> Entry {

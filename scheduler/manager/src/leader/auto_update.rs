@@ -13,6 +13,7 @@ use orch_api::registry::{ImageSource, PullImage, PullWhen, RegistryLogin};
 use orch_core::{AutoUpdateCommand, AutoUpdateStep, Command, Revision, Service, State, TaggedImage};
 use tokio::task::JoinSet;
 
+use crate::stack_data::{Change, Stopped};
 use crate::stack_data::{Data, refused};
 
 /// Longest sleep while there is a schedule: the clock may be set meanwhile.
@@ -216,7 +217,8 @@ impl Due {
 
             let _turn = checks.turn.lock().await;
             let command = self.command(AutoUpdateStep::Found(found));
-            data.snapshots_before(&command, false, None).await?;
+            let change = Change { command: &command, must_be_new: false, parent: None };
+            data.snapshots_before(change, &mut Stopped::default()).await?;
             return data.control().propose(command).await.map(drop).map_err(refused);
         }
         self.propose(data, AutoUpdateStep::Found(found)).await

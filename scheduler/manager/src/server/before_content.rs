@@ -2,9 +2,10 @@
 
 use orch_api::error::ErrorDetail;
 use orch_api::snapshot::SnapshotView;
-use orch_core::{Command, ObjectKind};
+use orch_core::{Command, Naming, ObjectKind};
+use orch_spec::snapshot::Cause;
 
-use crate::stack_data::Data;
+use crate::stack_data::{Capture, Data, Stopped};
 
 /// Takes the snapshots of the stacks that get a new content. A password may have leaked, so no failed snapshot holds a secret back.
 pub(super) async fn take_snapshots(
@@ -15,8 +16,10 @@ pub(super) async fn take_snapshots(
     let mut snapshots = Vec::new();
     let mut warnings = Vec::new();
     for (stack, _) in data.control().snapshots_before(command).into_iter().filter(|(_, is_fresh)| !is_fresh) {
-        match data.snapshot_for_undo(&stack, None, None).await {
-            Ok(taken) => snapshots.extend(taken),
+        let capture =
+            Capture { stack: &stack, naming: Naming { cause: Cause::Up, ..Naming::default() }, ..Capture::default() };
+        match data.capture_before_change(&capture, None, &mut Stopped::default()).await {
+            Ok(taken) => snapshots.extend(taken.snapshots),
             Err(error) if kind == ObjectKind::Secret => {
                 warnings
                     .push(format!("stack {stack} gets the secret without its `before_up` snapshot: {}", error.message));

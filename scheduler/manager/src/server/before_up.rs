@@ -2,13 +2,14 @@
 
 use orch_api::error::ErrorDetail;
 use orch_api::snapshot::SnapshotView;
-use orch_core::{ApplyStack, Command, PutService};
+use orch_core::{ApplyStack, Command, PutService, SkipReason};
 
-use super::last_save::{self, Stopped};
-use super::{Server, before_content, before_down};
+use super::legacy::copy_before_down;
+use super::{Server, before_content};
 use crate::control::request;
-use crate::stack_data::Creation;
 use crate::stack_data::job::Job;
+use crate::stack_data::{Change, Creation, Stopped};
+use crate::view::snapshot::skip_reason;
 
 /// Refuses to give a schedule a repository that it could not use.
 pub(super) async fn try_repository(server: &Server, command: &ApplyStack) -> Result<Creation, ErrorDetail> {
@@ -37,16 +38,11 @@ pub(super) async fn take_snapshots(
         return before_content::take_snapshots(data, command, change.kind).await;
     }
     if let Some(stack) = server.control.read(|state| state.protected_stack(command)) {
-        return before_down::take_snapshot(data, &stack, command, stopped).await;
-    }
-
-    let renews_volumes = matches!(command, Command::ApplyStack(up) if up.options.renew_anonymous_volumes);
-    // `up --from` is a restore, which may still fail after this step.
-    let stops_first = renews_volumes && parent.is_none() && !data.control().snapshots_before(command).is_empty();
-    if stops_first {
-        let snapshots =
-            last_save::during_stop(data, command, stopped, data.snapshots_before(command, true, None)).await?;
-        return Ok((snapshots, Vec::new()));
+        if server.control.read(|state| state.copies_before_down(&stack)) {
+            return copy_before_down::take_snapshot(data, &stack, command, stopped).await;
+        }
+        // The entry of the removal completes its snapshot.
+        return Ok((Vec::new(), data.copy_unremoved(&stack, command, stopped).await?));
     }
 
     let is_rollback = matches!(
@@ -55,14 +51,8 @@ pub(super) async fn take_snapshots(
             | Command::RollbackService { .. }
             | Command::PutService(PutService { is_rollback: true, .. })
     );
-    match data.snapshots_before(command, must_be_new, parent).await {
-        Ok(mut snapshots) => {
-            let warning = match &mut snapshots[..] {
-                [snapshot] if parent.is_none() => last_save::retake(data, command, snapshot, stopped).await?,
-                _ => None,
-            };
-            Ok((snapshots, warning.into_iter().collect()))
-        }
+    match data.snapshots_before(Change { command, must_be_new, parent }, stopped).await {
+        Ok(taken) => Ok((taken.snapshots, taken.warnings)),
         // A rollback leaves the data alone, and is needed most when something is broken.
         Err(error) if is_rollback => Ok((Vec::new(), vec![format!("the rollback has no snapshot: {}", error.message)])),
         Err(error) => Err(error),
@@ -72,4 +62,14 @@ pub(super) async fn take_snapshots(
 /// The user of a `run` may not expect that it changes the data.
 pub(super) fn warning_of_run(SnapshotView { name, .. }: &SnapshotView) -> String {
     format!("this run uses a new version of the stack; snapshot {name} has the data from before it")
+}
+
+/// Says where the data of a removal is, and which volumes only the trash has.
+pub(super) fn note_of_removal(SnapshotView { name, skipped, .. }: &SnapshotView) -> String {
+    let excluded = skipped.iter().filter(|mount| mount.reason == skip_reason(&SkipReason::Excluded));
+    let excluded: Vec<&str> = excluded.map(|mount| mount.source.as_str()).collect();
+    let without = if excluded.is_empty() { String::new() } else { format!(" without {}", excluded.join(", ")) };
+    format!(
+        "snapshot {name} keeps the data{without}: `orch undo` brings it back, `orch snapshot rm {name}` frees its space"
+    )
 }

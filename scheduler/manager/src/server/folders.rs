@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_core::plan::Verb;
 use orch_core::stack_data::FolderChange;
-use orch_core::{ApplyStack, Command, ConsequenceFault, Finding, Initiator, PathContent, Refusal, State, data_binds};
+use orch_core::{
+    ApplyStack, Command, ConsequenceFault, Finding, Initiator, NewMounts, PathContent, Refusal, RunOneOff, State,
+    data_binds,
+};
 use orch_spec::id::NodeId;
 use orch_spec::model::ServiceSpec;
 use orch_spec::request::{Action, Effect};
@@ -161,24 +164,27 @@ pub(super) async fn survey(server: &Server, command: &Command) -> Vec<String> {
     data.survey_folders(stack, paths, !matches!(command, Command::RunOneOff(_))).await
 }
 
-/// Asks the nodes about the folders without writes that a command may take from their services. A container may have written to one
-/// since the last survey, and the review of a dry run must know that, too.
+/// Asks the nodes about the writes to the mounts that a command may take from their services. A container may have written to one since
+/// the last survey, and the review of a dry run must know that, too.
 pub(super) async fn survey_writes(server: &Server, command: &Command) {
     let Some(data) = &server.data else { return };
-    let (stack, services): (&String, Vec<(&String, &ServiceSpec)>) = match command {
-        Command::ApplyStack(up) => (&up.spec.name, up.spec.services.iter().collect()),
-        Command::UpdateService(update) => (&update.stack, vec![(&update.service, &*update.spec)]),
-        Command::PutService(put) => (&put.stack, vec![(&put.service, &*put.spec)]),
-        Command::RollbackStack { stack, .. } | Command::RollbackService { stack, .. } => (stack, Vec::new()),
+    let (stack, new) = match command {
+        Command::ApplyStack(up) => (&up.spec.name, NewMounts::File(&up.spec)),
+        Command::RunOneOff(RunOneOff { stack, spec: Some(spec), .. }) => (stack, NewMounts::File(spec)),
+        Command::UpdateService(update) => (&update.stack, NewMounts::Service(&update.service, &update.spec)),
+        Command::PutService(put) => (&put.stack, NewMounts::Service(&put.service, &put.spec)),
+        Command::RollbackStack { stack, .. } | Command::RollbackService { stack, .. } => (stack, NewMounts::Unknown),
         _ => return,
     };
 
-    let may_drop_one = server.control.read(|state| {
-        !state.unwritten_folders(stack).is_empty() && !state.keeps_mounts(stack, &services.into_iter().collect())
-    });
-    if may_drop_one && !is_forbidden(server, command) {
+    let may_drop_one = server.control.read(|state| !state.files_at_stake(stack, new, 0).is_empty());
+    if !may_drop_one || is_forbidden(server, command) {
+        return;
+    }
+    if !server.control.read(|state| state.unwritten_folders(stack)).is_empty() {
         data.survey_folders(stack, BTreeSet::new(), false).await;
     }
+    data.survey_mounts(stack, new).await;
 }
 
 /// The stack whose containers a `start` or `restart` acts on.
@@ -196,5 +202,6 @@ fn is_forbidden(server: &Server, command: &Command) -> bool {
     let Some(Initiator::Client(name)) = request::initiator() else { return false };
     let is_bound =
         server.control.read(|state| state.security.clients.get(&name).is_none_or(|client| !client.stacks.is_empty()));
-    is_bound && server.control.try_out(command).is_none()
+    // The rights are checked before the consequences, and those depend on the records.
+    is_bound && !matches!(server.control.result_of(command), Ok(_) | Err(Refusal::Consequence(_)))
 }

@@ -1,5 +1,7 @@
 //! The API beside managers of earlier versions: it refuses what they would drop or misread.
 
+pub(super) mod copy_before_down;
+
 use std::time::Duration;
 
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};

@@ -16,12 +16,12 @@ use orch_core::{Answer, Command, RestoreTarget, State};
 use orch_spec::id::NodeId;
 use orch_spec::request::Effect;
 
-use super::last_save::Stopped;
-use super::{Refused, Server, backup_keys, before_down, before_up, folders, response, volume};
+use super::{Refused, Server, backup_keys, before_up, folders, response, volume};
 use crate::control::Control;
 use crate::raft::error::ProposeError;
 use crate::stack_data::job::Job;
-use crate::stack_data::{Creation, Manner, Source, refused};
+use crate::stack_data::{Creation, Manner, Source, Stopped, refused};
+use crate::view;
 
 /// How long a change waits for the first node after the agent's start.
 const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,7 +106,9 @@ impl<'s> Plannable<'s> {
 
         let is_at_rest = |state: &State| {
             let is_removing = state.stacks.get(stack).is_some_and(|record| record.removing.is_some());
-            !is_removing && state.check_not_restoring(stack).is_ok()
+            // After a crash, servers may still be saving for a snapshot that will never be taken.
+            let is_quieted = state.quieted.values().any(|quieted| quieted.stack == stack);
+            !is_removing && !is_quieted && !state.is_saving_removal(stack) && state.check_not_restoring(stack).is_ok()
         };
         server.control.wait_until(BUSY_STACK_TIMEOUT, is_at_rest).await;
         Self { server }
@@ -203,7 +205,10 @@ impl Checked<'_> {
         answer.warnings.extend(split_folders().difference(&split_before).cloned());
         answer.warnings.append(&mut preparation.warnings);
         if removes_data {
-            answer.notes.extend(preparation.snapshots.iter().map(before_down::note));
+            let listed =
+                self.server.control.read(|state| state.snapshot_of_removal(index).map(view::snapshot::snapshot));
+            preparation.snapshots.extend(listed);
+            answer.notes.extend(preparation.snapshots.iter().map(before_up::note_of_removal));
         }
         if starts_containers && let Some(targets) = &answer.targets {
             let now_ms = orch_api::clock::now_ms();
@@ -261,11 +266,8 @@ impl Checked<'_> {
             _ => Vec::new(),
         };
 
-        let (mut snapshots, mut warnings) =
+        let (snapshots, mut warnings) =
             before_up::take_snapshots(self.server, &self.command, self.new_snapshot, job, stopped).await?;
-        if let Some(data) = &self.server.data {
-            data.mark_unwritten_folders(&mut snapshots).await;
-        }
         warnings.extend(of_keys);
         warnings.extend(folders::survey(self.server, &self.command).await);
         warnings.extend_from_slice(&self.warnings);

@@ -147,13 +147,13 @@ pub(super) async fn rollback(
     server.control.read(require_support)?;
 
     let plannable = Plannable::wait(&server, &stack).await;
-    let (index, planned, number) = server.control.read(|state| {
-        let planned = state.plan_rollback(request::initiator().as_ref(), &stack, release)?;
-        Ok::<_, Refused>((state.index, planned, state.rollback_target(&stack, release)?.number))
-    })?;
+    let number = server.control.read(|state| state.rollback_target(&stack, release).map(|target| target.number))?;
 
     // By its number: another release may become ready during the checks.
-    let checked = plannable.check(Command::RollbackStack { stack, release: Some(number) }).await?;
+    let checked = plannable.check(Command::RollbackStack { stack: stack.clone(), release: Some(number) }).await?;
+    let (index, planned) = server.control.read(|state| {
+        state.plan_rollback(request::initiator().as_ref(), &stack, Some(number)).map(|planned| (state.index, planned))
+    })?;
     if dry_run {
         return Ok(Json(response(index, planned)));
     }

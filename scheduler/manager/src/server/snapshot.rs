@@ -26,7 +26,7 @@ use crate::control::request;
 use crate::http::refused::{MAX_JSON_BYTES, Reply};
 use crate::peer::volumes::Nodes;
 use crate::stack_data::job::{Job, interrupted};
-use crate::stack_data::{Data, Manner, Repository, Source, Undone, Verification, refused};
+use crate::stack_data::{Capture, Data, Manner, Repository, Source, Stopped, Undone, Verification, refused};
 use crate::view;
 
 /// How long a request waits for the state of a new leader, which tells what an earlier one has done for it.
@@ -118,12 +118,7 @@ async fn start(snapshots: Arc<Snapshots>, stack: &str, request: SnapshotRequest)
             return data.resume(&job).await;
         }
 
-        let is_local = snapshots.is_about_own_data(&name, &request.action);
-        let mut result = snapshots.run(&job, &name, request).await?;
-        if is_local {
-            data.mark_unwritten_folders(&mut result.snapshots).await;
-        }
-        Ok(result)
+        snapshots.run(&job, &name, request).await
     }))
 }
 
@@ -193,21 +188,12 @@ impl Snapshots {
         })
     }
 
-    /// Whether an action takes a snapshot, or restores one that this cluster has taken. No node here has seen the writes before a backup.
-    fn is_about_own_data(&self, stack: &str, action: &SnapshotAction) -> bool {
-        let reference = match action {
-            SnapshotAction::Create { .. } | SnapshotAction::Restore { name: None, .. } => return true,
-            SnapshotAction::Up { from, .. } if from == NOW => return true,
-            SnapshotAction::Up { from: name, .. } | SnapshotAction::Restore { name: Some(name), .. } => name,
-            _ => return false,
-        };
-
-        let found = self.resolve(stack, reference, None).and_then(|(stack, name)| self.find(&stack, &name));
-        found.is_ok_and(|snapshot| !snapshot.is_imported)
-    }
-
     fn find(&self, stack: &str, name: &str) -> Result<orch_core::StackSnapshot, ErrorDetail> {
-        self.server.control.read(|state| state.snapshot_named(stack, name).cloned()).map_err(refused)
+        let found = self.server.control.read(|state| {
+            let snapshot = state.snapshot_named(stack, name)?;
+            state.check_may_read(request::initiator().as_ref(), snapshot).map(|()| snapshot.clone())
+        });
+        found.map_err(refused)
     }
 
     async fn reset(
@@ -244,12 +230,17 @@ impl Snapshots {
                 Err(ErrorDetail::new(ErrorCode::Invalid, "the longest pause is a time from 1ms to 1h"))
             }
             SnapshotAction::Create { name, force, max_pause_ms, before_up, stop } => {
-                let naming = Naming { name, cause: if before_up { Cause::Up } else { Cause::Manual }, force };
-                if stop && !dry_run {
-                    legacy::require(&self.server.control, Level::V0_5, "no `stop` in a snapshot").await?;
-                    return data.create_stopped(job, stack, naming, max_pause_ms).await;
+                let naming =
+                    Naming { name, cause: if before_up { Cause::Up } else { Cause::Manual }, force, unremoved: None };
+                let capture = Capture { stack, naming, max_pause_ms, ..Capture::default() };
+                if dry_run {
+                    return data.plan_capture(&capture).await;
                 }
-                data.create(job, stack, naming, max_pause_ms, dry_run).await
+                if stop {
+                    legacy::require(&self.server.control, Level::V0_5, "no `stop` in a snapshot").await?;
+                    return data.capture_stopped(job, capture).await;
+                }
+                data.capture(job, &capture, &mut Stopped::default()).await
             }
             SnapshotAction::Remove { names, repository } => self.remove(job, stack, &names, repository, dry_run).await,
             SnapshotAction::Restore { name, data_only, all, rebuilt, folders } => {

@@ -485,7 +485,7 @@ impl Repository<'_> {
                 withheld.iter().map(|secret| format!("the backup lacks {secret}, which this client may not read")),
             );
         }
-        self.data.describe_images(Arc::make_mut(&mut snapshot.content)).await?;
+        self.data.describe_images(self.job, Arc::make_mut(&mut snapshot.content)).await?;
         check_size(&snapshot, TOO_LARGE_HINT)?;
 
         let (sent, lacking) = self.gather_sent_files(&snapshot).await?;

@@ -277,15 +277,17 @@ impl Data {
     async fn collect(&self, job: &Job, id: &str, key: &str) -> Result<Option<CopiedFiles>, ErrorDetail> {
         let snapshot = self.record(id)?;
         let Some(part) = snapshot.uncollected().find(|part| part.key == key) else { return Ok(None) };
-        if self.read(|state| !state.nodes.contains_key(&part.node) || state.is_in_use_again(&snapshot, part)) {
+        if !self.read(|state| state.nodes.contains_key(&part.node)) {
             return Ok(None);
         }
 
-        let step = Step::Collect {
-            id: id.to_owned(),
-            key: key.to_owned(),
-            volume: part.name.clone(),
-            data: part.data.clone(),
+        let (id, key) = (id.to_owned(), key.to_owned());
+        let step = if snapshot.is_of_down() {
+            Step::Measure { id, key }
+        } else if self.read(|state| state.is_in_use_again(&snapshot, part)) {
+            return Ok(None);
+        } else {
+            Step::Collect { id, key, volume: part.name.clone(), data: part.data.clone() }
         };
         Ok(self.step::<Option<_>>(job, &part.node, &step).await?.map(size))
     }

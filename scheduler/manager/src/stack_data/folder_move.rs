@@ -73,8 +73,9 @@ impl Data {
             return Ok(true);
         }
 
-        let is_set_aside = source.content == PathContent::Missing;
-        if is_set_aside || self.summary(from, path).await?.summary == self.summary(to, path).await?.summary {
+        // Its node compares the files that it has set aside.
+        let may_be_set_aside = source.content == PathContent::Missing;
+        if may_be_set_aside || self.summary(from, path).await?.summary == self.summary(to, path).await?.summary {
             return Ok(false);
         }
         Err(refuse(format!("{} has other files there", host(to))).with_hint("rename or remove them on that node"))
@@ -94,16 +95,11 @@ impl Data {
         }
         let ReceivedFolder { summary, data_id } = self.summary(to, path).await?;
 
-        let paths = BTreeSet::from([path.to_owned()]);
-        let source =
-            self.inspect_paths(paths.clone()).await.remove(path).and_then(|mut found| found.remove(&plan.from));
-        let mut former = String::new();
-        if source.is_none_or(|source| source.content != PathContent::Missing) {
-            let copy = MovedFolder { path: path.to_owned(), digest: summary.digest };
-            former = self.call(&plan.from, routes::SET_FOLDER_ASIDE.with([], &copy)).await?;
-        }
+        let copy = MovedFolder { path: path.to_owned(), digest: summary.digest };
+        let former = self.call(&plan.from, routes::SET_FOLDER_ASIDE.with([], &copy)).await?;
 
-        let paths = &paths | &self.read(|state| state.folder_paths(&plan.stack));
+        let mut paths = self.read(|state| state.folder_paths(&plan.stack));
+        paths.insert(path.to_owned());
         let survey = FolderSurvey {
             stack: plan.stack.clone(),
             found: self.inspect_paths(paths).await,

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::body::to_bytes;
+use orch_api::clock::now_ms;
 use orch_api::fan_out::fan_out;
 use orch_api::host_paths::{PathKind, PathView, PathsQuery};
 use orch_api::route::RawCall;
 use orch_api::routes;
 use orch_api::snapshot::SnapshotView;
-use orch_core::{Command, Finding, FolderSurvey, NodeState, PathContent, SkipReason, State};
+use orch_core::{Command, Finding, FolderSurvey, NodeState, PathContent, SkipReason, StackSnapshot, State};
 use orch_spec::id::NodeId;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::host_paths::{MAX_ANSWER_BYTES, NODE_TIMEOUT};
 use super::{Data, legacy};
-use crate::view::snapshot::skip_reason;
 
 /// How old the findings may be at a failover, and how late a lost folder is noticed. Requests and drains ask again by themselves.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
@@ -57,7 +57,7 @@ impl Data {
     }
 
     /// The findings of a node in the order of the paths; `None` if it does not answer.
-    async fn findings_of(&self, node: &NodeId, paths: &[String]) -> Option<Vec<Finding>> {
+    pub(super) async fn findings_of(&self, node: &NodeId, paths: &[String]) -> Option<Vec<Finding>> {
         let answer = async {
             let call = routes::INSPECT_PATHS.with([], &paths.to_vec()).into_raw();
             if let Some(views) = self.answer_of::<Vec<PathView>>(node, call).await {
@@ -108,26 +108,23 @@ impl Data {
         self.record_survey(survey, BTreeSet::new()).await
     }
 
-    /// Marks the folders that snapshots of this cluster lack, and that have no data. The nodes are asked after the capture, so no write
-    /// before it is missed.
-    pub(crate) async fn mark_unwritten_folders(&self, snapshots: &mut [SnapshotView]) {
-        let bind = skip_reason(&SkipReason::Bind);
-        for snapshot in snapshots {
-            if snapshot.skipped.iter().all(|mount| mount.reason != bind) {
-                continue;
-            }
-
-            let stack = match &snapshot.copy {
-                Some(copy) => format!("{}-{copy}", snapshot.stack),
-                None => snapshot.stack.clone(),
-            };
-            if !self.read(|state| state.unwritten_folders(&stack)).is_empty() {
-                self.survey_folders(&stack, BTreeSet::new(), false).await;
-            }
-            for mount in snapshot.skipped.iter_mut().filter(|mount| mount.reason == bind) {
-                mount.is_unwritten = !self.read(|state| state.is_data_folder(&stack, &mount.source));
-            }
+    /// The view of a snapshot that tells which of the folders that it lacks have no writes. The nodes are asked after the capture, so no
+    /// write before it is missed. No node here has seen the writes before a backup.
+    pub(super) async fn view_with_writes(&self, snapshot: &StackSnapshot) -> SnapshotView {
+        let mut view = crate::view::snapshot::snapshot(snapshot);
+        let is_folder = |path: &String| snapshot.content.skipped.get(path) == Some(&SkipReason::Bind);
+        if snapshot.is_imported || !snapshot.content.skipped.keys().any(is_folder) {
+            return view;
         }
+
+        let stack = snapshot.taker();
+        if !self.read(|state| state.unwritten_folders(&stack)).is_empty() {
+            self.survey_folders(&stack, BTreeSet::new(), false).await;
+        }
+        for mount in view.skipped.iter_mut().filter(|mount| is_folder(&mount.source)) {
+            mount.is_unwritten = !self.read(|state| state.has_writes_to_keep(&stack, &mount.source));
+        }
+        view
     }
 
     async fn record_survey(&self, mut survey: FolderSurvey, mut paths: BTreeSet<String>) -> Vec<String> {
@@ -143,7 +140,12 @@ impl Data {
         if !self.read(|state| state.is_news(&survey)) {
             return Vec::new();
         }
+        self.propose_survey(survey).await
+    }
 
+    /// Returns warnings.
+    pub(super) async fn propose_survey(&self, survey: FolderSurvey) -> Vec<String> {
+        let stack = survey.stack.clone();
         // In a task of its own, the entry is the leader's: it has neither the number nor the rights of the client's request.
         let control = self.control().clone();
         match tokio::spawn(async move { control.propose(Command::RecordFolders(survey)).await }).await {
@@ -200,6 +202,7 @@ struct Progress {
     nodes: usize,
     ready_nodes: usize,
     stacks_with_new_folders: usize,
+    stacks_to_settle: Vec<String>,
     revision_sequence: u64,
 }
 
@@ -209,8 +212,14 @@ fn progress(state: &State) -> Progress {
         nodes: state.nodes.len(),
         ready_nodes: state.nodes.values().filter(|node| node.state == NodeState::Ready).count(),
         stacks_with_new_folders: state.folders.keys().filter(|stack| state.lacks_new_folders(stack)).count(),
+        stacks_to_settle: stacks_to_settle(state),
         revision_sequence: state.revision_sequence,
     }
+}
+
+fn stacks_to_settle(state: &State) -> Vec<String> {
+    let is_due = |stack: &&String| !state.unwritten_to_settle(stack, now_ms()).is_empty();
+    state.unwritten.keys().filter(is_due).cloned().collect()
 }
 
 fn has_unknown_folders(state: &State, stack: &str) -> bool {
@@ -236,6 +245,10 @@ async fn lead(data: &Data) {
         let is_round = Instant::now() >= next_round;
         if is_round {
             next_round = Instant::now() + SURVEY_INTERVAL;
+        }
+
+        for stack in &seen.stacks_to_settle {
+            data.settle_unwritten(stack).await;
         }
 
         let stacks = data.read(|state| due_stacks(state, is_round));

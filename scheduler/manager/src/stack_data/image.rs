@@ -8,10 +8,13 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::ImageView;
 use orch_api::query::{ImageListQuery, ImageQuery};
 use orch_api::routes;
+use orch_api::snapshot::step::Step;
 use orch_core::{NodeState, SnapshotContent, State};
 use serde_json::Value;
 
 use super::Data;
+use super::host_paths::NODE_TIMEOUT;
+use super::job::Job;
 use crate::http::refused::MAX_JSON_BYTES;
 
 /// The fields of `image inspect` that decide what a container does. An id also covers times and history.
@@ -25,6 +28,11 @@ fn is_on_a_node(state: &State, reference: &str) -> bool {
     is_loopback
         || state.nodes.values().any(|node| node.facts.hostname == host)
         || state.security.members.values().any(|member| host_of(&member.address) == host)
+}
+
+fn is_of_docker_hub(reference: &str) -> bool {
+    let registry = reference.split_once('/').map(|(first, _)| first).filter(|first| first.contains(['.', ':']));
+    registry.is_none_or(|registry| registry.ends_with("docker.io"))
 }
 
 /// An address without its port.
@@ -59,15 +67,29 @@ impl Data {
     }
 
     /// Adds what another host needs to find the images.
-    pub(super) async fn describe_images(&self, content: &mut SnapshotContent) -> Result<(), ErrorDetail> {
+    pub(super) async fn describe_images(&self, job: &Job, content: &mut SnapshotContent) -> Result<(), ErrorDetail> {
         for image in self.images().await?.into_iter().filter(|image| content.images.values().any(|id| *id == image.id))
         {
             content.essentials.extend(self.essentials(&image.id).await);
-            let mut confirmed = image.confirmed_digests.into_iter();
-            let lasting = confirmed.find(|digest| !self.read(|state| is_on_a_node(state, digest)));
-            content.digests.extend(lasting.map(|digest| (image.id, digest)));
+            for digest in image.confirmed_digests {
+                if !self.read(|state| is_on_a_node(state, &digest)) && !self.is_gone_from_registry(job, &digest).await {
+                    content.digests.insert(image.id, digest);
+                    break;
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Whether a registry says that it no longer has an image, as after a clean-up of old tags. Docker Hub counts each question as a pull.
+    async fn is_gone_from_registry(&self, job: &Job, reference: &str) -> bool {
+        if is_of_docker_hub(reference) {
+            return false;
+        }
+
+        let find = Step::FindInRegistry { reference: reference.to_owned() };
+        let answer = tokio::time::timeout(NODE_TIMEOUT, self.step::<()>(job, self.own_node(), &find)).await;
+        matches!(answer, Ok(Err(error)) if error.code == ErrorCode::NotFound)
     }
 
     /// Takes ids with names. For each that no node has, returns the id of the same image, imported or built at another time.

@@ -129,6 +129,11 @@ impl Data {
         self.fill_as(Job { stack: stack.to_owned(), precedes_change: true, step, ..Job::default() })
     }
 
+    /// A further folder for a job, whose client sees the progress of both.
+    pub(super) fn fill_for(&self, job: &Job) -> Filling {
+        self.fill_as(Job { stack: job.stack.clone(), step: job.step.clone(), ..Job::default() })
+    }
+
     fn fill_as(&self, job: Job) -> Filling {
         let job = Arc::new(Job { id: format!("{:016x}", random()), ..job });
         self.0.jobs.lock().insert(job.id.clone(), job.clone());

@@ -32,3 +32,8 @@ pub(super) fn records_no_stops(state: &State) -> bool {
 pub(super) fn can_stop_writers(state: &State) -> bool {
     !state.predates(Level::V0_5)
 }
+
+/// Before 0.5, every mount without `:ro` counted as written.
+pub(super) fn sees_no_writes(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

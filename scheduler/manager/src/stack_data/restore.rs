@@ -136,7 +136,7 @@ fn lost_data(state: &State, stack: &str, filled: &BTreeMap<String, String>) -> O
 }
 
 /// A snapshot with the parts that a restore has `filled`, and the mounts that it has left as they were.
-fn restored_view(mut source: StackSnapshot, filled: Option<&BTreeMap<String, String>>) -> SnapshotView {
+fn restored_part(mut source: StackSnapshot, filled: Option<&BTreeMap<String, String>>) -> StackSnapshot {
     std::sync::Arc::make_mut(&mut source.content).skipped.retain(|name, _| {
         let is_part = source.parts.iter().any(|part| part.name == *name);
         let is_left_folder =
@@ -144,7 +144,7 @@ fn restored_view(mut source: StackSnapshot, filled: Option<&BTreeMap<String, Str
         !is_part && !is_left_folder
     });
     source.parts.retain(|part| filled.is_none_or(|filled| filled.contains_key(&part.key)));
-    view::snapshot::snapshot(&source)
+    source
 }
 
 /// Leaves out of the view of a snapshot the mounts that have `x-snapshot: false`. A reset would name them after every test.
@@ -238,7 +238,7 @@ impl Data {
             if let Source::Running(original) = &from
                 && !copied.is_empty()
             {
-                let CopiedParts { snapshot, sizes, .. } = self.take(job, original, None, None).await?;
+                let CopiedParts { snapshot, sizes, .. } = self.take_for_copy(job, original).await?;
                 source = snapshot;
                 for part in &mut source.parts {
                     part.size = sizes.get(&part.key).copied();
@@ -265,7 +265,8 @@ impl Data {
             forget_excluded(&mut source);
         }
         if !source.is_of_removed_volumes() {
-            result.snapshots = vec![restored_view(source, replaced.map(|_| &result.filled))];
+            result.snapshots =
+                vec![self.view_with_writes(&restored_part(source, replaced.map(|_| &result.filled))).await];
         }
         if dry_run {
             return Ok(result);
@@ -402,7 +403,8 @@ impl Data {
                 let RestoreSummary { source, filled, warnings } = snapshot.restored.unwrap_or_default();
 
                 let source = self.record(&source).ok().filter(|source| source.id != job.id || !replaces);
-                let restored = source.map(|source| restored_view(source, replaces.then_some(&filled)));
+                let restored =
+                    source.map(|source| view::snapshot::snapshot(&restored_part(source, replaces.then_some(&filled))));
                 let applied = Some(ApplyResponse { warnings, ..ApplyResponse::default() });
                 let result =
                     WorkResult { snapshots: restored.into_iter().collect(), filled, applied, ..WorkResult::default() };

@@ -6,101 +6,14 @@ use axum::body::to_bytes;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::VolumeView;
 use orch_api::routes;
-use orch_api::snapshot::SnapshotView;
-use orch_core::{Command, DataCommand, Naming, SnapshotPart, StackData, StackSnapshot};
+use orch_core::{DataCommand, Naming, SnapshotPart, StackData, StackSnapshot};
 use orch_spec::snapshot::{Cause, Policy};
 
 use super::job::Job;
-use super::{Data, document};
-use crate::control::request;
+use super::{Capture, Data, Stopped, document};
 use crate::http::refused::MAX_JSON_BYTES;
 
 impl Data {
-    /// Takes the snapshots for `undo` that a command needs. Unless they `must_be_new`, one that was taken a moment ago serves.
-    /// `parent` is the job that waits for them.
-    pub(crate) async fn snapshots_before(
-        &self,
-        command: &Command,
-        must_be_new: bool,
-        parent: Option<&Job>,
-    ) -> Result<Vec<SnapshotView>, ErrorDetail> {
-        let max_pause_ms =
-            if let Command::ApplyStack(up) = command { up.spec.snapshot_policy().max_pause_ms } else { None };
-        let mut due = self.control().snapshots_before(command);
-        let mut taken = Vec::new();
-
-        if let Some((stack, adopted)) = self.adopted_by(command, &due).await {
-            due.retain(|(other, _)| other != stack);
-            let filling = self.fill_before_change(stack, parent);
-            let creation = self.create_with_adopted(&filling.job, stack, &adopted, max_pause_ms);
-            taken.push(request::within(request::Number::new(), request::initiator(), creation).await?);
-        }
-
-        for (stack, has_fresh_one) in due {
-            if must_be_new || !has_fresh_one {
-                taken.extend(self.snapshot_for_undo(&stack, max_pause_ms, parent).await?);
-            }
-        }
-        Ok(taken)
-    }
-
-    /// The stack of a command that asks for a snapshot, and the data that the command takes over. `None` = there is no such data.
-    async fn adopted_by<'c>(
-        &self,
-        command: &'c Command,
-        due: &[(String, bool)],
-    ) -> Option<(&'c String, Vec<SnapshotPart>)> {
-        let (spec, is_asked) = match command {
-            Command::ApplyStack(up) if up.options.ttl_ms.is_none() => (&up.spec, up.options.snapshot),
-            Command::RunOneOff(run) => (run.spec.as_ref()?, false),
-            _ => return None,
-        };
-
-        let is_due = if self.read(|state| state.has_something_to_keep(&spec.name)) {
-            due.iter().any(|(stack, _)| *stack == spec.name)
-        } else {
-            // A request that lacks the rights must not reach the data.
-            let is_admitted = || self.control().try_out(command).is_some_and(|answer| answer.repeated.is_none());
-            (is_asked || spec.snapshot_policy().before_up) && is_admitted()
-        };
-        if !is_due {
-            return None;
-        }
-
-        let folders = self.read(|state| state.newly_included(spec));
-        let found = if folders.is_empty() {
-            Default::default()
-        } else {
-            self.inspect_paths(folders.into_values().collect()).await
-        };
-        let adopted = self.read(|state| state.adopted_parts(spec, &found));
-        (!adopted.is_empty()).then_some((&spec.name, adopted))
-    }
-
-    /// Takes the snapshot of one stack before a change.
-    pub(crate) async fn snapshot_for_undo(
-        &self,
-        stack: &str,
-        max_pause_ms: Option<u64>,
-        parent: Option<&Job>,
-    ) -> Result<Vec<SnapshotView>, ErrorDetail> {
-        self.snapshot_as(stack, Naming { cause: Cause::Up, ..Naming::default() }, max_pause_ms, parent).await
-    }
-
-    /// The same with a given name.
-    pub(crate) async fn snapshot_as(
-        &self,
-        stack: &str,
-        naming: Naming,
-        max_pause_ms: Option<u64>,
-        parent: Option<&Job>,
-    ) -> Result<Vec<SnapshotView>, ErrorDetail> {
-        let filling = self.fill_before_change(stack, parent);
-        let creation = self.create(&filling.job, stack, naming, max_pause_ms, false);
-        // The snapshot's entries are not those of the request: a repeated request takes another snapshot, or none.
-        Ok(request::within(request::Number::new(), request::initiator(), creation).await?.snapshots)
-    }
-
     /// Runs the schedule of a stack, or repeats its failed run, if that is due.
     pub(super) async fn run_schedule(&self, stack: &str) -> Result<(), ErrorDetail> {
         let now = orch_api::clock::now_ms();
@@ -146,7 +59,8 @@ impl Data {
         let snapshot = match older.pop_if(|earlier| at == settings.scheduled_until && earlier.created_at >= at) {
             Some(taken) => taken,
             None => {
-                self.create(job, stack, Naming { cause: Cause::Schedule, ..Naming::default() }, None, false).await?;
+                let naming = Naming { cause: Cause::Schedule, ..Naming::default() };
+                self.capture(job, &Capture { stack, naming, ..Capture::default() }, &mut Stopped::default()).await?;
                 self.record(&job.id)?
             }
         };

@@ -1,6 +1,7 @@
 //! The removed volumes of a stack: finds them on the nodes, brings them back, or erases them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::clock::now_ms;
@@ -153,7 +154,13 @@ impl Known {
             let data = found.volume.data.clone();
             parts.insert(key, SnapshotPart { node, hostname, data, restored, removed: Some(removed), ..part.clone() });
         }
-        Some(StackSnapshot { parts: parts.into_values().collect(), ..base.clone() })
+
+        // What has completed on the present data says nothing about that of another version.
+        let mut content = base.content.clone();
+        if self.removed.as_ref().is_none_or(|removed| !removed.content.is_same_version(&content)) {
+            Arc::make_mut(&mut content).forget_completed();
+        }
+        Some(StackSnapshot { parts: parts.into_values().collect(), content, ..base.clone() })
     }
 }
 

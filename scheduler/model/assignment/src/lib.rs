@@ -442,6 +442,8 @@ impl NodeFacts {
     pub const CHANGING_MTU: &str = "changing-mtu";
     /// In that list: the node prefers `NAME.STACK` to `NAME`, whatever the order of a container's networks.
     pub const STACK_NAMES: &str = "stack-names";
+    /// In that list: the node moves a removed volume into the snapshot that holds it.
+    pub const SAVED_REMOVALS: &str = "saved-removals";
     /// The label that lists the cgroup controllers which the node lacks.
     pub const MISSING_CONTROLLERS: &str = "orch.missing-controllers";
 

@@ -71,7 +71,7 @@ fn check_and_follow_verdict(
 
     let effects = Effects { state, records: &records };
     check_validity(effects, origin)?;
-    let Verdict { kept, consequences, unconfirmed, warnings } = next_verdict(verdicts, effects, origin, bound)?;
+    let Verdict { kept, consequences, unconfirmed, waived, warnings } = next_verdict(verdicts, effects, origin, bound)?;
 
     if !kept.is_empty() {
         for value in &kept {
@@ -85,6 +85,7 @@ fn check_and_follow_verdict(
     answer.plan.consequences.clone_from(&consequences);
     records.consequences = consequences;
     records.unconfirmed = unconfirmed;
+    records.waived = waived;
     Ok(Planned { answer, records })
 }
 

@@ -55,6 +55,22 @@ impl Display for Consequence {
                 let paths = paths.join(", ");
                 write!(f, "service {service} has left {hostname}, which has its anonymous volume at {paths}")
             }
+            Self::StayingVolume { service, paths } => {
+                write!(f, "service {service}: the anonymous volume at {paths} does not move to another node")
+            }
+            Self::EmptyVolume { service, paths } => {
+                write!(f, "service {service}: new containers get an empty anonymous volume at {paths}")
+            }
+            Self::BecomesGlobal { service, store: Store::Path(path), hostname } => {
+                write!(f, "service {service} becomes global: only on {hostname} does folder {path} have its data")
+            }
+            Self::BecomesGlobal { service, store, hostname } => {
+                write!(f, "service {service} becomes global: only on {hostname} does {store} have its data")
+            }
+            Self::InheritsFromGlobal { service, source } => write!(
+                f,
+                "service {service} sees other data on each node: it has the volumes of the global service {source}"
+            ),
             Self::MovedImageVolume { service, path, new } => write!(
                 f,
                 "service {service} no longer has its anonymous volume at {path}: its new image declares an empty one at {new}"
@@ -193,6 +209,9 @@ impl Display for Protection {
             }
             Self::Retention { stack } => {
                 write!(f, "stack {stack} keeps fewer snapshots and backups: its `x-snapshots.keep` is smaller")
+            }
+            Self::FormerPassphrase { stack } => {
+                write!(f, "the backups of stack {stack} get a former passphrase again, in place of the present one")
             }
             Self::Snapshots(store) => write!(f, "snapshots and backups no longer have {store}"),
             Self::ReplicaInterval { volume } => {

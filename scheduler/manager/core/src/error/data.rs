@@ -13,6 +13,8 @@ pub enum DataFault {
     OfOther { name: String, taker: String, stack: String, original: String },
     #[error("snapshot {name} still waits for data on {node}")]
     Awaited { name: String, node: String },
+    #[error("snapshot {name} has data that was removed before this client got the stack")]
+    FormerOwner { name: String },
     #[error("stack {stack} has another snapshot {name} here than in the repository")]
     Another { stack: String, name: String },
     #[error("{what} has changed meanwhile")]
@@ -72,6 +74,7 @@ impl Hint for DataFault {
             Self::OfOther { name, original, .. } => {
                 format!("choose another name; `orch -p {original} --copy '' snapshot rm {name}` removes that snapshot")
             }
+            Self::FormerOwner { name } => format!("an admin can run `orch snapshot restore {name}`"),
             Self::Awaited { node, .. } => {
                 format!("bring that node back; if it is lost for good, run `orch node rm --force {node}`")
             }

@@ -121,6 +121,7 @@ impl State {
             releases,
             quieted,
             removals,
+            unwritten,
             versions,
             events,
         } = self;
@@ -152,6 +153,7 @@ impl State {
         sum.add_items(releases.iter().map(|(stack, releases)| (stack, without_consequences(releases))));
         sum.add_items(quieted);
         sum.add_items(removals);
+        sum.add_items(unwritten);
         sum.add_items(versions);
         sum.add_items(notifications);
         sum.add_items(secrets);

@@ -236,6 +236,15 @@ pub struct FolderSurvey {
     /// The leader has copied a folder to another node, which becomes its home.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moved: Option<MovedFolder>,
+    /// The mounts that have no writes, of those that a change may drop.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unwritten: Vec<crate::state::MountedFiles>,
+    /// The mounts that leave that list.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub settled: Vec<crate::state::MountedFiles>,
+    /// What a change has cost after all, because a container has written to one of those before its end.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub late: Vec<crate::consequence::Consequence>,
 }
 
 /// See [`FolderSurvey::moved`].

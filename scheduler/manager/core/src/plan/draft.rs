@@ -41,10 +41,14 @@ pub(crate) struct Records {
     /// The whole stack returns to a former version.
     pub(crate) is_way_back: bool,
     pub(crate) audience: Audience,
+    /// The data that services will not find on the nodes that the plan leaves them. The review weighs it with all other consequences.
+    pub(crate) left_behind: Vec<Consequence>,
     /// What the verdict announces.
     pub(crate) consequences: Vec<Consequence>,
     /// Those of them that wait for a person.
     pub(crate) unconfirmed: Vec<Consequence>,
+    /// What would be announced if containers had written to the files.
+    pub(crate) waived: Vec<Consequence>,
     /// Set for an `up`, and for a way back of a whole stack.
     pub(crate) stated: Option<Stated>,
     /// The digests of the secrets whose contents the request has brought.
@@ -106,10 +110,12 @@ impl Records {
     }
 }
 
-/// What a reset leaves running, unlike other restores. The containers of `run` stay, too.
-#[derive(Clone)]
-pub(crate) struct ResetScope {
-    /// The services that keep their containers: one of them may have asked for the reset, and waits for the answer.
+/// What a restore leaves running.
+#[derive(Clone, Default)]
+pub(crate) struct RestoreScope {
+    /// A reset leaves the containers of `run`.
+    pub(crate) is_reset: bool,
+    /// The services that keep their containers: those that may have asked for a reset, or that a removal has not touched.
     pub(crate) kept_services: BTreeSet<String>,
 }
 
@@ -158,8 +164,8 @@ pub(crate) struct Draft<'s> {
     pub(crate) restored_images: BTreeMap<String, String>,
     /// The plan is a restore, and so replaces all containers at once.
     pub(crate) replaces_data: bool,
-    /// Set if the plan is a reset.
-    pub(crate) reset: Option<ResetScope>,
+    /// What the plan leaves running, if it is a restore.
+    pub(crate) scope: RestoreScope,
     /// For a restore or a rollback: the secrets that go back.
     pub(crate) former_secrets: PreviousSecrets,
     /// The services whose new tasks count as completed.
@@ -207,7 +213,7 @@ impl<'s> Draft<'s> {
             replaced_binds: BTreeMap::new(),
             restored_images: BTreeMap::new(),
             replaces_data: false,
-            reset: None,
+            scope: RestoreScope::default(),
             former_secrets: PreviousSecrets::Failed,
             completed: BTreeSet::new(),
             unstarted: BTreeSet::new(),
@@ -223,12 +229,7 @@ impl<'s> Draft<'s> {
     }
 
     pub(crate) fn is_reset(&self) -> bool {
-        self.reset.is_some()
-    }
-
-    /// Whether the plan is a reset in which this service keeps its containers.
-    pub(crate) fn is_kept_by_reset(&self, service: &str) -> bool {
-        self.reset.as_ref().is_some_and(|reset| reset.kept_services.contains(service))
+        self.scope.is_reset
     }
 
     pub(crate) fn finish(mut self) -> Planned {

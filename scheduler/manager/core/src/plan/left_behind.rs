@@ -1,5 +1,6 @@
-//! Warns when a change gives a service's containers other volumes than those with its data.
+//! Finds the consequences that follow from placement: a change gives a service's containers other volumes than those with its data.
 //!
+//! The situation does not know where tasks will run, so the plan carries them to the review.
 //! This module knows what a plan does to the service. [`left_behind`] knows which anonymous volumes are at stake.
 
 mod legacy;
@@ -10,6 +11,7 @@ use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{MountSource, ServiceSpec};
 
 use super::draft::Draft;
+use crate::consequence::{Consequence, Store};
 use crate::state::{Revision, ServiceRef, State, Task};
 use crate::task::dependency::namespace_services;
 use crate::task::place::{NodeCheck, Obstacle};
@@ -52,7 +54,7 @@ pub(super) fn by_placement(draft: &mut Draft<'_>, name: &str, new: &Revision) {
         && (old.deploy.placement != new.spec.deploy.placement || was_global != is_global)
         && let Some(paths) = anonymous(draft, name, old)
     {
-        warn_of_move(draft, name, &paths);
+        note_move(draft, name, &paths);
     }
 
     if is_global && !was_global {
@@ -65,8 +67,8 @@ fn by_becoming_global(draft: &mut Draft<'_>, name: &str, new: &Revision) {
     let state = draft.state;
     for volume in new.volumes.values().filter_map(|name| state.volumes.get(name)) {
         let Some(node) = volume.pinned.as_ref().map(|node| state.hostname(node)) else { continue };
-        let volume = &volume.name;
-        draft.warn(format!("service {name} becomes global: only on {node} does volume {volume} have its data"));
+        let store = Store::Volume { name: volume.name.clone(), subpath: None };
+        note(draft, Consequence::BecomesGlobal { service: name.to_owned(), store, hostname: node.to_owned() });
     }
 
     for mount in new.spec.volumes.iter().filter(|mount| !mount.read_only) {
@@ -74,16 +76,18 @@ fn by_becoming_global(draft: &mut Draft<'_>, name: &str, new: &Revision) {
         let Some(writer) = state.folder(&draft.stack.name, path).and_then(|folder| folder.writers.get(name)) else {
             continue;
         };
-        if writer.nodes.len() != 1 || !state.has_several_nodes() {
+        if writer.nodes.len() != 1 || !state.has_several_nodes() || state.is_code_folder(&draft.stack.name, path) {
             continue;
         }
 
         let node = writer.nodes.first().map_or("", |node| state.hostname(node));
-        draft.warn(format!("service {name} becomes global: only on {node} does folder {path} have its data"));
+        let store = Store::Path(path.clone());
+        note(draft, Consequence::BecomesGlobal { service: name.to_owned(), store, hostname: node.to_owned() });
     }
 }
 
-/// For an update that starts each new container beside the old one, which still uses its volumes.
+/// For an update that starts each new container beside the old one, which still uses its volumes. Each release of such a service does
+/// that, so it is no consequence: a pipeline that refuses those could never deploy.
 pub(super) fn by_start_first(draft: &mut Draft<'_>, name: &str, spec: &ServiceSpec) {
     if let Some(paths) = anonymous(draft, name, spec) {
         draft.warn(format!(
@@ -105,7 +109,7 @@ pub(super) fn by_replacement(draft: &mut Draft<'_>, id: &TaskId, new: &Revision)
         || has_data_elsewhere(draft, new, home)
         || joins_service_elsewhere(draft, new, home);
     if leaves && let Some(paths) = anonymous(draft, &task.service, &state.revision(task.revision).spec) {
-        warn_of_move(draft, &task.service, &paths);
+        note_move(draft, &task.service, &paths);
     }
 }
 
@@ -127,7 +131,7 @@ pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
     if revision.spec.deploy.mode.is_global() {
         let paths = new.iter().filter_map(|task| left_behind::in_other_slot(state, task)).collect();
         if let Some(paths) = listed(paths) {
-            draft.warn_once(format!("service {service}: new containers get an empty anonymous volume at {paths}"));
+            note(draft, Consequence::EmptyVolume { service: service.to_owned(), paths });
             return;
         }
     }
@@ -145,7 +149,7 @@ pub(super) fn by_return(draft: &mut Draft<'_>, service: &str) {
 
     let left = left_behind::on_nodes(state, ServiceRef { stack: &stack, name: service }, &closed);
     if let Some(paths) = listed(left) {
-        warn_of_move(draft, service, &paths);
+        note_move(draft, service, &paths);
     }
 }
 
@@ -188,10 +192,7 @@ fn by_inheritance(draft: &mut Draft<'_>, name: &str, old: Option<&ServiceSpec>, 
 
         let source = draft.stack.services.get(&from.source).map(|service| &draft.revision(service.revision).spec);
         if source.is_some_and(|spec| spec.deploy.mode.is_global() && !spec.volumes.is_empty()) {
-            let source = &from.source;
-            draft.warn(format!(
-                "service {name} sees other data on each node: it has the volumes of the global service {source}"
-            ));
+            note(draft, Consequence::InheritsFromGlobal { service: name.to_owned(), source: from.source.clone() });
         }
     }
 }
@@ -209,6 +210,16 @@ fn is_lasting(obstacle: &Obstacle) -> bool {
     !matches!(obstacle, Obstacle::MaxReplicas(_) | Obstacle::Port(_))
 }
 
-fn warn_of_move(draft: &mut Draft<'_>, name: &str, paths: &str) {
-    draft.warn_once(format!("service {name}: the anonymous volume at {paths} does not move to another node"));
+fn note_move(draft: &mut Draft<'_>, name: &str, paths: &str) {
+    note(draft, Consequence::StayingVolume { service: name.to_owned(), paths: paths.to_owned() });
+}
+
+fn note(draft: &mut Draft<'_>, consequence: Consequence) {
+    if legacy::only_warns(draft.state) {
+        return draft.warn_once(consequence.to_string());
+    }
+
+    if !draft.records.left_behind.contains(&consequence) {
+        draft.records.left_behind.push(consequence);
+    }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::{ServiceSpec, UpdateOrder};
 
-use super::draft::ResetScope;
+use super::draft::RestoreScope;
 use super::draft::{Draft, PreviousSecrets, Records};
 use super::effect::{have_same_containers, have_same_containers_but_secrets};
 use super::policy::carry_policy;
@@ -34,8 +34,8 @@ pub(crate) enum RollbackScope<'a> {
         data: Option<BTreeSet<&'a str>>,
         /// The secrets that go back.
         secrets: PreviousSecrets,
-        /// Set for a reset.
-        reset: Option<ResetScope>,
+        /// What a restore leaves running.
+        scope: RestoreScope,
     },
     /// One service, with its present number of replicas: `service rollback`.
     Service { stack: &'a str, name: &'a str, version: &'a PreviousVersion },
@@ -45,11 +45,11 @@ pub(crate) enum RollbackScope<'a> {
 
 pub(crate) fn plan(state: &State, way_back: RollbackScope<'_>, moment: Moment) -> Result<Planned, Refusal> {
     let mut planned = match way_back {
-        RollbackScope::Stack { content, unstarted, completed, data, secrets, reset } => {
+        RollbackScope::Stack { content, unstarted, completed, data, secrets, scope } => {
             let replaces_data = data.is_some();
             let keys = data.unwrap_or_default();
             let restored =
-                Restored { images: &content.images, unstarted, completed, keys, replaces_data, secrets, reset };
+                Restored { images: &content.images, unstarted, completed, keys, replaces_data, secrets, scope };
             up::plan_up_or_restore(state, &up_of(content, replaces_data), Some(&restored), moment)?
         }
         RollbackScope::Service { stack, name, version } => {

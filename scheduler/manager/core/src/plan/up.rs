@@ -484,7 +484,7 @@ impl Up<'_> {
             revision,
             image_id: &image_id,
             replicas,
-            force: is_forced && !draft.is_kept_by_reset(name),
+            force: is_forced && !draft.scope.kept_services.contains(name),
             keep: options.no_recreate,
             start: !options.no_start && !draft.unstarted.contains(name),
             ungated: self.skips_dependencies(draft.state, name),

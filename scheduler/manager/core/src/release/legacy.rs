@@ -1,7 +1,10 @@
 //! Releases and the ways back under former rules.
 
+mod copy_before_down;
+
 use orch_spec::snapshot::Cause;
 
+pub(super) use self::copy_before_down::likely_real_data;
 use super::surplus::surplus_ids;
 use crate::log::command::Command;
 use crate::rules::Level;
@@ -112,5 +115,10 @@ pub(super) fn stops_at_left_folders(state: &State) -> bool {
 
 /// Before 0.5, the snapshot of a restore that had replaced nothing could push out one with data.
 pub(super) fn counts_restores_without_data(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
+/// Before 0.5, the age of its data did not decide how long a snapshot of `down -v` stayed.
+pub(super) fn guesses_real_data(state: &State) -> bool {
     state.predates(Level::V0_5)
 }

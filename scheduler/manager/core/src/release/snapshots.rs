@@ -1,9 +1,10 @@
 //! The snapshots of releases: which command needs one first, and which of them are kept.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use orch_spec::snapshot::Cause;
+use orch_spec::stay_of_removed;
 
 use super::legacy;
 use super::occasion::Occasion;
@@ -15,8 +16,6 @@ use crate::state::{ReleaseOrigin, Releases, Stack, StackData, StackSnapshot, Sta
 
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
-/// How long no number of `down -v` pushes out the snapshots of [`likely_real_data`], milliseconds.
-const REAL_DATA_MS: u64 = 7 * 24 * 3_600_000;
 
 impl Releases {
     pub(super) fn drop_useless(&mut self) {
@@ -46,24 +45,25 @@ fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack
     !occasion.changes_settings && !renews_volumes && has_same_replicas
 }
 
-/// The oldest and the largest snapshot of `down -v` from the week before the newest. A script may repeat `up` and `down -v`, and only the
-/// first round has real data. The size alone does not show that, because a new database can be larger than one in use.
-fn likely_real_data<'s>(downs: &[&'s StackSnapshot]) -> impl Iterator<Item = &'s StackSnapshot> {
-    let newest = downs.iter().max_by_key(|down| down.named).map_or(0, |down| down.created_at);
-    let recent = downs.iter().copied().filter(|down| newest.saturating_sub(down.created_at) < REAL_DATA_MS);
-
-    let oldest = recent.clone().min_by_key(|down| down.named);
-    let largest = recent.max_by_key(|down| (bytes_of(down), Reverse(down.named)));
-    oldest.into_iter().chain(largest)
-}
-
-fn bytes_of(snapshot: &StackSnapshot) -> u64 {
-    snapshot.parts.iter().filter_map(|part| part.size).map(|size| size.bytes).sum()
+/// The snapshots of `down -v` that the trash would still keep. So a script that repeats `up` and `down -v` does not push out the real data.
+fn unexpired<'s>(downs: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
+    let now = downs.iter().max_by_key(|down| down.named).map_or(0, |down| down.created_at);
+    let longest = u64::try_from(stay_of_removed(Duration::MAX).as_millis()).unwrap_or(u64::MAX);
+    downs
+        .iter()
+        .copied()
+        .filter(|down| now < down.kept_until.unwrap_or(down.created_at.saturating_add(longest)))
+        .collect()
 }
 
 /// Takes the snapshots that `is_spared` selects out of the surplus, unless there are too many of one cause: each has the only copy of the
-/// data that a restore has replaced, or that `down -v` has removed. `all`: the first to go first.
-fn spare_only_copies(all: &mut Vec<&StackSnapshot>, is_spared: impl Fn(&StackSnapshot) -> bool) {
+/// data that a restore has replaced, or that `down -v` has removed. `all`: the first to go first. `lasting` selects those of
+/// `down -v` that stay in any number.
+fn spare_only_copies<'s>(
+    all: &mut Vec<&'s StackSnapshot>,
+    is_spared: impl Fn(&StackSnapshot) -> bool,
+    lasting: fn(&[&'s StackSnapshot]) -> Vec<&'s StackSnapshot>,
+) {
     let kept = all.split_off(all.len().saturating_sub(KEPT_FOR_UNDO));
 
     let mut surplus = BTreeSet::new();
@@ -77,7 +77,7 @@ fn spare_only_copies(all: &mut Vec<&StackSnapshot>, is_spared: impl Fn(&StackSna
 
     let downs: Vec<_> =
         all.iter().chain(&kept).copied().filter(|snapshot| snapshot.is_of_down() && is_spared(snapshot)).collect();
-    for snapshot in likely_real_data(&downs) {
+    for snapshot in lasting(&downs) {
         surplus.remove(&snapshot.id);
     }
 
@@ -110,10 +110,11 @@ impl State {
         self.time < snapshot_end.saturating_add(FRESH_SNAPSHOT_MS)
     }
 
-    /// Whether a snapshot was taken a moment ago for the next change of a stack.
-    pub(crate) fn has_fresh_snapshot(&self, stack: &str) -> bool {
+    /// Whether a stack's data was copied a moment ago for its next change.
+    pub(crate) fn has_fresh_copy(&self, stack: &str) -> bool {
         let fresh = self.releases.get(stack).and_then(|releases| releases.fresh_snapshot.as_ref());
-        fresh.is_some_and(|(_, end)| self.is_fresh(*end))
+        let is_copy = |id: &String| self.snapshots.get(id).is_some_and(|snapshot| snapshot.kept_until.is_none());
+        fresh.is_some_and(|(id, end)| self.is_fresh(*end) && is_copy(id))
     }
 
     /// The stacks that need a snapshot before an entry, each with whether one was taken a moment ago. The entry is applied to a copy of the
@@ -215,7 +216,7 @@ impl State {
         }
 
         let fresh = before.releases.get(name).and_then(|releases| releases.fresh_snapshot.as_ref());
-        fresh.is_some_and(|(_, end)| self.is_fresh(*end))
+        fresh.is_some_and(|(_, end)| self.is_fresh(*end)) && !before.lacks_present_store(newest)
     }
 
     /// The ID of the snapshot from before an entry. A fresh one counts for one entry only.
@@ -286,7 +287,8 @@ impl State {
 
         self.note_fresh_snapshot(id, stack);
         let mut all = self.undo_snapshots_by_need(stack);
-        spare_only_copies(&mut all, |snapshot| self.has_replaced_data(snapshot) || snapshot.is_of_down());
+        let lasting = if legacy::guesses_real_data(self) { legacy::likely_real_data } else { unexpired };
+        spare_only_copies(&mut all, |snapshot| self.has_replaced_data(snapshot) || snapshot.is_of_down(), lasting);
         surplus_ids(&all)
     }
 
@@ -301,7 +303,7 @@ impl State {
     }
 
     /// Offers a new snapshot to the change that follows it, if it was taken for one.
-    pub(super) fn note_fresh_snapshot(&mut self, id: &str, stack: &str) {
+    pub(crate) fn note_fresh_snapshot(&mut self, id: &str, stack: &str) {
         if self.snapshots.get(id).is_some_and(|snapshot| snapshot.cause == Cause::Up && !snapshot.is_imported) {
             self.releases.entry(stack.to_owned()).or_default().fresh_snapshot = Some((id.to_owned(), self.time));
         }
@@ -353,44 +355,33 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{CopiedFiles, SnapshotPart};
 
-    /// The places of the snapshots that stay, after a `down -v` on each of these days with so many bytes.
+    /// The places of the snapshots that stay, after a `down -v` in each of these minutes, each of data that stays so many minutes.
     fn left_after(downs: &[(u64, u64)]) -> Vec<u64> {
         let mut listed = Vec::new();
-        for (named, &(day, bytes)) in (0..).zip(downs) {
-            let part = SnapshotPart {
-                key: "data".to_owned(),
-                name: "shop_data".to_owned(),
-                node: "node".into(),
-                hostname: "host".to_owned(),
-                data: None,
-                restored: None,
-                size: Some(CopiedFiles { files: 1, bytes }),
-                removed: None,
-            };
+        for (named, &(minute, stay)) in (0..).zip(downs) {
             listed.push(StackSnapshot {
                 id: named.to_string(),
                 name: format!("down-{named}"),
                 cause: Cause::Up,
                 named,
-                created_at: day * 24 * 3_600_000,
-                parts: vec![part],
+                created_at: minute * 60_000,
+                kept_until: Some((minute + stay) * 60_000),
                 ..StackSnapshot::default()
             });
             let mut all = Vec::from_iter(&listed);
-            spare_only_copies(&mut all, StackSnapshot::is_of_down);
-            let surplus = Vec::from_iter(all.iter().rev().skip(KEPT_FOR_UNDO).map(|it| it.named));
-            listed.retain(|it| !surplus.contains(&it.named));
+            spare_only_copies(&mut all, StackSnapshot::is_of_down, unexpired);
+            let surplus = surplus_ids(&all);
+            listed.retain(|snapshot| !surplus.contains(&snapshot.id));
         }
-        listed.iter().map(|it| it.named).collect()
+        listed.iter().map(|snapshot| snapshot.named).collect()
     }
 
     #[test]
-    fn repeated_down_spares_the_oldest_and_the_largest_for_a_week() {
-        let rounds = [(1, 40); 8];
-        assert_eq!(left_after(&[&[(0, 30)], &rounds[..]].concat()), [0, 1, 4, 5, 6, 7, 8]);
-        assert_eq!(left_after(&[&[(0, 40), (0, 40), (1, 90)], &rounds[..]].concat()), [0, 2, 6, 7, 8, 9, 10]);
-        assert_eq!(left_after(&[&[(0, 90)], &rounds[..], &[(7, 40)]].concat()), [4, 5, 6, 7, 8, 9]);
+    fn repeated_down_pushes_out_only_what_the_trash_would_have_erased() {
+        let rounds: Vec<_> = (1..=7).map(|round| (round * 10, 5)).collect();
+        assert_eq!(left_after(&[&[(0, 5), (0, 900), (0, 5)], &rounds[..]].concat()), [1, 5, 6, 7, 8, 9]);
+        assert_eq!(left_after(&[&[(0, 900)], &rounds[..], &[(900, 5)]].concat()), [4, 5, 6, 7, 8]);
+        assert_eq!(left_after(&[(0, 5); 7]), [0, 1, 2, 3, 4, 5, 6]);
     }
 }

@@ -228,7 +228,7 @@ impl State {
             completed,
             data: None,
             secrets,
-            reset: None,
+            scope: crate::plan::RestoreScope::default(),
         };
 
         let mut planned = plan::plan_way_back(self, way_back, moment)?;

@@ -68,6 +68,7 @@ impl State {
         for consequence in records.unconfirmed {
             self.await_confirmation(&name, consequence, moment.now_ms);
         }
+        self.record_waived(&name, records.waived);
         changes.consequences.extend(records.consequences.into_iter().map(|consequence| (name.clone(), consequence)));
 
         for id in &unsettled {

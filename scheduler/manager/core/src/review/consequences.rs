@@ -7,7 +7,7 @@ use crate::consequence::Consequence;
 use crate::error::ConsequenceFault;
 use crate::plan::{Audience, Records};
 use crate::situation::table::{Asked, Handling, handling};
-use crate::situation::{Situation, consequences};
+use crate::situation::{Situation, consequences, continued_mistake};
 use crate::state::{State, Unconfirmed};
 use crate::verdict::Verdict;
 
@@ -19,7 +19,7 @@ pub(super) fn keep_present(state: &State, origin: Origin, records: &Records, ver
 
     let mut changed: Option<Records> = None;
     for (consequence, handling) in weigh(state, origin, records) {
-        if handling != Handling::Keep {
+        if handling != Handling::Keep || costs_no_writes(state, origin, records, &consequence) {
             continue;
         }
         let changed = changed.get_or_insert_with(|| records.clone());
@@ -44,6 +44,7 @@ pub(super) fn judge(
     for (consequence, handling) in weigh(state, origin, records) {
         match handling {
             Handling::Expected => {}
+            _ if costs_no_writes(state, origin, records, &consequence) => verdict.waived.push(consequence),
             Handling::Announce => verdict.consequences.push(consequence),
             // A failed update must not get stuck.
             Handling::Refuse if origin != Origin::AutomaticRollback => refused.push(consequence.to_string()),
@@ -61,6 +62,12 @@ pub(super) fn judge(
     } else {
         Err(ConsequenceFault::Unasked(refused))
     }
+}
+
+fn costs_no_writes(state: &State, origin: Origin, records: &Records, consequence: &Consequence) -> bool {
+    // Only before these does the leader ask the nodes.
+    let has_asked = matches!(origin, Origin::StackFile | Origin::Specification | Origin::Rollback);
+    has_asked && records.stack.as_ref().is_some_and(|stack| state.costs_no_writes(&stack.name, consequence))
 }
 
 /// The unconfirmed consequences that are no longer true, each with its stack. They go, or a later change could bring them back.
@@ -94,8 +101,13 @@ fn weigh(state: &State, origin: Origin, records: &Records) -> Vec<(Consequence, 
         before.remember_services_of(stack);
     }
     let after = Situation::planned(state, records, stack);
-    let found = consequences(&before, &after);
-    if found.is_empty() {
+    let mut found = consequences(&before, &after);
+    found.extend_from_slice(&records.left_behind);
+
+    let unconfirmed = state.unconfirmed.get(&stack.name).into_iter().flatten().map(|known| &known.consequence);
+    let mistakes: Vec<&Consequence> = unconfirmed.filter(|known| before.still_has(known)).collect();
+    let continued: Vec<_> = mistakes.iter().filter_map(|mistake| continued_mistake(&after, mistake)).collect();
+    if found.is_empty() && continued.is_empty() {
         return Vec::new();
     }
 
@@ -104,10 +116,13 @@ fn weigh(state: &State, origin: Origin, records: &Records) -> Vec<(Consequence, 
     let failure = if is_stated { None } else { Situation::before_failure(state, &stack.name) };
     let since_ready = failure.map(|ready| if ready.is_empty() { Vec::new() } else { consequences(&ready, &after) });
 
-    let unconfirmed = state.unconfirmed.get(&stack.name).into_iter().flatten().map(|known| &known.consequence);
-    let mistakes: Vec<&Consequence> = unconfirmed.filter(|known| before.still_has(known)).collect();
-
+    // A further change of that path is no worse than the first, so no way back is refused for it.
     let mut weighed = Vec::new();
+    for consequence in continued {
+        let handling = handling(&consequence, Asked::Stated, audience);
+        weighed.push((consequence, handling));
+    }
+
     for consequence in found {
         let is_correction = corrects_mistake(&mistakes, &consequence);
         let asked = if is_correction {

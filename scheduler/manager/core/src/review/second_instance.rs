@@ -1,13 +1,15 @@
 //! Refuses to start a container on the folder of its running twin in another stack: the same program, folder and path. That is one
 //! database under two names, as after `-p staging up`. Different services may share a folder, and so may twins one with code or configuration.
 
+use std::collections::BTreeSet;
+
 use orch_spec::model::{MountSpec, ServiceSpec};
 use orch_spec::task::DesiredTask;
 
 use crate::admission::effects::Effects;
 use crate::error::DataFault;
 use crate::situation::repository;
-use crate::state::{Folder, Stack, State, Task, data_binds};
+use crate::state::{Folder, RevisionId, Stack, State, Task, data_binds};
 use crate::task::place;
 
 /// A container that a plan starts, with one of its writable folders.
@@ -30,7 +32,7 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), DataFault> {
 
     for task in effects.records.tasks.values().filter(|task| task.desired() == DesiredTask::Running) {
         let spec = &effects.revision(task.revision).spec;
-        for (folder, mount) in written_folders(spec) {
+        for (folder, mount) in written_folders(stack, spec, |id| &effects.revision(id).spec) {
             let start = Start { stack: &stack.name, task, spec, folder, target: &mount.target };
             if let Some(twin) = start.running_twin(state)
                 && !start.runs_already(state)
@@ -44,15 +46,33 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), DataFault> {
     Ok(())
 }
 
-fn written_folders(spec: &ServiceSpec) -> impl Iterator<Item = (&String, &MountSpec)> {
-    data_binds(spec).filter(|(_, mount)| !mount.read_only)
+/// The folders that a service mounts for writing, also by `volumes_from`.
+fn written_folders<'s>(
+    stack: &Stack,
+    spec: &'s ServiceSpec,
+    spec_of: impl Fn(RevisionId) -> &'s ServiceSpec,
+) -> Vec<(&'s String, &'s MountSpec)> {
+    let mut folders = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut unseen = vec![spec];
+    while let Some(spec) = unseen.pop() {
+        folders.extend(data_binds(spec).filter(|(_, mount)| !mount.read_only));
+        let sources = spec.volumes_from.iter().filter(|from| !from.read_only && seen.insert(&from.source));
+        unseen.extend(sources.filter_map(|from| stack.services.get(&from.source)).map(|it| spec_of(it.revision)));
+    }
+    folders
+}
+
+fn folders_of_task<'s>(state: &'s State, task: &Task) -> Vec<(&'s String, &'s MountSpec)> {
+    let Some(stack) = state.stacks.get(&task.stack) else { return Vec::new() };
+    written_folders(stack, &state.revision(task.revision).spec, |id| &state.revision(id).spec)
 }
 
 impl Start<'_> {
     /// Twins that an earlier version has started must still take their updates.
     fn runs_already(&self, state: &State) -> bool {
         let mut running = state.service_tasks(self.stack, &self.task.service).filter(|task| task.has_process());
-        running.any(|task| written_folders(&state.revision(task.revision).spec).any(|(path, _)| path == self.folder))
+        running.any(|task| folders_of_task(state, task).into_iter().any(|(path, _)| path == self.folder))
     }
 
     fn running_twin<'s>(&self, state: &'s State) -> Option<&'s Task> {
@@ -65,8 +85,9 @@ impl Start<'_> {
 
             for task in state.stack_tasks(&other.name).filter(|task| task.has_process()) {
                 let spec = &state.revision(task.revision).spec;
-                let has_mount =
-                    written_folders(spec).any(|(path, mount)| paths.contains(&path) && mount.target == self.target);
+                let has_mount = folders_of_task(state, task)
+                    .into_iter()
+                    .any(|(path, mount)| paths.contains(&path) && mount.target == self.target);
                 if has_mount && self.is_same_program(task, spec) && self.may_meet(state, task) {
                     return Some(task);
                 }

@@ -107,6 +107,18 @@ impl<'s> Situation<'s> {
         mounts
     }
 
+    /// The stores that may be or become data of a service, by their paths in its containers.
+    pub(super) fn writable_stores(&self, member: &Member<'s>) -> BTreeMap<&'s str, Store> {
+        let mut mounts = self.mounts(member);
+        mounts.retain(|path, mount| {
+            let may_become_data =
+                matches!(&mount.store, Store::Path(folder) if !self.state.is_never_data(self.stack, folder));
+            mount.is_writable && may_become_data && step::split(path).is_none()
+        });
+        mounts.extend(self.written_mounts(member));
+        mounts.into_iter().map(|(path, mount)| (path, mount.store)).collect()
+    }
+
     /// Whether a store has data: a container has written to it, and it is neither the project's folder nor marked `x-snapshot: false`.
     pub(super) fn is_data(&self, store: &Store) -> bool {
         match store {
@@ -425,6 +437,23 @@ fn compare_secrets(after: &Situation<'_>, old: &Member<'_>, new: &Member<'_>, fo
         if !found.contains(&consequence) {
             found.push(consequence);
         }
+    }
+}
+
+/// What a mistake has become, if a plan changes its path again, and not back. The data that a person has last confirmed is still missing.
+pub(crate) fn continued_mistake(after: &Situation<'_>, mistake: &Consequence) -> Option<Consequence> {
+    let Consequence::OtherData { service, path, before: confirmed, after: mistaken } = mistake else { return None };
+    let mounts = after.mounts(after.member(service)?);
+    if shows(&mounts, path, confirmed) || shows(&mounts, path, mistaken) {
+        return None;
+    }
+
+    let (service, path, before) = (service.clone(), path.clone(), confirmed.clone());
+    match mounts.get(path.as_str()) {
+        Some(mount) => Some(Consequence::OtherData { service, path, before, after: mount.store.clone() }),
+        // The mistake was a mount that has covered a part of the data.
+        None if mounts.values().any(|mount| mount.store == before) => None,
+        None => Some(Consequence::LostMount { service, path, store: before, moved_to: None }),
     }
 }
 

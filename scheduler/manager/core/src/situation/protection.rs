@@ -17,6 +17,10 @@ pub(super) fn compare(before: &Situation<'_>, after: &Situation<'_>, found: &mut
         compare_policies(after, old, new, &mut ended);
     }
 
+    if new.passphrase_digest(after.stack).is_some_and(|digest| old.former_passphrases.contains(&digest)) {
+        ended.push(Protection::FormerPassphrase { stack: after.stack.to_owned() });
+    }
+
     for planned in after.plan.iter().flat_map(|plan| plan.volumes.values()) {
         let Some(had) = before.volume(&planned.name).and_then(|volume| volume.replication) else { continue };
         let volume = planned.name.clone();
@@ -64,7 +68,7 @@ fn compare_policies(after: &Situation<'_>, old: &StackData, new: &StackData, end
         keep,
         repo,
         include,
-        // The repository is tried with them before the plan, and the others take no data out of a snapshot.
+        // The repository is tried with them before the plan, `compare` sees their contents, and the others take no data out of a snapshot.
         passphrase: _,
         credentials: _,
         max_pause_ms: _,

@@ -64,6 +64,10 @@ fn for_person(consequence: &Consequence, asked: Asked) -> Handling {
         C::UnpublishedPort { .. } | C::TwoWriters { .. } | C::OtherCheckout { .. } | C::Unknown(_) => {
             [Announce, Announce, Announce]
         }
+        // A replica that does move is a problem of its own then.
+        C::StayingVolume { .. } | C::EmptyVolume { .. } | C::BecomesGlobal { .. } | C::InheritsFromGlobal { .. } => {
+            [Announce, Announce, Announce]
+        }
         C::NewPort { .. } | C::SharedNetwork { .. } | C::Unattended { .. } => [Expected, Announce, Confirm],
         C::RunsAgain { is_tool: true, .. } => [Announce, Announce, Keep],
         C::RunsAgain { is_tool: false, .. } => [Expected, Announce, Keep],

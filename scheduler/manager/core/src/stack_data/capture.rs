@@ -31,7 +31,7 @@ impl Task {
 
 impl Volume {
     /// The nodes that have its data.
-    pub(super) fn places(&self) -> impl Iterator<Item = &NodeId> {
+    pub(crate) fn places(&self) -> impl Iterator<Item = &NodeId> {
         let unpinned = if self.pinned.is_none() { Some(&self.nodes) } else { None };
         self.pinned.iter().chain(unpinned.into_iter().flatten())
     }

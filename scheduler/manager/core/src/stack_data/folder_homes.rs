@@ -159,7 +159,7 @@ impl State {
         let Some(writer) = folder.writers.get(service.name).filter(|writer| writer.nodes.len() > 1) else {
             return Vec::new();
         };
-        if legacy::sees_no_writes(self) || !self.is_data_folder(service.stack, path) {
+        if legacy::sees_no_writes(self) || !self.has_writes_to_keep(service.stack, path) {
             return Vec::new();
         }
 

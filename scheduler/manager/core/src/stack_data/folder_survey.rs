@@ -66,16 +66,6 @@ impl State {
         paths
     }
 
-    /// Whether these are all services of a stack that write to folders, each with the mounts that it has now.
-    pub fn keeps_mounts(&self, stack: &str, services: &BTreeMap<&String, &ServiceSpec>) -> bool {
-        let Some(record) = self.stacks.get(stack) else { return false };
-        self.file_services(record).all(|(name, _, revision)| {
-            let present = &revision.spec;
-            let is_same = |new: &&ServiceSpec| new.volumes == present.volumes && new.tmpfs == present.tmpfs;
-            data_binds(present).all(|(_, mount)| mount.read_only) || services.get(name).is_some_and(is_same)
-        })
-    }
-
     /// Whether a node lacks a folder that a stack has written to. Its disk may yet come.
     pub fn awaits_folders(&self, stack: &str) -> bool {
         self.folders.get(stack).into_iter().flat_map(BTreeMap::values).any(Folder::is_awaited)
@@ -263,7 +253,7 @@ impl State {
     /// while the node was cut off.
     fn late_writes(&self, survey: &FolderSurvey, service: &str, path: &str, writer: &FolderWriter) -> Vec<Consequence> {
         let Some(known) = self.folder(&survey.stack, path) else { return Vec::new() };
-        if self.is_never_data(&survey.stack, path) {
+        if self.is_excluded(&survey.stack, path) {
             return Vec::new();
         }
 
@@ -336,6 +326,10 @@ impl State {
         }
 
         self.forget_returned_folders(survey);
+        self.record_unwritten(stack, &survey.unwritten, &survey.settled);
+        for consequence in &survey.late {
+            self.await_confirmation(stack, consequence.clone(), moment.now_ms);
+        }
 
         let (folders, mut warnings) = self.surveyed_folders(survey);
         let before = folders.clone();

@@ -145,6 +145,7 @@ pub(super) fn without_unknown_fields(state: &State, pulled: &StackSnapshot) -> S
         let content = std::sync::Arc::make_mut(&mut known.content);
         content.host_names.clear();
         content.prepared_services.clear();
+        known.kept_until = None;
     }
     known
 }

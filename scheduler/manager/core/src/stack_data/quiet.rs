@@ -71,7 +71,9 @@ impl State {
     pub fn servers_of(&self, stack: &str, services: &BTreeSet<String>) -> Vec<&Task> {
         let mut servers = Vec::new();
         for task in self.stack_tasks(stack).filter(|task| services.contains(&task.service)) {
-            let runs = task.desired() == DesiredTask::Running && task.status.state == TaskState::Running;
+            // One that is stopping has yet to save, and then starts again.
+            let runs = task.desired() == DesiredTask::Running
+                && matches!(task.status.state, TaskState::Running | TaskState::Stopping);
             if runs && task.is_replica() && !self.is_meant_to_complete(task) && !self.is_on_down_node(task) {
                 servers.push(task);
             }

@@ -10,11 +10,13 @@ use std::sync::Arc;
 use orch_spec::id::NodeId;
 
 use super::legacy;
-use crate::error::Refusal;
+use super::saved_removal::Taken;
+use crate::admission::bound::Bound;
+use crate::error::{DataFault, Refusal};
 use crate::log::command::Command;
 use crate::moment::Moment;
 use crate::plan::Records;
-use crate::state::{Initiator, Releases, Removal, SnapshotPart, Stack, StackSnapshot, State};
+use crate::state::{Initiator, Releases, Removal, SnapshotPart, Stack, StackSnapshot, State, Task};
 
 /// No trash keeps a volume longer, milliseconds. The record has the stack's secrets, and goes then.
 const KEPT_MS: u64 = 7 * 24 * 3_600_000;
@@ -37,35 +39,62 @@ impl State {
         let takes_all = planned.removing.is_some_and(|removing| removing.volumes)
             && !was_removing.is_some_and(|removing| removing.volumes);
 
-        let mut names = records.removed_volumes.clone();
-        names.extend(records.removed_anonymous_volumes.iter().map(|(_, name)| name.clone()));
+        let renews = matches!(command, Command::ApplyStack(up) if up.options.renew_anonymous_volumes);
+        let mut taken = self.taken_anonymous_volumes(&planned.name, records, renews);
+        taken.volumes.extend(records.removed_volumes.iter().cloned());
         if takes_all {
             let own = self.volumes.values().filter(|volume| volume.stack == planned.name);
             let free = own.filter(|volume| self.foreign_holders(volume).is_empty());
-            names.extend(free.map(|volume| volume.name.clone()));
+            taken.volumes.extend(free.map(|volume| volume.name.clone()));
         }
 
-        let renews = matches!(command, Command::ApplyStack(up) if up.options.renew_anonymous_volumes);
+        let is_protected = self.protected_stack(command).is_some() && !self.copies_before_down(&planned.name);
+        if is_protected && self.list_snapshot_of_removal(moment, &planned.name, &taken) {
+            self.removals.remove(&planned.name);
+            return;
+        }
+        self.note_removal_of(moment, &planned.name, &taken.volumes, planned.removing.is_some());
+    }
+
+    /// `renews`: the plan is that of an `up -V`.
+    fn taken_anonymous_volumes(&self, stack: &str, records: &Records, renews: bool) -> Taken {
+        let mut taken = Taken::default();
+        taken.volumes.extend(records.removed_anonymous_volumes.iter().map(|(_, name)| name.clone()));
+
+        let is_staying_heir =
+            |task: &Task| self.inherits_volumes(task) && !records.tasks.get(&task.id).unwrap_or(task).is_retiring();
         for task in records.tasks.values().filter(|task| !task.one_off) {
             let giving_up = match self.tasks.get(&task.id) {
                 Some(present) if task.removes_volumes() && !present.removes_volumes() => Some(present),
                 None if renews && task.has_new_volumes() => {
-                    self.slot_tasks(&task.stack, &task.service, task.slot).rfind(|other| other.is_replica())
+                    self.slot_tasks(stack, &task.service, task.slot).rfind(|other| other.is_replica())
                 }
-                _ => None,
+                _ => continue,
             };
-            if let Some(task) = giving_up {
-                names.extend(task.status.anonymous_volumes.iter().map(|path| task.anonymous_volume(path)));
-            }
-        }
 
-        self.note_removal_of(moment, &planned.name, &names, planned.removing.is_some());
+            let Some(owner) = giving_up else {
+                // The slot has no container, as after a `down`.
+                let left = self.anonymous_volumes(stack);
+                let of_slot = left.filter(|(.., volume)| volume.service == task.service && volume.slot == task.slot);
+                taken.volumes.extend(of_slot.map(|(_, name, _)| name.clone()));
+                continue;
+            };
+            let names = owner.status.anonymous_volumes.iter().map(|path| owner.anonymous_volume(path));
+            if self.stack_tasks(stack).any(|other| other.node == owner.node && is_staying_heir(other)) {
+                taken.inherited.extend(names.clone());
+            }
+            taken.volumes.extend(names);
+        }
+        taken
     }
 
     /// Records a named volume that is about to be removed by itself.
     pub(crate) fn note_removal_of_volume(&mut self, moment: Moment, name: &str) {
         let Some(stack) = self.volumes.get(name).map(|volume| volume.stack.clone()) else { return };
-        self.note_removal_of(moment, &stack, &BTreeSet::from([name.to_owned()]), false);
+        let taken = Taken { volumes: BTreeSet::from([name.to_owned()]), ..Taken::default() };
+        if !self.continue_series_of_removals(moment, &stack, &taken) {
+            self.note_removal_of(moment, &stack, &taken.volumes, false);
+        }
     }
 
     /// Records an anonymous volume that its node has removed, as by a prune. It still has its record.
@@ -94,14 +123,13 @@ impl State {
         }
 
         // The snapshot that the command has taken has all the data, and is the step for `undo`.
-        if self.has_fresh_snapshot(name) {
+        if self.has_fresh_copy(name) {
             self.removals.remove(name);
             return;
         }
 
         let ends_stack = ends_stack || self.is_stack_down(name);
-        let first_release = self.releases.get(name).and_then(|releases| releases.kept.first());
-        let stack_age = first_release.map_or(0, |release| moment.now_ms.saturating_sub(release.created_at));
+        let stack_age = self.age_of_stack(name, moment.now_ms);
         let mut removal = Removal { before, ends_stack, is_disposable, stack_age };
 
         // Removals in a row are one step, as those of a prune. The first one has seen the whole stack.
@@ -118,6 +146,16 @@ impl State {
         self.removals.remove(name);
         self.make_room_for_removal();
         self.removals.insert(name.to_owned(), removal);
+    }
+
+    /// The milliseconds since a stack has last begun on empty volumes, as far as its releases tell.
+    pub(super) fn age_of_stack(&self, name: &str, now_ms: u64) -> u64 {
+        let last_removal = self.undo_snapshots(name).into_iter().rfind(|snapshot| snapshot.is_of_down());
+        let whole_removal = last_removal.filter(|snapshot| snapshot.unremoved.as_ref().is_some_and(BTreeSet::is_empty));
+        let since = whole_removal.map_or(0, |snapshot| snapshot.named);
+
+        let mut releases = self.releases.get(name).into_iter().flat_map(|releases| &releases.kept);
+        releases.find(|release| release.index > since).map_or(0, |release| now_ms.saturating_sub(release.created_at))
     }
 
     /// Forgets the removal of the stack with the shortest life: the trash has kept its volumes for the shortest time.
@@ -186,6 +224,26 @@ impl State {
     /// When the client was revoked.
     pub fn owns_removed_data_since(&self, initiator: Option<&Initiator>) -> Result<u64, Refusal> {
         let Some(bound) = self.bound(initiator)? else { return Ok(0) };
-        Ok(self.security.clients.get(&bound.client).map_or(u64::MAX, |grant| grant.created_at))
+        Ok(self.owner_since(&bound))
+    }
+
+    fn owner_since(&self, bound: &Bound) -> u64 {
+        self.security.clients.get(&bound.client).map_or(u64::MAX, |grant| grant.created_at)
+    }
+
+    /// Refuses a client the snapshot of a removal from before her time, as the trash does.
+    pub(crate) fn check_owns_snapshot(&self, bound: &Bound, snapshot: &StackSnapshot) -> Result<(), Refusal> {
+        if snapshot.is_of_down() && !snapshot.is_imported && snapshot.created_at < self.owner_since(bound) {
+            return Err(DataFault::FormerOwner { name: snapshot.name.clone() }.into());
+        }
+        Ok(())
+    }
+
+    /// The same for whatever else reads a snapshot.
+    ///
+    /// # Errors
+    /// Also when the client was revoked.
+    pub fn check_may_read(&self, initiator: Option<&Initiator>, snapshot: &StackSnapshot) -> Result<(), Refusal> {
+        self.bound(initiator)?.map_or(Ok(()), |bound| self.check_owns_snapshot(&bound, snapshot))
     }
 }

@@ -28,7 +28,7 @@ use crate::moment::Moment;
 use crate::plan::{self, Planned, Records, RollbackScope};
 use crate::settle::Settling;
 use crate::state::{
-    Exchange, RestoreKind, RestoreSummary, RestoredFrom, Restoring, Revision, RevisionId, ScheduleHold,
+    Exchange, RestoreKind, RestoreSummary, RestoredFrom, Restoring, Revision, RevisionId, ScheduleHold, SkipReason,
     SnapshotContent, SnapshotPart, SnapshotPhase, Stack, StackSnapshot, State, Task, Volume,
 };
 use crate::task::place::{NodeCheck, Obstacle};
@@ -292,7 +292,7 @@ impl State {
             answer.warnings.extend(self.check_kept_volumes(source, &records, &exchanges, is_whole)?);
             let spared_parts = source.parts.iter().filter(|part| spared.contains_key(&part.key));
             let known: Vec<SnapshotPart> = replaced.iter().chain(spared_parts).cloned().collect();
-            answer.warnings.extend(self.left_anonymous_volumes(&request, &known));
+            answer.warnings.extend(self.left_anonymous_volumes(source, &request, &known));
             self.check_has_collected(source, &exchanges, &returns)?;
         }
         if let Some(content) = &content {
@@ -388,38 +388,54 @@ impl State {
             completed.extend(self.completed_at(source).into_iter().flatten().cloned());
         }
         // Removed volumes come back as these services have left them, and the others have not changed.
-        if source.is_of_removed_volumes() {
+        let has_all_data = self.has_all_data(source, &content.spec.name);
+        if source.is_of_removed_volumes() || source.kept_until.is_some() && has_all_data {
             completed.extend(source.content.completed_services.iter().cloned());
         }
         if target.is_after_loss() {
             completed.extend(scope::jobs_of_spared_data(source, target.spared(), content));
         }
 
-        let mut reset_scope = None;
+        let mut scope = plan::RestoreScope::default();
         let mut unstarted = content.failed_tools.clone();
         if target.reset().is_some() {
             completed.extend(reset::completed_services(source, content));
-            reset_scope = Some(plan::ResetScope { kept_services: self.services_kept_by_reset(restore) });
+            scope = plan::RestoreScope { is_reset: true, kept_services: self.services_kept_by_reset(restore) };
             unstarted.extend(self.left_stopped(restore));
+        } else if source.is_of_removed_volumes() || source.kept_until.is_some() {
+            let (running, stopped) = self.services_beside_removal(source, target.spared(), content);
+            scope.kept_services = &running | &stopped;
+            unstarted.extend(stopped);
         }
 
         let data = Some(source.parts.iter().map(|part| part.key.as_str()).collect());
         let secrets = plan::PreviousSecrets::OfStackFile;
-        let way_back =
-            RollbackScope::Stack { content, unstarted: &unstarted, completed, data, secrets, reset: reset_scope };
+        let way_back = RollbackScope::Stack { content, unstarted: &unstarted, completed, data, secrets, scope };
         let mut planned = plan::plan_way_back(self, way_back, moment)?;
 
-        // Steps may also prepare what the snapshot has skipped.
         let mut prepared = source.content.prepared_services.clone();
-        prepared.retain(|name| {
-            source.content.skipped.is_empty() && (is_whole || is_unchanged(&source.content, content, name))
-        });
+        prepared.retain(|name| has_all_data && (is_whole || is_unchanged(&source.content, content, name)));
         plan::follow_restored_data(self, &mut planned.records, &prepared);
         Ok(planned)
     }
 
+    /// Whether a stack gets all that its steps had prepared when a snapshot was taken. A removal leaves folders and file systems in place.
+    fn has_all_data(&self, source: &StackSnapshot, stack: &str) -> bool {
+        let is_of_removal = source.is_of_removed_volumes() || source.kept_until.is_some() && !source.is_imported;
+        source.content.skipped.iter().all(|(path, why)| match why {
+            SkipReason::Bind => is_of_removal || !self.is_data_folder(stack, path),
+            SkipReason::FileSystem => is_of_removal,
+            SkipReason::Excluded | SkipReason::Unreachable => false,
+        })
+    }
+
     /// Warns of the anonymous volumes whose data a restore does not replace.
-    fn left_anonymous_volumes(&self, request: &ApplyStack, replaced: &[SnapshotPart]) -> Vec<String> {
+    fn left_anonymous_volumes(
+        &self,
+        source: &StackSnapshot,
+        request: &ApplyStack,
+        replaced: &[SnapshotPart],
+    ) -> Vec<String> {
         let released = self.released_stack(&request.spec.name);
         let present = self.stacks.get(&request.spec.name).or(released.as_ref()).map(|stack| self.parts_of(stack));
 
@@ -435,6 +451,11 @@ impl State {
         let replaced: BTreeSet<_> = replaced.iter().filter_map(SnapshotPart::anonymous).collect();
         let mut warnings = Vec::new();
         for &(service, slot, path) in left.difference(&replaced) {
+            let is_unremoved = source.unremoved.iter().any(|keys| keys.contains(&format!("{service}.{slot}:{path}")));
+            if is_unremoved && has_slot(request, service, slot) {
+                continue;
+            }
+
             let fate = if has_slot(request, service, slot) {
                 "keeps its present data: the snapshot does not have it"
             } else {
@@ -493,7 +514,8 @@ impl State {
 
             let is_in_snapshot = source.parts.iter().chain(&source.awaited).any(|part| part.name == volume.name);
             let gets_data = exchanges.iter().any(|exchange| exchange.volume == volume.name);
-            if !is_in_snapshot && !gets_data && !source.content.skipped.contains_key(&volume.name) {
+            let is_unremoved = source.unremoved.as_ref().is_some_and(|keys| keys.contains(&volume.key));
+            if !is_in_snapshot && !is_unremoved && !gets_data && !source.content.skipped.contains_key(&volume.name) {
                 kept.push(volume);
             }
         }

@@ -6,6 +6,7 @@ use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 use orch_spec::snapshot::{LATEST, Policy, When};
 use orch_spec::task::{DesiredTask, Health, TaskState};
+use sha2::{Digest, Sha256};
 
 use super::folders::is_within;
 use super::legacy;
@@ -43,6 +44,13 @@ impl StackData {
     pub fn keys(&self) -> [Option<&[u8]>; 2] {
         let policy = self.policy.as_deref().cloned().unwrap_or_default();
         [policy.passphrase, policy.credentials].map(|key| Some(&*self.secrets.get(&key?)?.content.as_ref()?.0))
+    }
+
+    /// Tells the passphrase of a stack's repository from its others.
+    pub(crate) fn passphrase_digest(&self, stack: &str) -> Option<String> {
+        let [passphrase, _credentials] = self.keys();
+        let digest = Sha256::new().chain_update(stack).chain_update([0]).chain_update(passphrase?.trim_ascii_end());
+        Some(hex::encode(digest.finalize()))
     }
 }
 

@@ -189,7 +189,11 @@ impl State {
                     MountSource::Bind { path, .. } if may_be_data(path) && !policy.exclude.contains(path) => {
                         let why = match self.folder_with(stack, path) {
                             Some(folder) => why_not_yet(newest, &folder),
-                            None if self.is_code_folder(&stack.name, path) => None,
+                            None if self.is_code_folder(&stack.name, path)
+                                && !self.has_writes_to_keep(&stack.name, path) =>
+                            {
+                                None
+                            }
                             None => Some("bind mount"),
                         };
                         if let Some(why) = why {

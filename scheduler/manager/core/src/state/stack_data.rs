@@ -40,6 +40,9 @@ pub struct StackData {
     /// A client that is bound to stacks has chosen the `repo` of `policy`, and so can read the scheduled backups.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_bound_repo: bool,
+    /// The digests of the last passphrases that the schedule has given up, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_passphrases: Vec<String>,
     /// Why the last run of the schedule has failed.
     pub snapshot_error: Option<String>,
     /// When an `up` has last changed the schedule or its repository, milliseconds since the epoch; 0 = not known.
@@ -160,7 +163,8 @@ pub struct StackSnapshot {
     pub content: Arc<SnapshotContent>,
     /// The volumes and included folders.
     pub parts: Vec<SnapshotPart>,
-    /// For the listed snapshot of a restore: the volumes whose former data is on a node that is down. They join `parts` when it is back.
+    /// The volumes that a node has yet to move into the listed snapshot: those of a removal, or the former data of a restore on a node
+    /// that is down. They then join `parts`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<SnapshotPart>,
     /// For the snapshot of a restore: the included folders whose former files have stayed on another node, and are still there.
@@ -169,9 +173,12 @@ pub struct StackSnapshot {
     /// For the snapshot of a restore: what its client is to learn. Another leader may be the one that answers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoreSummary>,
-    /// For the snapshot of a `down -v` or `rm -v`: the keys of the parts that this command has left in place.
+    /// For the snapshot of a `down -v` or `rm -v`: the keys of the stores that this command has left in place.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unremoved: Option<BTreeSet<String>>,
+    /// For such a snapshot since 0.5: no newer one pushes it out before this time, milliseconds since the epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_until: Option<u64>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
     /// The snapshot comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
@@ -261,8 +268,15 @@ pub struct SnapshotContent {
 }
 
 impl SnapshotContent {
+    /// Lets a restore run all jobs and steps again.
+    pub fn forget_completed(&mut self) {
+        self.completed_jobs.clear();
+        self.completed_services.clear();
+        self.prepared_services.clear();
+    }
+
     /// Whether both are of one version of a stack, whatever its jobs and tools have done since.
-    pub(crate) fn is_same_version(&self, other: &Self) -> bool {
+    pub fn is_same_version(&self, other: &Self) -> bool {
         let version = |content: &Self| Self {
             failed_tools: BTreeSet::new(),
             completed_jobs: BTreeSet::new(),
@@ -374,6 +388,11 @@ impl StackSnapshot {
 }
 
 impl SnapshotPart {
+    /// Its name with its host, as [`SnapshotContent::skipped`] has one that cannot be read.
+    pub(crate) fn place(&self) -> String {
+        format!("{}@{}", self.name, self.hostname)
+    }
+
     /// Whether it is a folder of the host.
     pub fn is_folder(&self) -> bool {
         self.name.starts_with('/')

@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_assignment::NodeFacts;
+use orch_spec::Holder;
 use orch_spec::id::{NodeId, TaskId};
 
 use super::{legacy, service_of};
@@ -208,7 +209,7 @@ impl State {
             .filter(|(_, volume)| self.slot_tasks(&volume.stack, &volume.service, volume.slot).next().is_none());
 
         let held = LazyCell::new(move || self.held_volumes(node, &[]));
-        free.map(|(name, _)| name).filter(move |name| !held.contains_key(*name))
+        free.map(|(name, _)| name).filter(move |name| matches!(held.get(*name), None | Some(Holder::Removal { .. })))
     }
 }
 

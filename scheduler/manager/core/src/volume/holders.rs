@@ -142,7 +142,18 @@ impl State {
             }
         }
 
-        for snapshot in self.snapshots.values().filter(|snapshot| snapshot.nodes.contains(node)) {
+        let mut snapshots: Vec<_> = self.snapshots.values().filter(|snapshot| snapshot.nodes.contains(node)).collect();
+        // A name may have had several volumes, and the last removal is that of the present one.
+        snapshots.sort_by_key(|snapshot| snapshot.kept_until.map(|_| snapshot.named));
+        for snapshot in snapshots {
+            if snapshot.is_of_down() && snapshot.is_listed() {
+                for part in snapshot.awaited.iter().filter(|part| part.node == *node) {
+                    let holder = Holder::Removal { snapshot: snapshot.id.clone(), key: part.key.clone() };
+                    held.insert(part.name.clone(), holder);
+                }
+                continue;
+            }
+
             let holder = match snapshot.phase {
                 SnapshotPhase::Filling => Holder::Snapshot(snapshot.taker()),
                 SnapshotPhase::Exchanging | SnapshotPhase::Collecting => Holder::Restore(snapshot.taker()),

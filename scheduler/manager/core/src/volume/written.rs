@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::state::{State, paths_overlap};
+use crate::state::{Folder, State, paths_overlap};
 
 impl State {
     /// Whether a source of a stack's bind mounts is data. One that no node was asked about is.
@@ -22,6 +22,13 @@ impl State {
         folder.is_written() || around.any(|(other, record)| record.is_written() && !self.is_never_data(stack, other))
     }
 
+    /// Whether a folder is data, or has writes although it has the stack file or a build's context. Those are mostly caches, but may be a
+    /// database. So they raise no objection to a change, but a backup does not claim to have them, and a move says where they stay.
+    pub fn has_writes_to_keep(&self, stack: &str, path: &str) -> bool {
+        self.is_data_folder(stack, path)
+            || !self.is_excluded(stack, path) && self.folder(stack, path).is_some_and(Folder::is_written)
+    }
+
     /// Whether a source of a stack's bind mounts has files that are no data. An empty folder is there to be filled.
     pub fn is_code_folder(&self, stack: &str, path: &str) -> bool {
         self.folder(stack, path).is_some_and(|folder| folder.has_files()) && !self.is_data_folder(stack, path)
@@ -32,10 +39,15 @@ impl State {
         policy.is_some_and(|policy| policy.include.values().any(|folder| Path::new(path).starts_with(folder)))
     }
 
+    /// Whether a folder has `x-snapshot: false`.
+    pub(crate) fn is_excluded(&self, stack: &str, path: &str) -> bool {
+        let policy = self.settings_of(stack).and_then(|settings| settings.policy);
+        policy.is_some_and(|policy| policy.exclude.iter().any(|excluded| excluded == path))
+    }
+
     /// Whether a folder has `x-snapshot: false`, has the stack file, or is the context of a build. Programs leave caches there.
     pub(crate) fn is_never_data(&self, stack: &str, path: &str) -> bool {
-        let policy = self.settings_of(stack).and_then(|settings| settings.policy);
-        if policy.is_some_and(|policy| policy.exclude.iter().any(|excluded| excluded == path)) {
+        if self.is_excluded(stack, path) {
             return true;
         }
 

@@ -40,7 +40,7 @@ fn held(fleet: &Fleet) -> Vec<String> {
 }
 
 fn replace(fleet: &mut Fleet, stack: &str, name: &str) -> Result<Answer, Refusal> {
-    let naming = Some(Naming { name: Some(name.to_owned()), cause: Cause::Manual, force: true });
+    let naming = Some(Naming { name: Some(name.to_owned()), cause: Cause::Manual, force: true, unremoved: None });
     let id = format!("{stack}-{}", fleet.state.index);
     fleet.apply(Command::Data(DataCommand::Begin { id: id.clone(), stack: stack.to_owned(), naming })).result?;
     let sizes = [("data".to_owned(), Default::default())].into();

@@ -20,7 +20,7 @@ volumes: {data: {}, uploads: {}}";
 /// Takes a snapshot with all its parts.
 pub(crate) fn take(fleet: &mut Fleet, name: &str) -> StackSnapshot {
     let id = name.to_owned();
-    let naming = Some(Naming { name: Some(id.clone()), cause: Cause::Manual, force: false });
+    let naming = Some(Naming { name: Some(id.clone()), cause: Cause::Manual, force: false, unremoved: None });
     let begin = DataCommand::Begin { id: id.clone(), stack: "web".to_owned(), naming };
     fleet.apply(Command::Data(begin)).result.expect("it begins");
     let sizes = fleet.state.snapshots[name].parts.iter().map(|it| (it.key.clone(), Default::default())).collect();

@@ -64,7 +64,7 @@ pub(crate) fn snapshot(fleet: &mut Fleet, name: &str) {
 }
 
 pub(crate) fn snapshot_by(fleet: &mut Fleet, name: &str, cause: Cause) {
-    let (id, naming) = (name.to_owned(), Naming { name: Some(name.to_owned()), cause, force: false });
+    let (id, naming) = (name.to_owned(), Naming { name: Some(name.to_owned()), cause, force: false, unremoved: None });
     let begin = DataCommand::Begin { id: id.clone(), stack: "web".to_owned(), naming: Some(naming) };
     let complete = DataCommand::Complete {
         folder_ids: std::collections::BTreeMap::new(),

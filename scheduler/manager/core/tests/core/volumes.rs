@@ -288,7 +288,7 @@ fn changes_that_leave_data_behind_are_warned_of() {
     ] {
         let mut fleet = Fleet::new(2);
         up(&mut fleet, &text(""));
-        let warnings = fleet.plan(&crate::cluster::file(&changed)).expect("it can be planned").warnings.concat();
+        let warnings = fleet.up(&crate::cluster::file(&changed)).expect("it is admitted").warnings.concat();
         assert!(warnings.contains(warning), "{warnings}");
     }
 }

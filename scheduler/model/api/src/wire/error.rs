@@ -91,6 +91,8 @@ pub enum Reason {
     LastingData,
     /// A snapshot has found the disk of a node full before it has copied anything.
     DiskFull,
+    /// A snapshot would have paused the containers for longer than it may.
+    LongPause,
     /// Any reason of a later version.
     #[serde(other)]
     Other,

@@ -90,7 +90,8 @@ pub(crate) fn snapshot_detail(error: &orch_engine::snapshot::SnapshotError) -> E
             (ErrorCode::Failed, "`orch system df` shows what takes the space, and which commands free some")
         }
         SnapshotError::Overdue { .. } => {
-            (ErrorCode::Failed, "the containers go on; allow more with --max-pause or `max_pause`")
+            let hint = "the containers go on; allow more with --max-pause or `max_pause`";
+            return ErrorDetail::new(ErrorCode::Failed, chain(error)).with_hint(hint).with_reason(Reason::LongPause);
         }
         SnapshotError::Pause { .. } => (ErrorCode::Conflict, "a stack that is stopped needs no pause"),
         _ => (ErrorCode::Failed, ""),

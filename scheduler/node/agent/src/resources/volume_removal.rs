@@ -7,12 +7,14 @@ use std::time::Duration;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::Pruned;
 use orch_assignment::{Assignment, VolumeReports};
+use orch_engine::config::{ContainerId, MountKind};
+use orch_engine::engine::ContainerInfo;
 use orch_engine::holds::Holder;
 use orch_engine::volume::{Removal, VolumeError, VolumeInfo};
 
-use crate::Shared;
 use crate::host::refusal::volume_detail;
 use crate::resources::copies;
+use crate::{Shared, chain};
 
 /// How long a removal waits for the control plane. Without a manager, it goes on without it.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,6 +54,41 @@ fn remove_copy(shared: &Shared, name: &str, why: &Removal) -> Result<(), VolumeE
     shared.lock().observed.volumes.remove(name);
     copies::refresh(shared, name);
     Ok(())
+}
+
+/// Removes a volume that the assignment has given up. The log has judged the holders of the state.
+pub(crate) fn remove_ordered(shared: &Shared, name: &str) -> Result<(), VolumeError> {
+    let holder = shared.lock().assignment.held_volumes.get(name).cloned();
+    match holder {
+        Some(Holder::Removal { snapshot, key }) => shared.engine.remove_volume_into(name, &snapshot, &key),
+        _ => shared.engine.remove_volume(name, &Removal::Requested, Vec::new),
+    }
+}
+
+/// Runs the removal of a container with its anonymous volumes. Those that a snapshot waits for go there, and not to the trash.
+pub(crate) fn saving_volumes_of<T>(shared: &Shared, container: &ContainerId, remove: impl FnOnce() -> T) -> T {
+    let assignment = shared.lock().assignment.clone();
+    let mut saved = Vec::new();
+    if let Ok(ContainerInfo { config, .. }) = shared.engine.inspect(container) {
+        for mount in &config.mounts {
+            if let MountKind::Volume { name, .. } = &mount.kind
+                && let Some(holder @ Holder::Removal { .. }) = assignment.held_volumes.get(name)
+                && shared.engine.volumes().inspect(name).is_ok_and(|volume| volume.anonymous)
+            {
+                saved.push((name.clone(), shared.engine.volumes().hold([name.as_str()], holder.clone())));
+            }
+        }
+    }
+
+    let removed = remove();
+    for (name, hold) in saved {
+        drop(hold);
+        match remove_ordered(shared, &name) {
+            Ok(()) | Err(VolumeError::NotFound { .. } | VolumeError::Held { .. }) => {}
+            Err(error) => tracing::warn!(volume = name, error = chain(&error), "failed to remove an anonymous volume"),
+        }
+    }
+    removed
 }
 
 /// Removes a volume. An unused one that only its record holds goes with that record. The inner error is the store's.

@@ -82,9 +82,33 @@ pub(super) async fn inspect(
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let paths: Vec<PathBuf> = paths.into_iter().map(PathBuf::from).collect();
         let writes = shared.engine.path_writes(&paths);
-        Ok(Json(paths.iter().zip(writes).map(|(path, writes)| view(path, writes, boot.as_deref())).collect()))
+
+        let mut views = Vec::new();
+        for (path, writes) in paths.iter().zip(writes) {
+            views.push(if path.is_absolute() {
+                view(path, writes, boot.as_deref())
+            } else {
+                view_in_volume(&shared, path)
+            });
+        }
+        Ok(Json(views))
     })
     .await
+}
+
+/// For `VOLUME` or `VOLUME/PATH`. It tells only whether containers have written there.
+fn view_in_volume(shared: &Shared, path: &Path) -> PathView {
+    let mut below = path.components();
+    let name = below.next().and_then(|name| name.as_os_str().to_str()).unwrap_or_default();
+    let is_written = shared.engine.is_volume_written(name, below.as_path());
+    PathView {
+        kind: if is_written { PathKind::Data } else { PathKind::EmptyFolder },
+        is_network: false,
+        identity: None,
+        folder_id: None,
+        is_unwritten: !is_written,
+        has_lost_writes: false,
+    }
 }
 
 /// `boot`: the ID of the running kernel.

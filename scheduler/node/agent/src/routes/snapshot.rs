@@ -174,6 +174,7 @@ impl Steps {
             Step::Collect { id, key, volume, data } => {
                 engine.collect_volume(&id, &key, &volume, data.as_deref()).map(sized).inspect(|_| self.observe(&volume))
             }
+            Step::Measure { id, key } => store.measure(&id, &key).map(sized),
             Step::Look { paths } => {
                 Ok(json!(paths.iter().map(|path| (path, host_path::look(path))).collect::<BTreeMap<_, _>>()))
             }
@@ -297,6 +298,8 @@ impl Steps {
         for name in volumes {
             let has_files = if folder::is_path(&name) {
                 self.check_folder(&name, stack, incoming)?
+            } else if incoming.contains_key(&name) && !self.shared.engine.can_move_into_snapshots() {
+                return Err(SnapshotError::OtherDisk { volume: name });
             } else {
                 self.check_volume(&name, stack)?
             };

@@ -83,6 +83,9 @@ pub struct Naming {
     pub cause: Cause,
     /// The new snapshot may replace a snapshot of this name.
     pub force: bool,
+    /// For the snapshot of a removal: the keys of the stores that stay in place. Only those are copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unremoved: Option<BTreeSet<String>>,
 }
 
 /// See [`DataCommand::Restore`].

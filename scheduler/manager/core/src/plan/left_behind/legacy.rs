@@ -7,3 +7,8 @@ use crate::state::State;
 pub(super) fn starts_first_without_volumes(state: &State) -> bool {
     state.predates(Level::V0_3)
 }
+
+/// Before 0.5, what a service left behind was a plain warning.
+pub(super) fn only_warns(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

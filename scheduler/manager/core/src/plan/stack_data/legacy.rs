@@ -47,3 +47,8 @@ pub(super) fn run_forgets_settings(state: &State) -> bool {
 pub(super) fn only_users_write_snapshot_key(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, a stack did not know the passphrases that it had given up.
+pub(super) fn forgets_passphrases(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

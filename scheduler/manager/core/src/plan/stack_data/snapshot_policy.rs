@@ -10,6 +10,9 @@ use crate::log::command::UpOptions;
 use crate::plan::draft::Draft;
 use crate::state::{RestoredFrom, StackData, State};
 
+/// No checkout is older than so many changes of the passphrase.
+const REMEMBERED_PASSPHRASES: usize = 8;
+
 /// Gives the stack the `x-snapshots` of its file, and lifts its hold.
 pub(super) fn record_policy_of_file(
     draft: &mut Draft<'_>,
@@ -74,6 +77,7 @@ fn replace_policy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(), Refusal
     let was_held = lift_hold(draft);
     draft.stack.data.policy = spec.stored_policy().cloned();
     record_secrets_of_policy(&mut draft.stack.data, spec, &new)?;
+    remember_passphrase(draft);
 
     warn_of_idle_schedule(draft, spec, &old, &new);
 
@@ -83,6 +87,20 @@ fn replace_policy(draft: &mut Draft<'_>, spec: &StackSpec) -> Result<(), Refusal
         announce_end_of_hold(draft, &new);
     }
     Ok(())
+}
+
+/// A passphrase is mostly changed because it has leaked, and an older checkout may still have it.
+fn remember_passphrase(draft: &mut Draft<'_>) {
+    if legacy::forgets_passphrases(draft.state) {
+        return;
+    }
+    let Some(last) = draft.state.settings_of(&draft.stack.name) else { return };
+
+    let present = draft.stack.data.passphrase_digest(&draft.stack.name);
+    let mut former = last.former_passphrases.clone();
+    former.extend(last.passphrase_digest(&draft.stack.name).filter(|_| present.is_some()));
+    former.retain(|digest| Some(digest) != present.as_ref());
+    draft.stack.data.former_passphrases = former.split_off(former.len().saturating_sub(REMEMBERED_PASSPHRASES));
 }
 
 /// Restarts the clock and forgets the last result where the policy changes. A stack that was down resumes from its `down`.

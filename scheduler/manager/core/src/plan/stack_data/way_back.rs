@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::StackSpec;
 
-use crate::plan::draft::{Draft, PreviousSecrets, ResetScope};
+use crate::plan::draft::{Draft, PreviousSecrets, RestoreScope};
 use crate::plan::{Verb, objects};
 use crate::state::Task;
 
@@ -22,8 +22,8 @@ pub(crate) struct Restored<'r> {
     pub(crate) replaces_data: bool,
     /// The secrets that go back.
     pub(crate) secrets: PreviousSecrets,
-    /// Set for a reset.
-    pub(crate) reset: Option<ResetScope>,
+    /// What a restore leaves running.
+    pub(crate) scope: RestoreScope,
 }
 
 /// Removes what a restore does not recreate, and records the volumes that it brings back, also external ones and those that no service mounts.
@@ -49,7 +49,7 @@ pub(in crate::plan) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, re
     draft.completed = restored.completed.iter().filter(|name| !sources.contains(name)).cloned().collect();
 
     draft.replaces_data = restored.replaces_data;
-    draft.reset.clone_from(&restored.reset);
+    draft.scope.clone_from(&restored.scope);
     if restored.replaces_data {
         remove_unrestored_tasks(draft, spec);
         record_restored_volumes(draft, spec, restored);

@@ -528,6 +528,9 @@ fn is_removing(subject: Subject<'_>) -> bool {
     if targets.removes_stack && state.stacks.get(&targets.stack).is_some_and(|stack| stack.removing.is_some()) {
         return true;
     }
+    if *subject.goal == Goal::Removed && state.is_saving_removal(&targets.stack) {
+        return true;
+    }
     if targets.removals.iter().filter_map(|id| state.tasks.get(id)).any(|task| !state.is_on_down_node(task)) {
         return true;
     }

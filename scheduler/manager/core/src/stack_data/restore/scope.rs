@@ -98,6 +98,35 @@ pub(super) fn services_with<'c>(restored: &[&SnapshotPart], present: &'c Snapsho
 }
 
 impl State {
+    /// The services that keep their containers when removed volumes come back: those that run, and those that a user has stopped. Neither
+    /// they nor their dependencies have any of that data.
+    pub(super) fn services_beside_removal(
+        &self,
+        source: &StackSnapshot,
+        spared: &BTreeMap<String, Spared>,
+        content: &SnapshotContent,
+    ) -> (BTreeSet<String>, BTreeSet<String>) {
+        let restored: Vec<_> = source.parts.iter().filter(|part| !spared.contains_key(&part.key)).collect();
+        let touched = services_with(&restored, content);
+
+        let (mut running, mut stopped) = (BTreeSet::new(), BTreeSet::new());
+        for (name, spec) in content.spec.services.iter().filter(|(name, _)| !touched.contains(name)) {
+            let replicas: Vec<_> =
+                self.service_tasks(&content.spec.name, name).filter(|task| task.is_replica()).collect();
+            if replicas.is_empty() || !spec.volumes_from.is_empty() {
+                continue;
+            }
+
+            if replicas.iter().all(|task| task.is_kept_stopped()) && !self.is_needed_by_others(&content.spec.name, name)
+            {
+                stopped.insert(name.clone());
+            } else if replicas.iter().all(|task| task.has_process()) {
+                running.insert(name.clone());
+            }
+        }
+        (running, stopped)
+    }
+
     /// Narrows a restore to what its user means. It spares the volumes of other stacks, and those that a removal has left.
     /// If `may_follow_loss` and the stack has lost some of the
     /// snapshot's data, it also spares the rest, and keeps the version that fits that rest.

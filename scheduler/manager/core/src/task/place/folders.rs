@@ -243,7 +243,7 @@ impl State {
     /// The nodes that can take the place of a home that is down or drained, because a folder is no data.
     ///
     /// An empty folder is there to be filled: the first write may be newer than the last answer of a lost node, and some servers save only
-    /// when they stop. So it holds its service, unless it is never data.
+    /// when they stop. So it holds its service, unless it has `x-snapshot: false`.
     fn stand_ins(&self, stack: &str, path: &str, home: &NodeId) -> BTreeSet<&NodeId> {
         let (Some(folder), Some(node)) = (self.folder(stack, path), self.nodes.get(home)) else {
             return BTreeSet::new();
@@ -258,7 +258,7 @@ impl State {
 
         let mut nodes = match folder.found.get(home) {
             Some(own) if own.has_files() => folder.nodes_where(Finding::has_files),
-            Some(_) if self.is_never_data(stack, path) => folder.found.keys().collect(),
+            Some(_) if self.is_excluded(stack, path) => folder.found.keys().collect(),
             _ => BTreeSet::new(),
         };
         nodes.remove(home);
@@ -350,7 +350,7 @@ impl State {
         if legacy::every_folder_is_data(self) {
             return true;
         }
-        self.is_data_folder(stack, path)
+        self.has_writes_to_keep(stack, path)
     }
 
     /// The folders that decide where a task runs.

@@ -258,7 +258,7 @@ impl Cluster {
         let other = self.state.snapshot_named(self.state.original_of(stack), name).ok();
         let warning = other.and_then(|other| self.state.check_replaceable(stack, other).ok()?);
         let id = self.new_id();
-        let naming = Some(Naming { name: Some(name.to_owned()), cause: Cause::Manual, force: true });
+        let naming = Some(Naming { name: Some(name.to_owned()), cause: Cause::Manual, force: true, unremoved: None });
         self.apply(None, Command::Data(DataCommand::Begin { id: id.clone(), stack: stack.to_owned(), naming }))?;
         let mut sizes = Sizes::new();
         for part in self.state.snapshots[&id].parts.clone() {

@@ -65,6 +65,8 @@ pub enum Step {
     },
     /// Move a volume into a snapshot, if it has the data with this id. The answer is its size, if any.
     Collect { id: String, key: String, volume: String, data: Option<String> },
+    /// Finish a part that the removal of its volume has moved into a snapshot. The answer is its size, if any.
+    Measure { id: String, key: String },
     /// The answer has a [`HostPath`](orch_spec::copy::HostPath) for each of these paths.
     Look { paths: Vec<String> },
     /// Write labels into the folders of these ids. The answer has all folders with their labels.

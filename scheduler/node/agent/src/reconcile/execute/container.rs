@@ -23,6 +23,7 @@ use crate::host::random::random_id;
 use crate::monitoring::last_exit;
 use crate::reconcile::observe::{observed, refresh};
 use crate::reconcile::throttle;
+use crate::resources::volume_removal;
 use crate::state::lower::label;
 use crate::state::plan::{Resource, StartCause, owners, resources};
 use crate::state::task::{BegunStart, ContainerState};
@@ -321,7 +322,10 @@ pub(super) fn remove_container(shared: &Arc<Shared>, id: &TaskId) -> bool {
         }
 
         shared.log_drivers.open_files(&container.0);
-        match shared.engine.remove(&container, true, removes_volumes) {
+        let remove = || shared.engine.remove(&container, true, removes_volumes);
+        let removed =
+            if removes_volumes { volume_removal::saving_volumes_of(shared, &container, remove) } else { remove() };
+        match removed {
             Ok(()) | Err(EngineError::NotFound { .. }) => {
                 shared.log_drivers.note_removal(&container.0);
                 if let Some(task) = &last {

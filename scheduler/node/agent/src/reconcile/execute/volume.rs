@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use orch_assignment::{TaskAssignment, VolumeAssignment};
 use orch_engine::holds::Holder;
-use orch_engine::volume::{FileSystem, Removal, VolumeError};
+use orch_engine::volume::{FileSystem, VolumeError};
 use orch_spec::id::TaskId;
 use orch_spec::model::MountSource;
 use orch_stamp::{LocalCopy, Phase};
 
 use crate::resources::copies;
+use crate::resources::volume_removal;
 use crate::state::plan::{Resource, awaited_by};
 use crate::{Shared, chain};
 
@@ -136,8 +137,7 @@ pub(super) fn bound_path(volume: &VolumeAssignment) -> Option<PathBuf> {
 /// it is repeated with a back-off.
 pub(super) fn remove_volume(shared: &Arc<Shared>, name: &str) -> bool {
     let ends_soon = |holder: &Holder| matches!(holder, Holder::Export | Holder::Copying);
-    // The log has judged the holders of the state.
-    let removed = match shared.engine.remove_volume(name, &Removal::Requested, Vec::new) {
+    let removed = match volume_removal::remove_ordered(shared, name) {
         Ok(()) | Err(VolumeError::NotFound { .. }) => None,
         Err(VolumeError::Held { holders, .. }) if holders.iter().all(ends_soon) => {
             shared.lock().observed.busy_volumes.remove(name);

@@ -1,7 +1,6 @@
-//! Takes the snapshot before a `down -v` or `rm -v`, whichever client has sent it.
+//! Copies all data of a protected stack before its `down -v` or `rm -v`, while a manager or a node with that data cannot move it, as in 0.4.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorDetail, Reason};
@@ -9,12 +8,8 @@ use orch_api::snapshot::SnapshotView;
 use orch_core::{Command, Naming, SkipReason, State};
 use orch_spec::request::Effect;
 
-use super::last_save::{self, Stopped};
-use crate::control::request;
-use crate::stack_data::Data;
+use crate::stack_data::{Capture, Data, LastSave, Stopped, failure_of_removal};
 
-/// How long to wait for an earlier `down`: the usual grace period of containers, and some time for slow ones.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The containers of a stack that goes may pause for long. A busy database must not make the snapshot fail.
 const MAX_PAUSE_MS: u64 = 10 * 60_000;
 
@@ -31,17 +26,14 @@ fn snapshots_of_downs(state: &State, stack: &str) -> BTreeSet<String> {
 ///
 /// # Errors
 /// When the nodes could not copy data that they have.
-pub(super) async fn take_snapshot(
+pub(in crate::server) async fn take_snapshot(
     data: &Data,
     stack: &str,
     command: &Command,
     stopped: &mut Stopped,
 ) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
     let control = data.control();
-    let keeps_volumes = |state: &State| {
-        state.stacks.get(stack).and_then(|stack| stack.removing).is_some_and(|removing| !removing.volumes)
-    };
-    control.wait_until(REMOVAL_TIMEOUT, |state| !keeps_volumes(state)).await;
+    data.await_earlier_down(stack).await;
 
     // The entry says why a request is refused.
     let Some(plan) = control.try_out(command).filter(|plan| plan.repeated.is_none()) else {
@@ -62,26 +54,24 @@ pub(super) async fn take_snapshot(
     }
 
     let earlier = control.read(|state| snapshots_of_downs(state, stack));
+    let stop = control.read(|state| state.stop_before_removal(command, &plan));
     let is_whole = plan.targets.is_some_and(|targets| targets.removes_stack);
 
-    // On a full disk a stopped container may not start again, so the first snapshot is one of running containers. The second one
-    // replaces it, and copies only what has changed.
-    let max_pause_ms = is_whole.then_some(MAX_PAUSE_MS);
-    let mut snapshots = match data.snapshot_as(stack, naming.clone(), max_pause_ms, None).await {
-        Ok(snapshots) => snapshots,
+    let capture = Capture {
+        stack,
+        naming,
+        max_pause_ms: is_whole.then_some(MAX_PAUSE_MS),
+        last_save: stop.map(|stop| LastSave { stop, is_needed: true }),
+        ..Capture::default()
+    };
+    let snapshots = match data.capture_before_change(&capture, None, stopped).await {
+        Ok(taken) => taken.snapshots,
         Err(error) => {
-            let warning = control.read(|state| go_without_snapshot(state, stack, &naming, command, &error));
-            warnings.push(warning.ok_or_else(|| explain_failure(error))?);
+            let warning = control.read(|state| go_without_snapshot(state, stack, &capture.naming, command, &error));
+            warnings.push(warning.filter(|_| stopped.is_empty()).ok_or_else(|| failure_of_removal(error))?);
             return Ok((Vec::new(), warnings));
         }
     };
-    if !request::is_abandoned() {
-        *stopped = last_save::stop(data, command).await?;
-    }
-    if !stopped.is_empty() {
-        let naming = Naming { force: true, ..naming };
-        snapshots = data.snapshot_as(stack, naming, max_pause_ms, None).await.map_err(explain_failure)?;
-    }
 
     let warning =
         |name| format!("snapshot {name} is removed for newer ones; it had the data of an earlier `down -v` or `rm -v`");
@@ -111,17 +101,4 @@ fn go_without_snapshot(
     let planned = state.plan_snapshot(stack, Some(naming), now_ms()).ok()?;
     let earlier = state.earlier_copy_of(&planned, now_ms())?;
     Some(format!("the disk is full, so the data is removed without a new snapshot; what stays is {earlier}"))
-}
-
-fn explain_failure(error: ErrorDetail) -> ErrorDetail {
-    let message = format!("nothing is removed, because the snapshot of the data has failed: {}", error.message);
-    ErrorDetail {
-        message,
-        ..error.with_hint("`orch down` and then `orch volume rm` remove the data without a snapshot")
-    }
-}
-
-/// Says where the data is.
-pub(super) fn note(SnapshotView { name, .. }: &SnapshotView) -> String {
-    format!("snapshot {name} keeps the data: `orch undo` brings it back, `orch snapshot rm {name}` frees its space")
 }
