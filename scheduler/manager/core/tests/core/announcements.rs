@@ -1,7 +1,8 @@
 //! Whatever got worse was announced: random steps on two stacks and a copy, whose files come from the samples of all keys.
 //!
 //! The test looks from outside, at the containers and disks of simulated nodes. It uses none of the product's own comparisons.
-//! A change for the worse must be named in a warning of its request, or in a problem. A dry run gives the warnings of the real request,
+//! A change for the worse must be named in a warning of its request, or in a problem. What a consequence says is certain must
+//! happen. A dry run gives the warnings of the real request,
 //! and an ordinary release gives none.
 //!
 //! `ORCH_ANNOUNCEMENTS=FIRST+COUNT` plays other seeds. With a count of 1, it shortens the steps of each finding.
@@ -16,6 +17,8 @@ mod host;
 mod memory;
 #[path = "announcements/operator.rs"]
 mod operator;
+#[path = "announcements/said.rs"]
+mod said;
 #[path = "announcements/step.rs"]
 mod step;
 #[path = "announcements/view.rs"]
@@ -65,7 +68,8 @@ fn shorten(seed: u64, mut steps: Vec<Step>, kind: Kind) -> Vec<Step> {
     steps
 }
 
-/// Fails with the earliest finding of each kind. Returns how many changes for the worse of each kind were announced.
+/// Fails with the earliest finding of each kind. Returns how many changes for the worse of each kind were announced, and under
+/// `FalseAlarm` how many announcements were checked.
 #[expect(clippy::print_stdout, reason = "the harness of the tests shows it on request")]
 fn play_seeds(seeds: Range<u64>) -> BTreeMap<Kind, usize> {
     let mut announced = BTreeMap::new();
@@ -75,6 +79,7 @@ fn play_seeds(seeds: Range<u64>) -> BTreeMap<Kind, usize> {
         for kind in record.announced {
             *announced.entry(kind).or_default() += 1;
         }
+        *announced.entry(Kind::FalseAlarm).or_default() += record.confirmed;
         for finding in record.findings {
             println!("seed {seed}, step {}: {:?}: {}", finding.step, finding.kind, finding.text);
             failed.entry(finding.kind).or_default().push((finding.step, seed));
@@ -133,4 +138,5 @@ fn many_seeds_announce_each_kind_of_change() {
     for kind in Kind::ANNOUNCED {
         assert!(announced.contains_key(&kind), "no seed reaches {kind:?}: {announced:?}");
     }
+    assert!(announced[&Kind::FalseAlarm] > 0, "no seed checks an announcement");
 }

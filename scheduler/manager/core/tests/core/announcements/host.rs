@@ -46,8 +46,6 @@ pub(super) struct Mount {
     pub(super) is_writable: bool,
     /// The service that it is inherited from.
     pub(super) source_service: Option<String>,
-    /// It is inherited from a global service, which has other data on each node.
-    pub(super) is_of_node: bool,
 }
 
 pub(super) struct Container {
@@ -192,10 +190,9 @@ impl Host {
             };
             for (target, mount) in &source.mounts {
                 let is_writable = mount.is_writable && !from.read_only;
-                let is_of_node = source.task.spec.deploy.mode.is_global() && !task.spec.deploy.mode.is_global();
                 mounts.insert(
                     target.clone(),
-                    Mount { is_writable, source_service: Some(from.source.clone()), is_of_node, ..mount.clone() },
+                    Mount { is_writable, source_service: Some(from.source.clone()), ..mount.clone() },
                 );
             }
         }
@@ -211,7 +208,7 @@ impl Host {
             };
             mounts.insert(
                 mount.target.clone(),
-                Mount { source, is_anonymous, is_writable: !mount.read_only, source_service: None, is_of_node: false },
+                Mount { source, is_anonymous, is_writable: !mount.read_only, source_service: None },
             );
         }
         mounts

@@ -9,7 +9,7 @@ use super::cluster::Cluster;
 use super::file::{TOOL, secret_version};
 use super::step::COPY;
 use super::view::{MountView, ProtectionView, Replica, RouteView, ServiceName, ServiceView, View};
-use super::worse::{Kind, Worse};
+use super::worse::{Kind, Place, Subject, Worse};
 
 /// What a step is, as far as the comparison depends on it.
 #[derive(Default)]
@@ -87,9 +87,6 @@ impl Memory {
         for (_, seen) in self.services.iter_mut().filter(|((of, _), _)| of == stack) {
             *seen = Seen { view: None, since: 0 };
         }
-        for (_, seen) in self.replicas.iter_mut().filter(|(((of, _), _), _)| of == stack) {
-            seen.view.values_mut().for_each(|mount| mount.is_given_up = true);
-        }
         self.routes.retain(|_, seen| seen.view.service.0 != stack);
         self.protections.remove(stack);
     }
@@ -98,6 +95,25 @@ impl Memory {
     pub(super) fn forget_service(&mut self, name: &ServiceName) {
         self.services.remove(name);
         self.replicas.retain(|(of, _), _| of != name);
+    }
+
+    /// Whether the step has replaced all containers of a service that ran as it was deployed, so that each announced change shows.
+    pub(super) fn has_seen_change_of(&self, cluster: &Cluster, name: &ServiceName) -> bool {
+        let last_step = cluster.journal.step - 1;
+        let view = View::of(cluster);
+        let has_same_replica = self.replicas.keys().any(|key| key.0 == *name && view.replicas.contains_key(key));
+        let was_seen = self.services.get(name).is_some_and(|seen| seen.view.is_some() && seen.since == last_step);
+        was_seen && has_same_replica && runs_as_deployed(cluster, name)
+    }
+
+    /// Whether a path of a service showed written files, and now shows others or none.
+    pub(super) fn has_lost_data_at(&self, cluster: &Cluster, name: &ServiceName, path: &str) -> bool {
+        let marker = |mounts: &BTreeMap<String, MountView>| Some(mounts.get(path)?.content.as_ref()?.marker);
+        let view = View::of(cluster);
+        let mut before = self.replicas.iter().filter(|(key, _)| key.0 == *name);
+        before.any(|(key, seen)| {
+            marker(&seen.view).is_some() && marker(&seen.view) != view.replicas.get(key).and_then(marker)
+        })
     }
 
     /// What has got worse in this step.
@@ -121,11 +137,23 @@ impl Memory {
         self.judge_starts(cluster, &mut found);
         for source in shared_sources(&view).difference(&self.shared) {
             let text = format!("two stacks write to {source}");
-            found.push(Worse { kind: Kind::SecondWriter, text, names: vec![source_name(source)], since: 0 });
+            found.push(Worse {
+                kind: Kind::SecondWriter,
+                text,
+                names: vec![source_name(source)],
+                since: 0,
+                subject: None,
+            });
         }
         for (name, taker) in self.snapshots.difference(&view.snapshots).filter(|(_, taker)| taker != occasion.stack) {
             let text = format!("snapshot {name} of {taker} is gone");
-            found.push(Worse { kind: Kind::LostSnapshot, text, names: vec![name.clone()], since: last_step });
+            found.push(Worse {
+                kind: Kind::LostSnapshot,
+                text,
+                names: vec![name.clone()],
+                since: last_step,
+                subject: None,
+            });
         }
         found
     }
@@ -140,11 +168,17 @@ impl Memory {
             for key in before.restrictions.difference(&now.restrictions) {
                 let text = format!("{host}{path} reaches {:?} without {key}", now.service);
                 let names = vec![(*host).to_owned(), format!("service {}", before.service.1)];
-                found.push(Worse { kind: Kind::OpenRoute, text, names, since: *since });
+                found.push(Worse { kind: Kind::OpenRoute, text, names, since: *since, subject: None });
             }
             if now.users.is_some() && now.users < before.users {
                 let text = format!("{host}{path} takes former passwords");
-                found.push(Worse { kind: Kind::FormerSecret, text, names: vec!["users".to_owned()], since: *since });
+                found.push(Worse {
+                    kind: Kind::FormerSecret,
+                    text,
+                    names: vec!["users".to_owned()],
+                    since: *since,
+                    subject: None,
+                });
             }
         }
     }
@@ -159,7 +193,7 @@ impl Memory {
                     None => vec![(*key).to_owned(), "snapshot".to_owned(), "backup".to_owned()],
                 };
                 let text = format!("stack {stack} has lost {key} {}", source.as_deref().unwrap_or_default());
-                found.push(Worse { kind: Kind::LessProtection, text, names, since: *since });
+                found.push(Worse { kind: Kind::LessProtection, text, names, since: *since, subject: None });
             }
         }
     }
@@ -169,7 +203,13 @@ impl Memory {
         for task in &cluster.journal.starts {
             let name = (task.stack.clone(), task.service.clone());
             let mut note = |kind, what: &str, names: Vec<String>, since| {
-                found.push(Worse { kind, text: format!("{} {what}", task.container_name), names, since });
+                found.push(Worse {
+                    kind,
+                    text: format!("{} {what}", task.container_name),
+                    names,
+                    since,
+                    subject: None,
+                });
             };
             if self.resting.contains(&name) {
                 note(Kind::UnaskedStart, "has started", vec![task.service.clone()], last_step);
@@ -301,10 +341,9 @@ fn compare_mount(
     let kind = match content {
         Some(content) if content.marker == former.marker && content.writes >= former.writes => return None,
         Some(content) if content.marker == former.marker => Kind::LostWrites,
-        _ if has_same_source && before.mount.is_of_node => Kind::DataOfNode,
         // An anonymous volume does not hold its container on a node.
         _ if has_same_source && occasion.is_move && !before.mount.is_anonymous => Kind::Stranded,
-        _ if (before.is_given_up || before.is_excluded) && !has_same_source => return None,
+        _ if before.is_excluded && !has_same_source => return None,
         _ if !before.mount.is_writable || now.is_none() && is_elsewhere() => return None,
         _ => Kind::OtherData,
     };
@@ -314,10 +353,13 @@ fn compare_mount(
         place(before),
         now.map_or("gone".to_owned(), place)
     );
-    let since = if kind == Kind::DataOfNode { 0 } else { seen.since };
     let mut names = vec![service.clone(), source_name(&before.mount.source)];
     names.extend(before.mount.source_service.clone());
-    Some(Worse { kind, text, names, since })
+
+    let services = [service.clone()].into_iter().chain(before.mount.source_service.clone()).collect();
+    let places = vec![Place::Path(target.to_owned()), Place::Source(before.mount.source.clone())];
+    let subject = (kind == Kind::OtherData).then_some(Subject { services, places });
+    Some(Worse { kind, text, names, since: seen.since, subject })
 }
 
 fn compare_service(
@@ -328,7 +370,9 @@ fn compare_service(
     found: &mut Vec<Worse>,
 ) {
     let mut note = |kind, what: String, names: Vec<String>| {
-        found.push(Worse { kind, text: format!("{stack}-{service} {what}"), names, since: seen.since });
+        let port = names[0].parse().ok();
+        let subject = port.map(|port| Subject { services: vec![service.clone()], places: vec![Place::Port(port)] });
+        found.push(Worse { kind, text: format!("{stack}-{service} {what}"), names, since: seen.since, subject });
     };
     let before = seen.view.clone().unwrap_or_default();
     for port in now.bypasses.difference(&before.bypasses) {

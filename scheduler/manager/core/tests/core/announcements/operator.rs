@@ -7,9 +7,9 @@ use std::sync::Arc;
 use orch_core::security::ClientGrant;
 use orch_core::stack_data::writable_binds;
 use orch_core::{
-    Action, Answer, ApplyStack, AutoUpdateCommand, AutoUpdateStep, Availability, ChangeObject, Command, Down,
-    Initiator, NewObject, Now, ObjectKind, PutService, Refusal, RestoreTarget, Scale, StartRun, TaggedImage, UpOptions,
-    UpdateNode,
+    Action, Answer, ApplyStack, AutoUpdateCommand, AutoUpdateStep, Availability, ChangeObject, Command, Consequence,
+    Down, Initiator, NewObject, Now, ObjectKind, PutService, Refusal, RestoreTarget, Scale, StartRun, TaggedImage,
+    UpOptions, UpdateNode,
 };
 use orch_spec::id::NodeId;
 use orch_spec::model::{ContentBytes, MountSource, ServiceSpec, VolumeSpec};
@@ -19,8 +19,9 @@ use orch_spec::role::Role;
 use super::cluster::Cluster;
 use super::file::{Edit, File, SERVERS, TOOL, secret_content};
 use super::memory::{Memory, Occasion};
+use super::said::{Claim, Said};
 use super::step::{COPY, Deed, Step, SwarmWrite, Up};
-use super::worse::{Kind, Worse};
+use super::worse::{Kind, Place, Worse};
 
 const BOUND_CLIENT: &str = "alice";
 /// Parts of the warnings that show that a stack or its release is not an ordinary one.
@@ -40,6 +41,8 @@ pub(super) struct Record {
     /// The steps with their answers, for people.
     pub(super) text: String,
     pub(super) announced: Vec<Kind>,
+    /// How many announcements were held against what has happened.
+    pub(super) confirmed: usize,
     pub(super) findings: Vec<Finding>,
 }
 
@@ -52,7 +55,9 @@ pub(super) struct Operator {
     /// The stacks that are down without their volumes.
     wiped: BTreeSet<&'static str>,
     /// The warnings and problems, each with its step.
-    said: Vec<(usize, String)>,
+    said: Vec<Said>,
+    /// The consequences in the answers of the present step.
+    announced: Vec<Consequence>,
     initiator: Option<Initiator>,
     occasion: Occasion,
     /// What the requests of the present step have shown.
@@ -84,6 +89,7 @@ impl Operator {
             moved_tags: BTreeMap::new(),
             wiped: BTreeSet::new(),
             said: Vec::new(),
+            announced: Vec::new(),
             initiator: None,
             occasion: Occasion::default(),
             faults: Vec::new(),
@@ -124,10 +130,19 @@ impl Operator {
         let step = self.step();
         let mut stacks = BTreeSet::new();
         for problem in self.cluster.state.problems(Now { log: self.cluster.state.time, wall: self.cluster.clock }) {
-            if !self.said.contains(&(step - 1, problem.message.clone())) {
+            if self.said.iter().all(|said| said.step != step - 1 || said.sentence != problem.message) {
                 self.print("problem", &problem.message);
             }
-            self.said.push((step, problem.message));
+
+            let unconfirmed = self.cluster.state.unconfirmed.get(&problem.stack).into_iter().flatten();
+            let mut consequences: Vec<_> = unconfirmed.map(|it| Some(it.consequence.clone())).collect();
+            consequences.retain(|it| it.as_ref().is_some_and(|it| problem.message.contains(&it.to_string())));
+            if consequences.is_empty() {
+                consequences.push(None);
+            }
+            for consequence in consequences {
+                self.said.push(Said { step, sentence: problem.message.clone(), consequence });
+            }
             stacks.insert(problem.stack);
         }
         for stack in stacks {
@@ -138,14 +153,44 @@ impl Operator {
     fn judge(&mut self) {
         let mut found = std::mem::take(&mut self.faults);
         found.extend(self.memory.compare(&self.cluster, &self.occasion));
+        found.extend(self.false_alarms(&found));
         for worse in found {
-            if self.said.iter().any(|(step, sentence)| *step > worse.since && worse.is_announced_by(sentence)) {
+            if self.said.iter().any(|said| said.step > worse.since && said.announces(&worse)) {
                 self.record.announced.push(worse.kind);
                 continue;
             }
             self.print(&format!("FOUND {:?}", worse.kind), &worse.text);
             self.record.findings.push(Finding { step: self.step(), kind: worse.kind, text: worse.text });
         }
+    }
+
+    /// The other direction: what this step has announced as certain, and what has not happened.
+    fn false_alarms(&mut self, found: &[Worse]) -> Vec<Worse> {
+        let stack = self.occasion.stack;
+        let present = self.cluster.state.releases.get(stack).and_then(|releases| releases.kept.last());
+        // A release that has failed may be taken back within its step.
+        let is_way_back = self.occasion.ports_before_way_back.is_some();
+        let has_gone_back = present.is_none_or(|it| !it.is_ready() || it.returns_to.is_some() && !is_way_back);
+        let announced = std::mem::take(&mut self.announced);
+
+        let mut alarms = Vec::new();
+        for consequence in announced.iter().filter(|_| !has_gone_back) {
+            let Some(claim) = Claim::of(consequence).filter(|claim| claim.is_certain) else { continue };
+            let service = (stack.to_owned(), claim.service.clone());
+            if !self.memory.has_seen_change_of(&self.cluster, &service) {
+                continue;
+            }
+
+            self.record.confirmed += 1;
+            let has_happened = match claim.places.as_deref() {
+                Some([Place::Path(path)]) => self.memory.has_lost_data_at(&self.cluster, &service, path),
+                _ => found.iter().any(|worse| claim.covers(worse)),
+            };
+            if !has_happened {
+                alarms.push(Worse::fault(Kind::FalseAlarm, consequence.to_string()));
+            }
+        }
+        alarms
     }
 
     fn carry_out(&mut self, stack: &'static str, deed: &Deed) {
@@ -193,14 +238,16 @@ impl Operator {
     /// A person reads an answer.
     fn read(&mut self, result: Result<Answer, Refusal>) -> Option<Answer> {
         let answer = result.inspect_err(|refusal| self.print("refused", &refusal.to_string())).ok()?;
-        self.read_warnings(&answer.warnings);
+        self.read_warnings(&answer.warnings, &answer.plan.consequences);
+        self.announced.extend_from_slice(&answer.plan.consequences);
         Some(answer)
     }
 
-    fn read_warnings(&mut self, warnings: &[String]) {
+    fn read_warnings(&mut self, warnings: &[String], consequences: &[Consequence]) {
         for warning in warnings {
             self.print("warning", warning);
-            self.said.push((self.step(), warning.clone()));
+            let consequence = consequences.iter().find(|it| it.to_string() == *warning).cloned();
+            self.said.push(Said { step: self.step(), sentence: warning.clone(), consequence });
         }
     }
 
@@ -284,7 +331,7 @@ impl Operator {
         let planned = self.cluster.state.plan_up(self.initiator.as_ref(), &request);
         if planned.is_ok() {
             let warnings = self.cluster.survey_folders(stack, request.spec.services.values(), true);
-            self.read_warnings(&warnings);
+            self.read_warnings(&warnings, &[]);
         }
         let answer = self.send_planned(planned, Command::ApplyStack(request))?;
         if self.wiped.remove(stack) {

@@ -52,8 +52,6 @@ pub(super) struct MountView {
     pub(super) mount: Mount,
     pub(super) node: NodeId,
     pub(super) content: Option<Content>,
-    /// The user has begun the stack again after `down -v`, and need not mount it any more.
-    pub(super) is_given_up: bool,
     /// Its file gives it `x-snapshot: false`, and so says that it has no data.
     pub(super) is_excluded: bool,
 }
@@ -117,10 +115,7 @@ impl View {
                 let folders = stack.data.policy.iter().flat_map(|policy| &policy.exclude);
                 folders.chain(&stack.data.excluded).any(|source| *source == mount.source)
             });
-            mounts.insert(
-                target.clone(),
-                MountView { mount: mount.clone(), node: node.clone(), content, is_given_up: false, is_excluded },
-            );
+            mounts.insert(target.clone(), MountView { mount: mount.clone(), node: node.clone(), content, is_excluded });
         }
         let service = self.services.entry(name).or_default();
         let ports = ports(host, container);

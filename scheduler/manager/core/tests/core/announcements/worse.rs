@@ -6,8 +6,6 @@ pub(super) enum Kind {
     OtherData,
     /// A mount sees its data without the last writes.
     LostWrites,
-    /// A service that has the volumes of a global one sees those of another node. The `up` that has made it so announces that once.
-    DataOfNode,
     /// A second stack writes to a volume or folder.
     SecondWriter,
     FormerSecret,
@@ -36,6 +34,8 @@ pub(super) enum Kind {
     WrongDryRun,
     /// An ordinary release has a warning.
     Noise,
+    /// A consequence was announced, and has not happened.
+    FalseAlarm,
 }
 
 impl Kind {
@@ -64,7 +64,6 @@ impl Kind {
                 "does not move",
                 "empty",
             ],
-            Self::DataOfNode => &["other data on each node", "becomes global"],
             Self::LostWrites => &["has lost", "goes back"],
             Self::SecondWriter => &["writes to"],
             Self::FormerSecret => &["former content", "lacks the present content"],
@@ -78,9 +77,35 @@ impl Kind {
             Self::CopyActs => &["schedule"],
             Self::LessProtection => &[" end", "no snapshot", "no longer have", "loses its replica"],
             Self::LostSnapshot => &["replaces the snapshot"],
-            Self::Stranded | Self::LockedOut | Self::WrongDryRun | Self::Noise => &[],
+            Self::Stranded | Self::LockedOut | Self::WrongDryRun | Self::Noise | Self::FalseAlarm => &[],
         }
     }
+}
+
+/// Where something has got worse.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// In a container.
+    Path(String),
+    /// A folder or a volume.
+    Source(String),
+    /// Of the host.
+    Port(u16),
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Path(text) | Self::Source(text) => text.fmt(f),
+            Self::Port(port) => port.fmt(f),
+        }
+    }
+}
+
+/// An announcement must be about one of these services, and one of these places.
+pub(super) struct Subject {
+    pub(super) services: Vec<String>,
+    pub(super) places: Vec<Place>,
 }
 
 /// A change for the worse.
@@ -91,15 +116,17 @@ pub(super) struct Worse {
     pub(super) names: Vec<String>,
     /// The announcements after this step count. A change may take effect long after its request, as when the service is stopped.
     pub(super) since: usize,
+    /// For a mount and a port.
+    pub(super) subject: Option<Subject>,
 }
 
 impl Worse {
     /// One that no announcement excuses.
     pub(super) fn fault(kind: Kind, text: String) -> Self {
-        Self { kind, text, names: Vec::new(), since: 0 }
+        Self { kind, text, names: Vec::new(), since: 0, subject: None }
     }
 
-    pub(super) fn is_announced_by(&self, sentence: &str) -> bool {
+    pub(super) fn is_named_in(&self, sentence: &str) -> bool {
         let has_topic = self.kind.topics().iter().any(|topic| sentence.contains(topic));
         has_topic && self.names.iter().any(|name| sentence.contains(name))
     }
