@@ -127,6 +127,10 @@ fn sequences_draw_every_command_and_route_that_changes_something() {
         "the test of sequences keeps up with the product",
         generator::ungenerated(&entries, &orch_tests::sequence::generated(), generator::LEFT_OUT),
     );
+    check(
+        "the test of sequences draws each option that changes something",
+        generator::ungenerated_options(&tree, &orch_tests::sequence::generated()),
+    );
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod intent;
 #[expect(dead_code, reason = "other tests use the rest of it")]
 #[path = "../../scheduler/manager/core/tests/core/key_samples.rs"]
 mod key_samples;
+mod last_save;
 mod model;
 mod observation;
 mod permission;
@@ -124,6 +125,7 @@ pub fn play(sequence: &Sequence) -> Report {
     let mut world = world::World::new(sequence.setup);
     let (mut model, mut report) = (model::Model::default(), Report::default());
     let mut announcements = announcement::Announcements::default();
+    let mut memories = last_save::Memories::default();
     let mut play_steps = || {
         let mut before = world.observe(false)?;
         for step in &sequence.steps {
@@ -140,7 +142,9 @@ pub fn play(sequence: &Sequence) -> Report {
             let change = worsening::Change { done: &done, before: &before, after: &after };
             unless_known(announcements.check(change, world.situation(&after)))?;
             unless_known(model.check(&done, &before, &after))?;
+            unless_known(memories.check(&done, &before, &after).map_err(|text| Invariant::DataStays.broken(text)))?;
             model.mark(&mut after);
+            memories.fill(&after);
             announcements.note_markers(&after);
             before = after;
         }

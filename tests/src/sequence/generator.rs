@@ -71,6 +71,10 @@ const RELEASES_AND_SNAPSHOTS: &[&str] = &[
     "orch snapshot restore <latest|$snapshot> --repo %repository",
     "orch snapshot verify <|$snapshot> --repo %repository --wait-timeout 20",
     "orch up -d --from <$snapshot|now>",
+    "orch snapshot create --force <--stop|--max-pause 5s> $snapshot",
+    "orch snapshot restore --all $snapshot",
+    "orch snapshot rm $snapshot --repo %repository",
+    "orch --copy auto ci --from $snapshot -- true",
 ];
 
 /// Commands by subject, with the smallest setup that has them. A sequence draws from a few subjects, so that their commands meet.
@@ -88,8 +92,13 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "orch scale web=$count",
             "orch run <|--no-deps> <--rm $service true|-d $service sleep 600>",
             "orch job run seed",
-            "orch job rm seed 1",
+            "orch job rm <|--force> seed 1",
             "orch up --exit-code-from tool tool",
+            "orch up -d <--always-recreate-deps web|-t 0 --force-recreate|--change-passphrase|--pull never>",
+            "orch up --no-start = create",
+            "orch <stop -t 0|restart -t 0|restart --no-deps> $server",
+            "orch scale --no-deps web=$count",
+            "orch run --rm <--remove-orphans|--volume $volume:/more:ro> web true",
         ],
     ),
     (
@@ -97,7 +106,7 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
         &[
             DOWN,
             "orch <-p $stack|--profile tools|--env-file test.env> down <|-v>",
-            "orch down <|-v> <$service|--remove-orphans|--rmi all>",
+            "orch down <|-v> <$service|--remove-orphans|--rmi all|-t 0>",
             "orch <undo|undo|down -v --erase>",
             "orch rm -f <|-s> <|-v> <|$service>",
             "orch <|--copy auto> ci -- true",
@@ -111,12 +120,12 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
     (
         Setup::Single,
         &[
-            "orch volume prune -f <|-a>",
+            "orch volume prune -f <|-a> <||--erase>",
             "orch system prune -f <|-a> <|--volumes|--all-volumes>",
             "orch <container|network> prune -f",
             "orch image prune -f -a",
-            "orch image rm solo",
-            "orch volume <rm|create> $volume",
+            "orch image rm <|--force> solo",
+            "orch volume <rm|rm --force|create> $volume",
             "orch <undo|undo|volume rm --erase> $volume",
             "orch volume import <|-f> $volume %archive",
         ],
@@ -131,13 +140,15 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "orch container prune -f",
             "orch image prune -f -a",
             "orch network <create|rm> extra",
-            "orch network <connect|disconnect> extra $container",
+            "orch network <connect|disconnect|disconnect --force> extra $container",
         ],
     ),
     (
         Setup::Single,
         &[
             "orch service update $stack_web <--force|--env-add VERSION=$count|--replicas $count>",
+            "orch service update $stack_web <--image busybox|--env-rm VERSION|--update-order start-first|--update-failure-action rollback>",
+            "orch service update --rollback $stack_$server = service rollback $stack_$server",
             "orch service rollback $stack_$server",
             "orch service scale $stack_web=$count",
             "orch service rm $stack_$service",
@@ -230,7 +241,8 @@ const SUBJECTS: &[(Setup, &[&str])] = &[
             "orch volume rm --node host$host $volume",
             "orch node drain -d host$host",
             "orch node update host$host --availability active",
-            "orch cluster rebalance",
+            "orch cluster rebalance <|--max 1>",
+            "orch service update $stack_web <--constraint-add|--constraint-rm> node.hostname==host$host",
             "orch system prune -f --all-nodes --volumes <|-a --all-volumes>",
             r#"api POST /v1/volumes/$stack_data/place {"step":"move","node":"host$host"} = volume mv $stack_data"#,
         ],

@@ -28,6 +28,15 @@ const WITH_VALUE: &[&str] = &[
     "--rmi",
     "--repo",
     "--exit-code-from",
+    "--pull",
+    "--max-pause",
+    "--max",
+    "--image",
+    "--env-rm",
+    "--update-order",
+    "--update-failure-action",
+    "--constraint-add",
+    "--constraint-rm",
 ];
 
 /// A command line, taken apart.

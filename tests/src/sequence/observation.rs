@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::stack_file::SAVED;
 use super::stack_file::{BINDS, CONFIGURATION, DATABASE_FOLDER, FOLDERS};
 use crate::host::{Host, RUN};
 use crate::http::call_at_socket;
@@ -55,6 +56,12 @@ fn brief(object: &Value) -> String {
 pub(super) fn markers_in(folder: &Path) -> Option<BTreeSet<String>> {
     let names = std::fs::read_dir(folder).ok()?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
     Some(names.filter(|name| name.starts_with(MARKER)).collect())
+}
+
+fn saved_below(folder: &Path) -> Vec<String> {
+    let files = crate::traces::tree(folder);
+    let names = files.iter().filter_map(|path| path.rsplit('/').next());
+    names.filter(|name| name.starts_with(SAVED)).map(str::to_owned).collect()
 }
 
 /// The folders that stacks may mount.
@@ -164,6 +171,9 @@ pub(super) struct Observation {
     pub(super) in_snapshots: BTreeSet<String>,
     /// The markers of the removed volumes that the nodes list as able to come back.
     pub(super) in_trash: BTreeSet<String>,
+    /// The files that databases have saved at their stop: anywhere, and in snapshots.
+    pub(super) saved: BTreeSet<String>,
+    pub(super) saved_in_snapshots: BTreeSet<String>,
 }
 
 impl Observation {
@@ -202,6 +212,7 @@ impl Observation {
         }
         for disk in (1..=hosts.len()).map(disks_of).chain([String::new()]) {
             for bind in binds() {
+                self.saved.extend(saved_below(&hosts[0].folder().join(&disk).join(&bind)));
                 for marker in markers_in(&hosts[0].folder().join(&disk).join(&bind)).into_iter().flatten() {
                     self.in_volumes.entry(marker).or_default().insert(bind.clone());
                 }
@@ -223,6 +234,9 @@ impl Observation {
                 let folder = format!("engine/volumes/{TRASH}/{}/{}/data", text(&volume, "id"), text(&volume, "name"));
                 self.in_trash.extend(markers_in(&host.data().join(folder)).into_iter().flatten());
             }
+            self.saved.extend(saved_below(&host.data().join("engine/volumes")));
+            self.saved_in_snapshots.extend(saved_below(&host.data().join("engine/snapshots")));
+            self.saved.extend(self.saved_in_snapshots.iter().cloned());
             let files = crate::traces::tree(&host.data().join("engine/snapshots"));
             let names = files.iter().filter_map(|path| path.rsplit('/').next());
             self.in_snapshots.extend(names.filter(|name| name.starts_with(MARKER)).map(str::to_owned));

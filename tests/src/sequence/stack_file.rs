@@ -12,6 +12,11 @@ use super::probe::OUTSIDE_PORTS;
 use super::samples;
 use crate::machine::NEIGHBOUR;
 
+/// The files that the database has in memory begin with this.
+pub(super) const SAVED: &str = "saved-";
+/// Its exit code after it has copied them to its data.
+pub(super) const EXIT_AFTER_SAVE: i64 = 42;
+
 /// Features that any file may begin with.
 pub(super) const SETTINGS: &[&str] = &[
     "anonymous",
@@ -37,6 +42,10 @@ pub(super) const SETTINGS: &[&str] = &[
     "stepped",
     "named-after-host",
     "named-after-host",
+    "saving",
+    "saving",
+    "saving",
+    "calling-itself",
 ];
 /// Features of a version that fails.
 pub(super) const FAULTS: &[&str] = &["crash", "unhealthy", "bad-migration", "no-command"];
@@ -177,7 +186,16 @@ impl StackFile {
             volumes.push(format!("./{}:/settings", UNWRITTEN[self.version as usize % UNWRITTEN.len()]));
         }
 
-        let mut script = "rm -f /up; httpd; (sleep 1; touch /up) & exec sleep infinity".to_owned();
+        // As etcd and Kafka do, before they are ready. A sample may take the name or the network away.
+        let calls_itself = self.has("calling-itself") && self.features.iter().all(|it| !it.starts_with("db:"));
+        let start = if calls_itself { "until wget -qO/dev/null db/etc/passwd; do sleep 0.1; done" } else { "sleep 1" };
+        let run = if self.has("saving") {
+            let save = format!("cp /dev/shm/{SAVED}* /data/ && exit {EXIT_AFTER_SAVE}; exit 143");
+            format!("trap '{save}' TERM; sleep infinity & wait $$!")
+        } else {
+            "exec sleep infinity".to_owned()
+        };
+        let mut script = format!("rm -f /up; httpd; ({start}; touch /up) & {run}");
         if self.has("named-after-host") {
             // A sample may set a name of its own.
             let has_default_name = "hostname | grep -Eqx '[0-9a-f]{12}'";
@@ -189,7 +207,7 @@ impl StackFile {
             db["pre_start"] = json!([{"command": ["true"]}]);
         }
         self.publish("db", &mut db);
-        if self.has("slow") || self.has("unhealthy") {
+        if self.has("slow") || self.has("unhealthy") || calls_itself {
             let (test, retries) = if self.has("unhealthy") { ("false", 2) } else { ("test -e /up", 1000) };
             db["healthcheck"] = json!({"test": test, "interval": "200ms", "retries": retries});
         }

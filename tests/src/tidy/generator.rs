@@ -250,6 +250,91 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The options of drawn commands that sequences leave out, by reason. An entry is `COMMAND OPTION`; `*` stands for any command, or for all
+/// options of one.
+pub const LEFT_OUT_OPTIONS: &[(&str, &[&str])] = &[
+    (
+        "changes only what the command prints, asks or waits for",
+        &[
+            "* --format",
+            "* --no-trunc",
+            "* --wait",
+            "* --wait-timeout",
+            "* --detach",
+            "* --yes",
+            "* --quiet-pull",
+            "* --quiet-build",
+            "* --attach",
+            "* --interactive",
+            "up --no-attach",
+            "up --attach-dependencies",
+            "up --no-log-prefix",
+            "up --no-color",
+            "up --timestamps",
+            "ci --report",
+        ],
+    ),
+    (
+        "is a setting of the new object, as a key of the stack file is; the samples of the keys stand for it",
+        &[
+            "container run *",
+            "container create *",
+            "run *",
+            "volume create *",
+            "network create *",
+            "network connect *",
+            "secret create *",
+            "notify add *",
+        ],
+    ),
+    ("needs a builder, or runs until its user ends it", &["up --build", "up --no-build", "up --watch"]),
+    ("is the code of `--exit-code-from`", &["up --abort-on-container-exit", "up --abort-on-container-failure"]),
+    (
+        "sets how a container stops, which the model does not follow",
+        &["* --signal", "container stop --timeout", "container restart --timeout"],
+    ),
+    ("sets the pace of an update", &["service update --update-parallelism", "service update --update-delay"]),
+    (
+        "only selects fewer objects, or names the usual ones",
+        &["* --filter", "* --passphrase-file", "volume import --node"],
+    ),
+    ("only stops the orphans too, which `down` and `up` remove", &["kill --remove-orphans"]),
+    ("gives up the invariant that a copy writes to no folder of its original", &["up --share-binds"]),
+    ("changes the hosts themselves", &["node update *"]),
+];
+
+/// The options of drawn commands that have neither a template nor a reason, and the reasons that no option needs.
+#[must_use]
+pub fn ungenerated_options(files: &[File], lines: &[String]) -> Vec<String> {
+    let page = files.iter().find(|file| file.path == "docs/commands.md").map_or("", |file| &file.text);
+    let patterns = || LEFT_OUT_OPTIONS.iter().flat_map(|(_, patterns)| patterns.iter().copied());
+
+    let (mut findings, mut needed) = (Vec::new(), BTreeSet::new());
+    let (mut command, mut words) = ("", BTreeSet::new());
+    for line in page.lines() {
+        if line.starts_with('#') {
+            command = line.trim_start_matches('#').strip_prefix(" orch ").unwrap_or_default();
+            let drawn = lines.iter().filter(|line| !command.is_empty() && is_drawn_by(command, line));
+            words = drawn.flat_map(|line| line.split(' ')).collect();
+        }
+        let Some((usage, _)) = line.strip_prefix("- `").and_then(|line| line.split_once('`')) else { continue };
+        let names: Vec<&str> = usage.split([' ', ',', '[']).filter(|word| word.starts_with('-')).collect();
+        let Some(option) = names.last() else { continue };
+        if words.is_empty() || names.iter().any(|name| words.contains(name)) {
+            continue;
+        }
+
+        let entries = [format!("{command} {option}"), format!("* {option}"), format!("{command} *")];
+        match patterns().find(|pattern| entries.iter().any(|entry| entry == pattern)) {
+            Some(pattern) => drop(needed.insert(pattern)),
+            None => findings.push(format!("{command} {option}: add it to a template, or a reason to LEFT_OUT_OPTIONS")),
+        }
+    }
+    findings
+        .extend(patterns().filter(|it| !needed.contains(it)).map(|it| format!("{it}: a reason that is not needed")));
+    findings
+}
+
 /// The commands without subcommands in docs/commands.md, which a test generates from the grammar.
 #[must_use]
 pub fn commands(files: &[File]) -> Vec<String> {
