@@ -510,6 +510,8 @@ pub(crate) fn state(desired: &TaskAssignment, seen: &ObservedTask, now: u64) -> 
 
     let is_wanted = matches!(desired.desired, DesiredTask::Running | DesiredTask::Paused);
     match (seen.activity, seen.container.as_ref().map(|container| container.state)) {
+        // The container is the last thing that a creation makes, and `create` ends as soon as a status names it.
+        (Some(Activity::Creating), Some(ContainerState::Created)) => return TaskState::Created,
         (Some(Activity::Creating), _) => return TaskState::Preparing,
         // Not `Starting`, which counts as started: dependent services would start before this one has a network and a name, or although it
         // fails.

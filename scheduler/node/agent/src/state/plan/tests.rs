@@ -379,6 +379,7 @@ fn container_counts_as_started_only_once_it_runs() {
         seen.activity = activity;
         status(&host.assignment.tasks[0], Some(seen), host.now).state
     };
+    assert_eq!(state(ContainerState::Created, Some(Activity::Creating)), TaskState::Created);
     assert_eq!(state(ContainerState::Created, Some(Activity::Starting)), TaskState::Created);
     assert_eq!(state(ContainerState::Running, Some(Activity::Starting)), TaskState::Running);
     assert_eq!(state(ContainerState::Running, None), TaskState::Running);
