@@ -8,7 +8,7 @@ use std::path::Path;
 use super::listing::Listing;
 use super::record::Record;
 
-/// So many files are compared within a second. A volume with more counts as written.
+/// Bounds the work of one comparison. A volume with more files counts as written.
 const MAX_COMPARED_FILES: usize = 20_000;
 
 /// `data`: the files of the volume. Only those at or below `below` count.

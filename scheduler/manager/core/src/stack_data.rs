@@ -553,7 +553,7 @@ impl State {
         if let Some(place) = snapshot.awaited.iter().position(|part| part.key == key) {
             let part = snapshot.awaited.remove(place);
             let has_failed = self.volumes.get(&part.name).is_some_and(|volume| !volume.error.is_empty());
-            if snapshot.kept_until.is_some() && (has_failed || size.is_none()) {
+            if snapshot.has_moved_volumes() && (has_failed || size.is_none()) {
                 snapshot.note_unremoved(&part, size.is_some());
             }
             if size.is_some() && snapshot.parts.iter().all(|known| known.key != key) {

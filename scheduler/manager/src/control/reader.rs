@@ -17,6 +17,13 @@ pub struct Reader {
     pub(super) shared: Arc<Shared>,
 }
 
+/// What a command would do.
+struct Trial {
+    before: Arc<State>,
+    after: State,
+    answer: Answer,
+}
+
 impl Reader {
     /// Reads the state. This blocks changes, so it must be quick.
     pub fn read<T>(&self, view: impl FnOnce(&State) -> T) -> T {
@@ -88,31 +95,31 @@ impl Reader {
 
     /// The same with the refusal.
     pub(crate) fn result_of(&self, command: &Command) -> Result<Answer, Refusal> {
-        let entry = self.trial_entry(command);
-        let mut state = self.read(State::clone);
-        state.review_and_apply(&entry).result
+        self.trial(command).map(|trial| trial.answer)
     }
 
     /// See [`State::kept_by_updates`].
     pub(crate) fn kept_by_updates(&self, stop: &orch_core::Act, command: &Command) -> orch_core::Act {
-        let entry = self.trial_entry(command);
-        let (_, state) = self.snapshot();
-        let mut next = State::clone(&state);
-        if next.review_and_apply(&entry).result.is_err() {
-            return orch_core::Act { tasks: Vec::new(), ..stop.clone() };
+        match self.trial(command) {
+            Ok(Trial { before, after, .. }) => before.kept_by_updates(stop, &after),
+            Err(_) => orch_core::Act { tasks: Vec::new(), ..stop.clone() },
         }
-        state.kept_by_updates(stop, &next)
     }
 
     /// See [`State::copy_before_removal`]. The entry says why a command is refused.
     pub(crate) fn copy_before_removal(&self, command: &Command) -> Result<Option<Naming>, Refusal> {
+        let Ok(Trial { before, after, .. }) = self.trial(command) else { return Ok(None) };
+        before.copy_before_removal(&after, now_ms())
+    }
+
+    /// Applies a command to a copy of the state.
+    fn trial(&self, command: &Command) -> Result<Trial, Refusal> {
         let entry = self.trial_entry(command);
-        let (_, state) = self.snapshot();
-        let mut next = State::clone(&state);
-        if next.review_and_apply(&entry).result.is_err() {
-            return Ok(None);
-        }
-        state.copy_before_removal(&next, now_ms())
+        let (_, before) = self.snapshot();
+
+        let mut after = State::clone(&before);
+        let answer = after.review_and_apply(&entry).result?;
+        Ok(Trial { before, after, answer })
     }
 
     fn trial_entry(&self, command: &Command) -> Entry {

@@ -113,7 +113,7 @@ impl State {
     /// Whether a stack's data was copied a moment ago for its next change.
     pub(crate) fn has_fresh_copy(&self, stack: &str) -> bool {
         let fresh = self.releases.get(stack).and_then(|releases| releases.fresh_snapshot.as_ref());
-        let is_copy = |id: &String| self.snapshots.get(id).is_some_and(|snapshot| snapshot.kept_until.is_none());
+        let is_copy = |id: &String| self.snapshots.get(id).is_some_and(|snapshot| !snapshot.has_moved_volumes());
         fresh.is_some_and(|(id, end)| self.is_fresh(*end) && is_copy(id))
     }
 

@@ -389,7 +389,7 @@ impl State {
         }
         // Removed volumes come back as these services have left them, and the others have not changed.
         let has_all_data = self.has_all_data(source, &content.spec.name);
-        if source.is_of_removed_volumes() || source.kept_until.is_some() && has_all_data {
+        if source.is_of_removed_volumes() || source.has_moved_volumes() && has_all_data {
             completed.extend(source.content.completed_services.iter().cloned());
         }
         if target.is_after_loss() {
@@ -402,7 +402,7 @@ impl State {
             completed.extend(reset::completed_services(source, content));
             scope = plan::RestoreScope { is_reset: true, kept_services: self.services_kept_by_reset(restore) };
             unstarted.extend(self.left_stopped(restore));
-        } else if source.is_of_removed_volumes() || source.kept_until.is_some() {
+        } else if source.is_of_removed_volumes() || source.has_moved_volumes() {
             let (running, stopped) = self.services_beside_removal(source, target.spared(), content);
             scope.kept_services = &running | &stopped;
             unstarted.extend(stopped);
@@ -421,7 +421,7 @@ impl State {
 
     /// Whether a stack gets all that its steps had prepared when a snapshot was taken. A removal leaves folders and file systems in place.
     fn has_all_data(&self, source: &StackSnapshot, stack: &str) -> bool {
-        let is_of_removal = source.is_of_removed_volumes() || source.kept_until.is_some() && !source.is_imported;
+        let is_of_removal = source.is_of_removed_volumes() || source.has_moved_volumes() && !source.is_imported;
         source.content.skipped.iter().all(|(path, why)| match why {
             SkipReason::Bind => is_of_removal || !self.is_data_folder(stack, path),
             SkipReason::FileSystem => is_of_removal,

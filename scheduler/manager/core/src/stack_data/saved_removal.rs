@@ -27,6 +27,11 @@ pub(super) struct Taken {
 }
 
 impl StackSnapshot {
+    /// Whether a removal has moved its volumes into it. Earlier versions have made copies, and so does this one of the stores that stay.
+    pub(crate) fn has_moved_volumes(&self) -> bool {
+        self.kept_until.is_some()
+    }
+
     /// Notes a store that its removal has left in place.
     pub(super) fn note_unremoved(&mut self, part: &SnapshotPart, has_copy: bool) {
         self.unremoved.get_or_insert_default().insert(part.key.clone());
@@ -129,12 +134,12 @@ impl State {
     /// The snapshot that the leader has just filled for a removal.
     fn copy_of_unremoved(&self, stack: &str) -> Option<&StackSnapshot> {
         let fresh = self.snapshots.get(&self.fresh_snapshot_of_down(stack)?)?;
-        (fresh.kept_until.is_none() && fresh.unremoved.is_some()).then_some(fresh)
+        (!fresh.has_moved_volumes() && fresh.unremoved.is_some()).then_some(fresh)
     }
 
     /// The snapshot of a stack's last removal, if nothing has followed that. `present`: the stores that the stack has now.
     fn series_of_removals(&self, stack: &str, present: &[SnapshotPart], now_ms: u64) -> Option<&StackSnapshot> {
-        let last = self.undo_snapshots(stack).pop().filter(|snapshot| snapshot.kept_until.is_some())?;
+        let last = self.undo_snapshots(stack).pop().filter(|snapshot| snapshot.has_moved_volumes())?;
         let mut releases = self.releases.get(stack).into_iter().flat_map(|releases| &releases.kept);
 
         let is_over = now_ms.saturating_sub(last.created_at) > SERIES_MS
@@ -156,7 +161,7 @@ impl State {
     /// # Errors
     /// When a node with a volume is down. If it never returned, the snapshot would lack that volume, and its replica would be gone.
     pub fn copy_before_removal(&self, next: &Self, now_ms: u64) -> Result<Option<Naming>, Refusal> {
-        let mut of_removals = next.snapshots.values().filter(|snapshot| snapshot.kept_until.is_some());
+        let mut of_removals = next.snapshots.values().filter(|snapshot| snapshot.has_moved_volumes());
         let Some(listed) = of_removals.find(|snapshot| self.snapshots.get(&snapshot.id) != Some(snapshot)) else {
             return Ok(None);
         };
@@ -164,7 +169,7 @@ impl State {
             self.check_reachable(part)?;
         }
 
-        let is_series = self.snapshots.get(&listed.id).is_some_and(|begun| begun.kept_until.is_some());
+        let is_series = self.snapshots.get(&listed.id).is_some_and(|begun| begun.has_moved_volumes());
         if is_series || listed.unremoved.as_ref().is_none_or(BTreeSet::is_empty) {
             return Ok(None);
         }
@@ -231,6 +236,6 @@ impl State {
 
     /// The snapshot that the entry with this index has listed for its removal.
     pub fn snapshot_of_removal(&self, index: u64) -> Option<&StackSnapshot> {
-        self.snapshots.values().find(|snapshot| snapshot.kept_until.is_some() && snapshot.named == index)
+        self.snapshots.values().find(|snapshot| snapshot.has_moved_volumes() && snapshot.named == index)
     }
 }

@@ -58,7 +58,7 @@ impl State {
         let Some(name) = self.protected_stack(command) else { return };
         let Some(targets) = &answer.targets else { return };
         let Some(id) = self.fresh_snapshot_of_down(&name) else { return };
-        let Some(snapshot) = self.snapshots.get_mut(&id).filter(|copy| copy.kept_until.is_none()) else { return };
+        let Some(snapshot) = self.snapshots.get_mut(&id).filter(|copy| !copy.has_moved_volumes()) else { return };
 
         let mut staying = BTreeSet::new();
         for part in &snapshot.parts {
