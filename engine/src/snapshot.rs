@@ -14,6 +14,7 @@ mod manifest;
 mod mirror;
 mod replica;
 mod reset;
+mod roots;
 mod space;
 mod take;
 #[cfg(test)]
@@ -29,14 +30,15 @@ use std::sync::mpsc::SyncSender;
 
 pub use mirror::Index;
 use parking_lot::{Condvar, Mutex};
+pub(crate) use roots::Roots;
 use sha2::{Digest, Sha256};
 pub use space::Size;
 pub use take::{Part, Take};
 
 use crate::config::name::is_valid_name;
-use crate::container::directory::{discard, make};
+use crate::container::directory::make;
 use crate::files::io_error::IoError;
-use crate::volume::VolumeError;
+use crate::volume::{VolumeError, discard_on_any_disk};
 
 const VOLUMES_DIRECTORY: &str = "volumes";
 const DATA_DIRECTORY: &str = "data";
@@ -65,11 +67,6 @@ pub enum SnapshotError {
     /// A folder of the host cannot be copied or replaced.
     #[error("the included folder {} cannot be used: {why}", path.display())]
     Folder { path: PathBuf, why: String },
-    /// The volumes have a disk of their own.
-    #[error(
-        "volume {volume} is on another disk than the snapshots, and a restore cannot move files there; put the whole data directory on one disk"
-    )]
-    OtherDisk { volume: String },
     /// The caller has given up.
     #[error("cancelled")]
     Cancelled,
@@ -122,7 +119,7 @@ impl Progress {
 /// The snapshots of a data directory.
 #[derive(Debug)]
 pub struct SnapshotStore {
-    root: PathBuf,
+    roots: Roots,
     discarded: (PathBuf, SyncSender<PathBuf>),
     /// The snapshots whose folders are being changed.
     busy: Mutex<BTreeSet<String>>,
@@ -147,9 +144,15 @@ impl Drop for Turn<'_> {
 }
 
 impl Turn<'_> {
+    /// The folder that has the snapshot's folder.
+    fn root(&self) -> &Path {
+        self.folder.parent().unwrap_or(&self.folder)
+    }
+
     /// Creates the folder of the snapshot.
     fn create(&self) -> Result<(), IoError> {
-        let folders = [&self.store.root, &self.folder, &self.folder.join(VOLUMES_DIRECTORY)];
+        let volumes = self.folder.join(VOLUMES_DIRECTORY);
+        let folders = [self.root(), &self.folder, &volumes];
         folders.into_iter().try_for_each(|folder| make(folder, 0o700).map_err(IoError::on("create", folder)))
     }
 
@@ -203,10 +206,9 @@ fn open_folder(path: &Path) -> Result<OwnedFd, IoError> {
 }
 
 impl SnapshotStore {
-    /// The folder is created with the first snapshot.
-    pub(crate) fn new(root: PathBuf, discarded: PathBuf, to_delete: SyncSender<PathBuf>) -> Self {
+    pub(crate) fn new(roots: Roots, discarded: PathBuf, to_delete: SyncSender<PathBuf>) -> Self {
         Self {
-            root,
+            roots,
             discarded: (discarded, to_delete),
             busy: Mutex::default(),
             freed: Condvar::new(),
@@ -214,12 +216,12 @@ impl SnapshotStore {
         }
     }
 
-    pub(crate) fn root(&self) -> &Path {
-        &self.root
+    pub(crate) fn roots(&self) -> &Roots {
+        &self.roots
     }
 
     fn folder(&self, id: &str) -> PathBuf {
-        self.root.join(folder_name(id))
+        self.roots.folder(&folder_name(id))
     }
 
     pub(crate) fn turn(&self, id: &str) -> Turn<'_> {
@@ -296,7 +298,7 @@ impl SnapshotStore {
         let tried =
             make(&one, 0o700).and(make(&other, 0o700)).and_then(|()| crate::files::rename::exchange(&one, &other));
         let _ = (std::fs::remove_dir(&one), std::fs::remove_dir(&other));
-        Ok(tried.map_err(IoError::on("restore volumes in", &self.root))?)
+        Ok(tried.map_err(IoError::on("restore volumes in", turn.root()))?)
     }
 
     /// Writes these labels. Returns the former labels of all folders by id; empty = it had none.
@@ -304,10 +306,14 @@ impl SnapshotStore {
     /// # Errors
     /// A failing disk.
     pub fn survey(&self, labels: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, SnapshotError> {
-        let folders = match std::fs::read_dir(&self.root).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            folders => folders.map_err(IoError::on("read", &self.root))?,
-        };
+        let mut folders = Vec::new();
+        for root in self.roots.all() {
+            match std::fs::read_dir(root).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                listed => folders.extend(listed.map_err(IoError::on("read", root))?),
+            }
+        }
+
         let mut found = BTreeMap::new();
         for folder in folders {
             let (id, file) = (folder.file_name().to_string_lossy().into_owned(), folder.path().join(LABEL_FILE));
@@ -332,7 +338,7 @@ impl SnapshotStore {
     }
 
     fn discard(&self, folder: &Path) -> Result<(), SnapshotError> {
-        match discard(folder, &self.discarded.0) {
+        match discard_on_any_disk(folder, &self.discarded.0, self.roots.volumes()) {
             // Deleted at the next start if the thread has ended.
             Ok(path) => drop(self.discarded.1.send(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -371,12 +377,8 @@ impl SnapshotStore {
         key: &str,
         move_to: impl FnOnce(&Path) -> Result<(), VolumeError>,
     ) -> Result<Option<Size>, SnapshotError> {
-        let turn = self.turn(id);
-        turn.create()?;
-        if !turn.place(key).exists() {
-            move_to(&turn.place(key))?;
-        }
-        self.kept(turn, key)
+        self.with_place(id, key, |place| if place.exists() { Ok(()) } else { move_to(&place) })?;
+        self.measure(id, key)
     }
 
     /// Runs `act` with the place for the folder of a volume.

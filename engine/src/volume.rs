@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use archive::{Content, Import};
 pub use file_system::FileSystem;
 pub use removal::Removal;
-pub(crate) use removal::Removed;
+pub(crate) use removal::{Removed, discard_on_any_disk};
 pub use restore::Restore;
 pub use trash::{Trash, Trashed};
 
@@ -117,7 +117,7 @@ impl VolumeError {
     }
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Stored {
     created: i64,
     #[serde(default)]

@@ -44,7 +44,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
     let boot_id = boot_id().map_err(IoError::on("read", Path::new("/proc/sys/kernel/random/boot_id")))?;
     let (to_delete, queue) = sync_channel(MAX_QUEUED_DELETIONS);
     let snapshots = crate::snapshot::SnapshotStore::new(
-        config.data_dir.join("snapshots"),
+        crate::snapshot::Roots::new(config.data_dir.join("snapshots"), &data.volumes),
         data.discarded.clone(),
         to_delete.clone(),
     );

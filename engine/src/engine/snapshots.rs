@@ -173,16 +173,7 @@ impl Engine {
             }
             volumes.restore(id, place, restore, || self.inner.active_user(&restore.volume))
         };
-        if self.can_move_into_snapshots() {
-            return self.snapshots().exchange(id, key, restore_by);
-        }
-
-        // The snapshot cannot take the files that are replaced, so the trash does.
-        self.snapshots().exchange(id, key, |_| {
-            let place = volumes.place_for_restore(id, &restore.volume);
-            restore_by(&place)?;
-            volumes.trash_replaced(&restore.volume, &place)
-        })
+        self.snapshots().exchange(id, key, restore_by)
     }
 
     /// Makes a volume equal to the folder `key` of the snapshot `from`, in place. `id` names the reset: a second call finishes the first.
@@ -230,10 +221,12 @@ impl Engine {
         self.snapshots().with_place(id, key, |place| self.remove_volume(name, &Removal::Saved(place), Vec::new))
     }
 
-    /// Whether the volumes and the snapshots are on one disk, so that a rename moves files between them.
-    pub fn can_move_into_snapshots(&self) -> bool {
-        let mut folders = self.snapshots().root().ancestors();
-        folders.find(|folder| folder.exists()).is_some_and(|folder| self.inner.volumes.can_move_to(folder))
+    /// Moves the files of a removed volume from the replica `id` into the trash; a second call changes nothing.
+    ///
+    /// # Errors
+    /// A failing disk. The replica then keeps its files.
+    pub fn trash_replica(&self, id: &str, name: &str, group: &str, age: Duration) -> Result<(), SnapshotError> {
+        self.snapshots().take_from_replica(id, name, |place| self.inner.volumes.trash_copy(place, name, group, age))
     }
 
     /// Makes a volume the folder `key` of the snapshot `id`, if it has the data with this id. Returns the size of that folder.

@@ -110,7 +110,7 @@ impl Engine {
             images,
             containers,
             volumes,
-            snapshots: tree_bytes(self.snapshots().root()),
+            snapshots: self.snapshots().roots().all().into_iter().map(tree_bytes).sum(),
             trash: self.measure_trash(),
         })
     }

@@ -65,7 +65,8 @@ impl SnapshotStore {
             }
             real => real.map_err(IoError::on("open", folder))?,
         };
-        let own = self.root.parent().and_then(|engine| engine.canonicalize().ok()).unwrap_or(self.root.clone());
+        let own = self.roots.data_directory();
+        let own = own.canonicalize().unwrap_or_else(|_| own.to_owned());
         match () {
             () if !real.is_dir() => Err(refused(folder, "it is no folder")),
             () if own.starts_with(&real) || real.starts_with(&own) => {
@@ -91,16 +92,17 @@ impl SnapshotStore {
 
     /// Refuses a folder on another file system whose content does not fit into a snapshot, or whose disk has no room for `incoming`.
     pub(crate) fn check_room_for(&self, folder: &Path, incoming: Size) -> Result<(), SnapshotError> {
-        let (engine, device) =
-            (self.root.parent().unwrap_or(&self.root), |path| nix::sys::stat::stat(path).map(|it| it.st_dev));
-        let Some(disk) = folder.ancestors().find(|it| it.exists()).filter(|it| device(*it) != device(engine)) else {
+        // New snapshots are on the disk of the volumes.
+        let own = self.roots.volumes();
+        let device = |path| nix::sys::stat::stat(path).map(|it| it.st_dev);
+        let Some(disk) = folder.ancestors().find(|it| it.exists()).filter(|it| device(*it) != device(own)) else {
             return Ok(());
         };
         let mut present = Size::default();
         if disk == folder {
             present = mirror::measure(&open_folder(folder)?, None).map_err(IoError::on("read", folder))?.0;
         }
-        space::check(engine, space::needed(present, false))?;
+        space::check(own, space::needed(present, false))?;
         // The present files leave before the others come.
         let further = space::needed(incoming, false).saturating_sub(space::needed(present, false));
         space::check(disk, further).map_err(|error| refused(folder, format!("its disk has {error}")))
@@ -200,6 +202,7 @@ fn move_content(turn: &Turn<'_>, (from, to): (&Path, &Path), done: &str) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::snapshot::Roots;
 
     #[test]
     fn interrupted_exchange_goes_on_and_loses_nothing() -> Result<(), Box<dyn std::error::Error>> {
@@ -208,7 +211,11 @@ mod tests {
             let top = tempfile::tempdir()?;
             let (folder, engine) = (top.path().join("photos"), top.path().join("engine"));
             [&folder, &engine].into_iter().try_for_each(std::fs::create_dir)?;
-            let store = SnapshotStore::new(engine.join("snapshots"), engine, std::sync::mpsc::sync_channel(1).0);
+            let store = SnapshotStore::new(
+                Roots::new(engine.join("snapshots"), &engine),
+                engine,
+                std::sync::mpsc::sync_channel(1).0,
+            );
             let data = store.create("id", "key", Size::default())?;
             let former = data.with_file_name(FORMER_DIRECTORY);
             std::fs::create_dir(&former)?;

@@ -12,6 +12,7 @@ use super::manifest::Manifest;
 use super::{CLOSED_FILE, SnapshotError, SnapshotStore, Turn, VOLUMES_DIRECTORY, open_folder, space};
 use crate::container::directory::remove_tree;
 use crate::files::io_error::IoError;
+use crate::volume::VolumeError;
 
 const JOURNAL_FILE: &str = "journal";
 /// Has the id of the state of a volume replica.
@@ -59,6 +60,23 @@ pub(super) fn apply_journal(turn: &Turn<'_>) -> Result<(), SnapshotError> {
 }
 
 impl SnapshotStore {
+    /// Lets `claim` move the folder of a volume out of a replica, if that has it.
+    pub(crate) fn take_from_replica(
+        &self,
+        id: &str,
+        key: &str,
+        claim: impl FnOnce(&Path) -> Result<(), VolumeError>,
+    ) -> Result<(), SnapshotError> {
+        let turn = self.turn(id);
+        apply_journal(&turn)?;
+
+        let place = turn.place(key);
+        if place.exists() {
+            claim(&place)?;
+        }
+        Ok(())
+    }
+
     /// The id of the state that a volume replica has; `None` = it has none.
     ///
     /// # Errors

@@ -17,7 +17,7 @@ impl SnapshotStore {
     pub fn check_reset(&self, id: &str, key: &str, size: Size, target: Option<&Path>) -> Result<(), SnapshotError> {
         let source = self.data(id, key)?;
         let disk = target.into_iter().flat_map(Path::ancestors).find(|it| it.exists()).unwrap_or(&source);
-        let needed = space::needed(size, space::has_reflinks(&self.root) && target.is_none());
+        let needed = space::needed(size, space::has_reflinks(self.roots.volumes()) && target.is_none());
         let Err(refusal) = space::check(disk, needed) else { return Ok(()) };
         if target != Some(disk) {
             return Err(refusal);

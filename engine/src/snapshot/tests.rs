@@ -60,7 +60,11 @@ fn describe(top: &Path) -> Vec<String> {
 }
 
 fn store(folder: &Path, name: &str) -> SnapshotStore {
-    SnapshotStore::new(folder.join(name), folder.to_owned(), sync_channel(100).0)
+    SnapshotStore::new(
+        super::Roots::new(folder.join(name), &folder.join(format!("{name}-volumes"))),
+        folder.to_owned(),
+        sync_channel(100).0,
+    )
 }
 
 proptest! {

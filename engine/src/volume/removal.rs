@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use orch_stamp::{Proof, Stamp};
 
@@ -11,7 +12,7 @@ use super::{
 };
 use crate::container::directory::{discard, remove_tree};
 use crate::files::io_error::IoError;
-use crate::files::rename::{can_move, exchange};
+use crate::files::rename::exchange;
 use crate::holds::{Holder, Object, Reason, Unheld};
 use crate::host::clock::now;
 use crate::runtime::record::read_json;
@@ -115,10 +116,9 @@ impl VolumeStore {
         if let Removal::Saved(place) = why
             && !place.join(VOLUME_FILE).exists()
         {
-            let copy = place.exists().then(|| discard(place, &self.discarded));
-            let copy = copy.transpose().map_err(IoError::on("remove", place))?;
-            vacate(&folder, place, successor).map_err(IoError::on("move into its snapshot", &folder))?;
-            return Ok(copy.map_or(Removed::Kept, Removed::Discarded));
+            let copy = save(&folder, place, successor).map_err(IoError::on("move into its snapshot", &folder))?;
+            let discarded = copy.and_then(|copy| discard_on_any_disk(&copy, &self.discarded, &self.root).ok());
+            return Ok(discarded.map_or(Removed::Kept, Removed::Discarded));
         }
         if why.may_be_mistake() && volume.has_data() {
             let vacate = |place: &Path| vacate(&folder, place, successor);
@@ -132,19 +132,8 @@ impl VolumeStore {
             Some(successor) => exchange(successor, &folder).map(|()| successor),
             None => Ok(folder.as_path()),
         };
-        let discarded = former.and_then(|former| self.discard(former));
+        let discarded = former.and_then(|former| discard_on_any_disk(former, &self.discarded, &self.root));
         Ok(Removed::Discarded(discarded.map_err(IoError::on("remove", &folder))?))
-    }
-
-    /// Gives a folder a name under which the next start deletes it. The volumes may have a disk of their own.
-    fn discard(&self, folder: &Path) -> io::Result<PathBuf> {
-        match discard(folder, &self.discarded) {
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                let unused = self.root.join(format!("{INCOMPLETE_VOLUME_PREFIX}discarded-{}", now()));
-                std::fs::rename(folder, &unused).map(|()| unused)
-            }
-            discarded => discarded,
-        }
     }
 
     /// Makes a volume of the trash a volume again. One that has its name by now goes to the trash instead.
@@ -190,25 +179,17 @@ impl VolumeStore {
             .ok_or_else(|| VolumeError::NotInTrash { id: id.to_owned() })
     }
 
-    /// A place on the disk of the volumes, for the files that the restore `id` gives a volume.
-    pub(crate) fn place_for_restore(&self, id: &str, name: &str) -> PathBuf {
-        self.root.join(format!(".restore-{id}-{name}"))
-    }
+    /// Puts the copy at `place` into the trash, as the volume `name` of a group that has existed for this long.
+    pub(crate) fn trash_copy(&self, place: &Path, name: &str, group: &str, age: Duration) -> Result<(), VolumeError> {
+        check(name)?;
+        let created = now().saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX));
+        let stored = Stored { created, group: Some(group.to_owned()), ..Stored::default() };
 
-    /// Puts the former files of a volume, which a restore has left at `place`, into the trash.
-    pub(crate) fn trash_replaced(&self, name: &str, place: &Path) -> Result<(), VolumeError> {
-        if !place.exists() {
-            return Ok(());
-        }
-
-        let stored = read_json(&place.join(VOLUME_FILE)).ok().flatten().unwrap_or_default();
-        self.trash.put(name, stored, |to| std::fs::rename(place, to)).map_err(IoError::on("remove", place))?;
-        Ok(remove_tree(place).map_err(IoError::on("remove", place))?)
-    }
-
-    /// Whether a rename can move a volume to a folder.
-    pub(crate) fn can_move_to(&self, folder: &Path) -> bool {
-        can_move(&self.root, folder)
+        let moved = self.trash.put(name, stored.clone(), |to| {
+            stored.write_into(place)?;
+            std::fs::rename(place, to)
+        });
+        Ok(moved.map(drop).map_err(IoError::on("move into the trash", place))?)
     }
 
     /// Writes the names of the volumes to the disk.
@@ -226,6 +207,33 @@ impl Stored {
     }
 }
 
+/// Gives a folder a name under which the next start deletes it. The folder `volumes` may be on a disk of its own.
+pub(crate) fn discard_on_any_disk(folder: &Path, discarded: &Path, volumes: &Path) -> io::Result<PathBuf> {
+    match discard(folder, discarded) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            // Linux compares the mounts before it looks for the file, so only this rename shows a missing folder.
+            let unused = volumes.join(format!("{INCOMPLETE_VOLUME_PREFIX}discarded-{}", now()));
+            std::fs::rename(folder, &unused).map(|()| unused)
+        }
+        discarded => discarded,
+    }
+}
+
+/// Moves the folder of a volume to its place in a snapshot. A copy that is there stays until the volume has arrived. Returns its new path.
+fn save(folder: &Path, place: &Path, successor: Option<&Path>) -> io::Result<Option<PathBuf>> {
+    if !place.exists() {
+        return vacate(folder, place, successor).map(|()| None);
+    }
+
+    // No key has this name. The removal of the snapshot deletes what a crash leaves there.
+    let copy = place.with_added_extension("replaced+");
+    remove_tree(&copy)?;
+    std::fs::rename(place, &copy)?;
+
+    vacate(folder, place, successor).inspect_err(|_| drop(std::fs::rename(&copy, place)))?;
+    Ok(Some(copy))
+}
+
 /// Moves the folder of a volume to `place`. With a successor, its name is never without a folder.
 fn vacate(folder: &Path, place: &Path, successor: Option<&Path>) -> io::Result<()> {
     let Some(successor) = successor else { return std::fs::rename(folder, place) };
@@ -233,4 +241,25 @@ fn vacate(folder: &Path, place: &Path, successor: Option<&Path>) -> io::Result<(
     // The successor goes first. The next start deletes whatever is at its own path.
     std::fs::rename(successor, place)?;
     exchange(place, folder).inspect_err(|_| drop(std::fs::rename(place, successor)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_in_a_snapshot_stays_until_its_volume_has_arrived() -> io::Result<()> {
+        let top = tempfile::tempdir()?;
+        let [folder, place] = ["volume", "place"].map(|name| top.path().join(name));
+        std::fs::create_dir_all(place.join("copied"))?;
+
+        assert!(save(&folder, &place, None).is_err());
+        assert!(place.join("copied").exists());
+
+        std::fs::create_dir_all(folder.join("written"))?;
+        let copy = save(&folder, &place, None)?;
+        assert!(place.join("written").exists() && !folder.exists());
+        assert!(copy.is_some_and(|copy| copy.join("copied").exists()));
+        Ok(())
+    }
 }

@@ -30,6 +30,14 @@ impl Restore {
 }
 
 impl Stored {
+    /// Makes the folder `place`, which is about to be renamed, that of a volume.
+    pub(super) fn write_into(&self, place: &Path) -> io::Result<()> {
+        let mut file = File::create(place.join(VOLUME_FILE))?;
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.sync_all()?;
+        File::open(place)?.sync_all()
+    }
+
     /// Other data needs another stamp, which the control plane gives it.
     fn restored_by(self, id: &str) -> Self {
         Self {
@@ -64,10 +72,7 @@ impl VolumeStore {
         present.iter().try_for_each(|volume| self.check_idle(volume, &user))?;
         let stored = known.unwrap_or_else(|| restore.new_record()).with_age_of(place).restored_by(id);
         let exchange = || -> io::Result<()> {
-            let mut file = File::create(place.join(VOLUME_FILE))?;
-            file.write_all(&serde_json::to_vec(&stored)?)?;
-            file.sync_all()?;
-            File::open(place)?.sync_all()?;
+            stored.write_into(place)?;
             if folder.exists() {
                 crate::files::rename::exchange(place, &folder)
             } else {

@@ -1,6 +1,7 @@
 //! One host: `down -v` of a stack with `before_up` or a schedule leaves a snapshot that `undo` finds.
 
 use orch_tests::host::Host;
+use orch_tests::machine::Place;
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 fn deployed(policy: &str) -> Host {
@@ -207,6 +208,29 @@ volumes: {data: {}}",
     host.up();
     host.orch(&["undo"]).ok().says(&["snapshot down-"]);
     assert_eq!(host.exec("db", "cat /data/f /photos/f"), "orders\ncat");
+}
+
+#[test]
+fn down_v_saves_the_volumes_if_the_included_folder_cannot_be_copied() {
+    let host = Host::new();
+    host.move_to_small_disk();
+    host.load("busybox");
+    host.write("photos/f", "cat");
+    host.stack(
+        "name: shop
+x-snapshots: {before_up: true, include: [./photos]}
+services: {db: {image: busybox, init: true, command: [sleep, infinity], volumes: ['data:/data', './photos:/photos']}}
+volumes: {data: {}}",
+    );
+    host.up();
+    host.exec("db", "echo orders >/data/f; echo dog >/photos/f; cat /dev/zero >/data/filler 2>/dev/null; true");
+
+    host.orch(&["down", "-v"]).ok().says(&["the snapshot has only the removed volumes"]);
+    let remove_filler = format!("find {}/engine/snapshots -name filler -delete", host.data().display());
+    host.sh(Place::Host, &remove_filler);
+
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f /photos/f"), "orders\ndog");
 }
 
 fn on_small_disk(command: &str) -> Host {

@@ -404,12 +404,46 @@ fn undo_takes_back_down_v_if_the_volumes_have_a_disk_of_their_own() {
     host.exec("db", "echo new >/data/f");
     host.orch(&["undo"]).ok();
     assert_eq!(host.exec("db", "cat /data/f /anonymous/f"), "orders\norders");
-    host.orch(&["undo", "shop_data"]).ok();
+    host.orch(&["undo"]).ok();
     assert_eq!(host.exec("db", "cat /data/f"), "new");
 
     host.orch(&["snapshot", "create", "first"]).ok();
-    host.orch(&["snapshot", "restore", "first"]).code(1).says(&["another disk"]);
-    host.orch(&["down", "-v", "--erase"]).ok();
+    host.exec("db", "echo newer >/data/f");
+    host.orch(&["snapshot", "restore", "first"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "new");
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "newer");
+
+    host.bash("printf '\\nx-snapshots: {before_up: true}' >>stack.yaml").run().ok();
+    host.up();
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "newer");
+    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().stdout.lines().count(), 3);
+}
+
+#[test]
+fn snapshot_from_before_the_volumes_got_a_disk_is_restored_and_removed() {
+    let host = deployed();
+    host.orch(&["snapshot", "create", "first"]).ok();
+    host.orch(&["down", "-v"]).ok();
+    host.stop_agent();
+    host.sh(Place::Host, &format!("mount -t tmpfs tmpfs {}/engine/volumes", host.data().display()));
+    host.start_agent();
+
+    host.up();
+    host.exec("db", "echo new >/data/f");
+    host.orch(&["snapshot", "restore", "first"]).ok();
+    assert_eq!(host.exec("db", "cat /data/f /anonymous/f"), "orders\norders");
+
+    for name in host.orch(&["snapshot", "ls", "-q"]).ok().stdout.lines() {
+        host.orch(&["snapshot", "rm", name]).ok();
+    }
+    let left = format!(
+        "cd {}/engine && find snapshots volumes/.snapshots volumes/.new-* -mindepth 1 2>/dev/null || true",
+        host.data().display()
+    );
+    until(WAIT_TIMEOUT, "the snapshots are deleted", || host.sh(Place::Host, &left).is_empty());
 }
 
 #[test]

@@ -75,8 +75,7 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
         &orch_spec::model::LIVE_KEYS[..],
         &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION, orch_spec::log_driver::ABILITY, orch_spec::trust::ABILITY],
         &[NodeFacts::CONFIRMED_STOPS, NodeFacts::ANONYMOUS_VOLUMES, NodeFacts::ROUTE_KEYS, NodeFacts::KEEP_ID],
-        &[NodeFacts::REPLICA_LINKS, NodeFacts::CHANGING_MTU, NodeFacts::STACK_NAMES],
-        if engine.can_move_into_snapshots() { &[NodeFacts::SAVED_REMOVALS] } else { &[] },
+        &[NodeFacts::REPLICA_LINKS, NodeFacts::CHANGING_MTU, NodeFacts::STACK_NAMES, NodeFacts::SAVED_REMOVALS],
     ]
     .concat();
     labels.insert(NodeFacts::ABILITIES.to_owned(), abilities.join(","));

@@ -298,8 +298,6 @@ impl Steps {
         for name in volumes {
             let has_files = if folder::is_path(&name) {
                 self.check_folder(&name, stack, incoming)?
-            } else if incoming.contains_key(&name) && !self.shared.engine.can_move_into_snapshots() {
-                return Err(SnapshotError::OtherDisk { volume: name });
             } else {
                 self.check_volume(&name, stack)?
             };
