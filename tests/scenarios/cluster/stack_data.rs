@@ -253,6 +253,71 @@ fn loss_beyond_the_limit_waits_for_a_person() {
     assert_eq!(exec(host, "db", "cat /data/rows"), "replicated");
 }
 
+/// The services of a replicated volume are stopped, so nothing fails over. Returns the name of the volume's node, which is down.
+fn with_lost_node(hosts: &Hosts) -> String {
+    let (old, new) = replicated(hosts, "5m");
+    let host = hosts.host(1);
+    host.orch(&["stop"]).ok();
+
+    hosts.partition(&[old], &[1, new]);
+    let name = format!("host{old}");
+    until(FAILOVER_TIMEOUT, "the node is down", || hosts.states(1)[&name] == "down");
+    name
+}
+
+fn wait_for_trash(host: &Host) {
+    until(WAIT_TIMEOUT, "the trash has the replica", || host.orch(&["system", "df", "-v"]).stdout.contains("TRASH ID"));
+}
+
+#[test]
+fn undo_takes_the_replica_if_the_node_of_a_removed_volume_never_returns() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let host = hosts.host(1);
+    let lost = with_lost_node(&hosts);
+
+    host.orch(&["down", "-v"]);
+    host.orch(&["node", "rm", "--force", &lost]).ok();
+    wait_for_trash(host);
+
+    host.orch(&["undo"]).ok();
+    host.up();
+    assert_eq!(exec(host, "db", "cat /data/rows"), "replicated");
+}
+
+#[test]
+fn replica_goes_to_the_trash_after_the_node_of_its_volume_was_removed() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let host = hosts.host(1);
+    let lost = with_lost_node(&hosts);
+
+    host.orch(&["node", "rm", "--force", &lost]).ok();
+    host.orch(&["down", "-v"]).ok();
+    wait_for_trash(host);
+
+    host.up();
+    host.orch(&["undo", "shop_data"]).ok();
+    assert_eq!(exec(host, "db", "cat /data/rows"), "replicated");
+}
+
+#[test]
+fn replica_goes_to_the_trash_if_the_node_of_its_volume_has_lost_the_files() {
+    let hosts = Hosts::cluster(&["worker", "worker"]);
+    let host = hosts.host(1);
+    let home = hosts.host(replicated(&hosts, "5m").0);
+    host.orch(&["stop"]).ok();
+
+    home.stop_agent();
+    std::fs::remove_dir_all(home.data().join("engine/volumes/shop_data")).expect("the volume is there");
+    home.start_agent();
+    until(WAIT_TIMEOUT, "the loss is known", || host.orch(&["volume", "ls"]).stderr.contains("does not have it"));
+
+    host.orch(&["down", "-v"]).ok();
+    wait_for_trash(host);
+    host.orch(&["undo"]).ok();
+    host.up();
+    assert_eq!(exec(host, "db", "cat /data/rows"), "replicated");
+}
+
 #[test]
 fn restore_of_the_cluster_does_not_take_back_a_failover() {
     let hosts = Hosts::cluster(&["worker", "worker"]);

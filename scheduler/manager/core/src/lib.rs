@@ -112,9 +112,9 @@ pub use state::{Finding, Folder, FolderWriter, MountedFiles, PathContent, data_b
 // Snapshots, backups and replicas of volumes.
 pub use log::command::{DataCommand, Naming, Reset, RestoreStack, RestoreTarget, Spared};
 pub use state::{
-    BackupRecord, Exchange, Failover, Hold, HostNames, KnownBackup, KnownFolder, PausedSchedule, Quieted, Removal,
-    RestoreKind, RestoreSummary, Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase,
-    StackData, StackSnapshot, VolumeReplica,
+    BackupRecord, Exchange, Failover, Hold, HostNames, KnownBackup, KnownFolder, LastCopy, PausedSchedule, Quieted,
+    Removal, RestoreKind, RestoreSummary, Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart,
+    SnapshotPhase, StackData, StackSnapshot, VolumeReplica,
 };
 
 // Nodes.

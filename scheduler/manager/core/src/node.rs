@@ -399,6 +399,7 @@ impl State {
         node.state = NodeState::Down;
         node.silent_ms = u64::MAX;
         let name = node.facts.hostname.clone();
+        self.note_unfinished_removals(moment, id);
         self.remove_from_volumes(id);
         self.removed_nodes.insert(id.clone());
         changes.objects = true;

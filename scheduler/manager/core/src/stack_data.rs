@@ -328,7 +328,9 @@ impl State {
 
         let reserved = self.filling(&pulled.id)?;
         let nodes = reserved.nodes.clone();
-        let pulled = legacy::without_unknown_fields(self, pulled);
+        let mut pulled = legacy::without_unknown_fields(self, pulled);
+        // A backup is foreign input, and must put nothing into a trash.
+        pulled.last_copies.clear();
 
         // A snapshot without a name only fills a stack copy.
         if pulled.name.is_empty() {
@@ -533,9 +535,10 @@ impl State {
         }
 
         if !snapshot.nodes.is_empty() {
-            let StackSnapshot { id, stack, nodes, .. } = snapshot;
+            let StackSnapshot { id, stack, nodes, last_copies, .. } = snapshot;
             let phase = SnapshotPhase::Removing;
-            self.snapshots.insert(id.clone(), StackSnapshot { id, stack, nodes, phase, ..StackSnapshot::default() });
+            self.snapshots
+                .insert(id.clone(), StackSnapshot { id, stack, nodes, last_copies, phase, ..StackSnapshot::default() });
         }
     }
 

@@ -86,7 +86,7 @@ pub use rollout::{PreviousVersion, Rollout, RolloutRules, RolloutState, SlotRepl
 pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{MeshPort, Removing, Service, ServiceRef, Stack};
 pub use stack_data::{
-    BackupRecord, Exchange, KnownBackup, KnownFolder, PausedSchedule, RestoreKind, RestoreSummary, Restoring,
+    BackupRecord, Exchange, KnownBackup, KnownFolder, LastCopy, PausedSchedule, RestoreKind, RestoreSummary, Restoring,
     ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
 pub(crate) use task::{AnonymousVolumes, Departure, Draining, HandOver, NewTask, Order, Phase, Presence, Start, Stop};

@@ -7,7 +7,7 @@ use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::{ExchangedFolder, Step};
 use orch_core::stack_data::{Due, Sizes};
-use orch_core::{CopiedFiles, DataCommand, Exchange, RestoreKind, State};
+use orch_core::{CopiedFiles, DataCommand, Exchange, RestoreKind, StackSnapshot, State};
 use orch_spec::id::NodeId;
 use orch_stamp::LocalCopy;
 use tokio::time::{Instant, sleep};
@@ -177,17 +177,33 @@ impl Data {
             }
             Work::Step(Due::Remove { id, node }) => {
                 if self.read(|state| state.nodes.contains_key(&node)) {
-                    match self.step(job, &node, &Step::Remove { id: id.clone() }).await {
-                        // A version without snapshots has made no folder.
-                        Err(error) if error.code == ErrorCode::Conflict => {}
-                        removed => removed?,
-                    }
+                    self.remove_from(job, &node, &id).await?;
                 }
                 DataCommand::Forget { id, node }
             }
         };
 
         self.propose(command).await.map(drop)
+    }
+
+    /// Removes the folder of a snapshot from a node. The last copies of removed volumes go to its trash first.
+    async fn remove_from(&self, job: &Job, node: &NodeId, id: &str) -> Result<(), ErrorDetail> {
+        let StackSnapshot { stack, last_copies, .. } = self.record(id)?;
+
+        let mut steps = Vec::new();
+        for (volume, copy) in last_copies.into_iter().filter(|(_, copy)| copy.node == *node) {
+            steps.push(Step::TrashReplica { id: id.to_owned(), volume, stack: stack.clone(), age_ms: copy.age_ms });
+        }
+        steps.push(Step::Remove { id: id.to_owned() });
+
+        for step in steps {
+            match self.step(job, node, &step).await {
+                // An earlier version has no trash, or has made no folder.
+                Err(error) if error.code == ErrorCode::Conflict => {}
+                done => done?,
+            }
+        }
+        Ok(())
     }
 
     /// Exchanges the volumes of a restore. Returns the entry that records it.

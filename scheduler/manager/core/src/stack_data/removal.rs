@@ -16,7 +16,9 @@ use crate::error::{DataFault, Refusal};
 use crate::log::command::Command;
 use crate::moment::Moment;
 use crate::plan::Records;
-use crate::state::{Initiator, Releases, Removal, SnapshotPart, Stack, StackSnapshot, State, Task};
+use crate::state::{
+    Initiator, LastCopy, NodeState, Releases, Removal, SnapshotPart, Stack, StackSnapshot, State, Task, VolumeReplica,
+};
 
 /// No trash keeps a volume longer, milliseconds. The record has the stack's secrets, and goes then.
 const KEPT_MS: u64 = 7 * 24 * 3_600_000;
@@ -51,9 +53,10 @@ impl State {
         let is_protected = self.protected_stack(command).is_some() && !self.copies_before_down(&planned.name);
         if is_protected && self.list_snapshot_of_removal(moment, &planned.name, &taken) {
             self.removals.remove(&planned.name);
-            return;
+        } else {
+            self.note_removal_of(moment, &planned.name, &taken.volumes, planned.removing.is_some());
         }
-        self.note_removal_of(moment, &planned.name, &taken.volumes, planned.removing.is_some());
+        self.keep_replicas_of_lost(moment, &taken.volumes);
     }
 
     /// `renews`: the plan is that of an `up -V`.
@@ -94,6 +97,55 @@ impl State {
         let taken = Taken { volumes: BTreeSet::from([name.to_owned()]), ..Taken::default() };
         if !self.continue_series_of_removals(moment, &stack, &taken) {
             self.note_removal_of(moment, &stack, &taken.volumes, false);
+        }
+        self.keep_replicas_of_lost(moment, &taken.volumes);
+    }
+
+    /// Records that a node is about to leave the cluster, and will never hand the volumes that wait for it to its trash.
+    pub(crate) fn note_unfinished_removals(&mut self, moment: Moment, node: &NodeId) {
+        let mut unfinished = Vec::new();
+        for volume in self.volumes.values().filter(|volume| volume.pinned.as_ref() == Some(node)) {
+            let stack_removal = self.stacks.get(&volume.stack).and_then(|stack| stack.removing);
+            if volume.removing || stack_removal.is_some_and(|removing| removing.volumes) {
+                unfinished.push(volume.name.clone());
+            }
+        }
+
+        for name in unfinished {
+            self.keep_replica(moment, &name);
+        }
+    }
+
+    /// Keeps the replicas of those of these volumes whose data is not on their node. A node that is down may still return with it.
+    fn keep_replicas_of_lost(&mut self, moment: Moment, names: &BTreeSet<String>) {
+        for name in names {
+            let Some(volume) = self.volumes.get(name).filter(|volume| volume.replica.is_some()) else { continue };
+            let may_return = volume.pinned.as_ref().is_some_and(|node| self.node_state(node) == NodeState::Down);
+            if !may_return && self.volume_problem(volume).is_some() {
+                self.keep_replica(moment, name);
+            }
+        }
+    }
+
+    /// Sends the replica of a removed volume to the trash in place of the volume.
+    fn keep_replica(&mut self, moment: Moment, name: &str) {
+        if legacy::has_no_trash(self) {
+            return;
+        }
+        let Some(volume) = self.volumes.get(name) else { return };
+        let Some(VolumeReplica { id, node, .. }) = volume.replica.clone() else { return };
+
+        let stack = volume.stack.clone();
+        let age_ms = moment.now_ms.saturating_sub(volume.created_at);
+        if let Some(replica) = self.snapshots.get_mut(&id) {
+            replica.last_copies.insert(name.to_owned(), LastCopy { node: node.clone(), age_ms });
+        }
+
+        let hostname = self.hostname(&node).to_owned();
+        let parts = self.removals.get_mut(&stack).into_iter().flat_map(|removal| &mut removal.before.parts);
+        for part in parts.filter(|part| part.name == name) {
+            part.node = node.clone();
+            part.hostname.clone_from(&hostname);
         }
     }
 

@@ -207,6 +207,8 @@ impl State {
                 if is_current && matches!(snapshot.phase, SnapshotPhase::Filling | SnapshotPhase::Replica) =>
             {
                 snapshot.phase = SnapshotPhase::Replica;
+                // An `up` has taken the removal back.
+                snapshot.last_copies.retain(|name, _| !volumes.contains_key(name));
             }
             _ => return Err(DataFault::Changed { what: "the volume".to_owned() }.into()),
         }

@@ -179,6 +179,9 @@ pub struct StackSnapshot {
     /// For such a snapshot since 0.5: no newer one pushes it out before this time, milliseconds since the epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_until: Option<u64>,
+    /// For a replica: the removed volumes, by name, whose own node has lost their data. They go to the trash when the replica goes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub last_copies: BTreeMap<String, LastCopy>,
     /// The nodes that may have its folder.
     pub nodes: BTreeSet<NodeId>,
     /// The snapshot comes from a repository, or from a label on a worker's disk. Only a person restores or removes it.
@@ -193,6 +196,16 @@ pub struct StackSnapshot {
     /// [`StackData::has_bound_repo`], for the `x-snapshots` in `content`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_bound_repo: bool,
+}
+
+/// See [`StackSnapshot::last_copies`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LastCopy {
+    /// The node of the replica.
+    pub node: NodeId,
+    /// How long the volume had existed, milliseconds.
+    pub age_ms: u64,
 }
 
 /// What a restore has begun.

@@ -179,6 +179,9 @@ impl Steps {
                 Ok(json!(paths.iter().map(|path| (path, host_path::look(path))).collect::<BTreeMap<_, _>>()))
             }
             Step::Survey { labels } => store.survey(&labels).map(|found| json!(found)),
+            Step::TrashReplica { id, volume, stack, age_ms } => {
+                engine.trash_replica(&id, &volume, &stack, Duration::from_millis(age_ms)).map(|()| Value::Null)
+            }
             Step::Remove { id } => store.remove(&id).map(|()| Value::Null),
             Step::ReplicaState { id } => store.replica_state(&id).map(|state| json!(state)),
             Step::FetchImages { ids } => {

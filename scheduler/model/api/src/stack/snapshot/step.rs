@@ -71,6 +71,8 @@ pub enum Step {
     Look { paths: Vec<String> },
     /// Write labels into the folders of these ids. The answer has all folders with their labels.
     Survey { labels: BTreeMap<String, String> },
+    /// Move the files of a removed volume from a replica into the trash. The volume had existed for `age_ms`.
+    TrashReplica { id: String, volume: String, stack: String, age_ms: u64 },
     /// Remove a snapshot.
     Remove { id: String },
     /// The answer is the id of the state that a volume replica has, if any.
