@@ -4,6 +4,7 @@ mod causes;
 pub mod change;
 pub(crate) mod hidden_files;
 mod last_lines;
+pub(crate) mod last_run;
 pub(crate) mod way_back;
 
 use std::collections::BTreeSet;
@@ -13,7 +14,7 @@ use anyhow::Result;
 use orch_api::change::{RequestEnd, RequestLine};
 use orch_api::client::Client;
 use orch_api::control::{ApplyResponse, Reachability, StackChange, TaskView};
-use orch_api::node::LogQuery;
+use orch_api::excerpt;
 use orch_api::request::Expectation;
 use orch_api::routes;
 use orch_console::dialect::Dialect;
@@ -25,7 +26,7 @@ use orch_spec::task::{Health, StatusReason, TaskState};
 use tokio::time::Instant;
 
 use self::hidden_files::HiddenFilesWarnings;
-use self::last_lines::{LAST_LINES_MAX, LastLines};
+use self::last_lines::LastLines;
 use crate::client::reconnect::Request;
 use crate::network::ingress;
 use crate::progress::{ObservedStack, ProgressWriter, WaitKind, task_step};
@@ -303,18 +304,11 @@ async fn print_output(client: &Client, task: &TaskView, shows_logs: bool) {
     if !probe.is_empty() && (task.status.state, task.status.health) == (TaskState::Running, Health::Unhealthy) {
         printer::message(&format!("--- last health check of {}", task.container_name));
         for line in probe.lines() {
-            printer::message(&printer::inert_line(line));
+            printer::message(&printer::inert_line(&excerpt::line(line)));
         }
     }
     if shows_logs && !task.status.container.is_empty() {
-        let query = LogQuery { tail: Some(LAST_LINES_MAX as u64), ..LogQuery::default() };
-        let mut lines: Vec<String> = Vec::new();
-        if let Ok(mut log) = client.call(&routes::CONTAINER_LOGS, [&task.status.container], &query).await {
-            while let Ok(Some(line)) = log.next().await {
-                lines.push(line.log);
-            }
-        }
-        last_lines::print(&task.container_name, lines.iter());
+        last_lines::print(&task.container_name, &last_run::read(client, task, &last_run::query(task)).await);
         let diagnosis = client.call(&routes::CONTAINER_DIAGNOSIS, [&task.status.container], &()).await;
         let hint = diagnosis.unwrap_or_default().last_exit.unwrap_or_default().hint;
         if !hint.is_empty() {

@@ -30,6 +30,7 @@ mod docker_settings;
 mod down_snapshots;
 mod early_checks;
 mod egress;
+mod evidence;
 mod examples;
 mod exec_attach_cp;
 mod first_command;

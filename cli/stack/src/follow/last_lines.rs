@@ -1,11 +1,12 @@
 //! The last log lines of containers that fail during an update. A rollback removes a failed container at once, so the logs of the first new
 //! containers are read from their creation on.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use orch_api::client::Client;
 use orch_api::control::{EventAction, TaskView};
+use orch_api::excerpt::{Excerpt, LINES_TO_READ};
 use orch_api::node::{FollowEnd, LogQuery};
 use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
@@ -16,8 +17,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::progress::ObservedStack;
 
-/// Log lines shown of a failed container.
-pub(crate) const LAST_LINES_MAX: usize = 20;
 /// Logs that are read in advance. Each costs a connection to its node, and an update that gets past so many rarely fails.
 const LOG_READERS_MAX: usize = 16;
 /// Containers whose logs are shown: usually the first failures show the reason.
@@ -39,13 +38,13 @@ pub(crate) struct LastLines {
 
 struct Reader {
     task: String,
-    lines: watch::Receiver<VecDeque<String>>,
+    lines: watch::Receiver<Excerpt>,
     reading: tokio::task::JoinHandle<()>,
 }
 
 impl Reader {
     /// The lines so far; without any, waits for the first until `deadline`.
-    async fn lines(&self, deadline: Instant) -> VecDeque<String> {
+    async fn lines(&self, deadline: Instant) -> Excerpt {
         let mut lines = self.lines.clone();
         let _ = timeout_at(deadline, lines.wait_for(|lines| !lines.is_empty())).await;
         lines.borrow().clone()
@@ -129,20 +128,20 @@ impl LastLines {
         for task in tasks.take(FAILED_CONTAINERS_MAX) {
             let mut lines = match self.readers.iter().find(|reader| reader.task == task.id) {
                 Some(reader) => reader.lines(deadline).await,
-                None => VecDeque::new(),
+                None => Excerpt::default(),
             };
             // The container was removed before its log was read: its node keeps the last lines.
             if lines.is_empty() {
                 lines = read(self.client.clone(), task).lines(deadline).await;
             }
             has_printed |= !lines.is_empty();
-            print(&task.container_name, lines.iter());
+            print(&task.container_name, &lines);
         }
         if !has_printed && let Some(since) = since {
             let deadline = Instant::now() + FIRST_LINES_TIMEOUT;
             let removed = timeout_at(deadline, self.removed_failures(observed, stack, since)).await;
             for task in removed.unwrap_or_default().iter().take(FAILED_CONTAINERS_MAX) {
-                print(&task.container_name, read(self.client.clone(), task).lines(deadline).await.iter());
+                print(&task.container_name, &read(self.client.clone(), task).lines(deadline).await);
             }
         }
     }
@@ -167,22 +166,22 @@ impl LastLines {
 }
 
 /// Prints the last log lines of a container.
-pub(crate) fn print<'l>(container: &str, lines: impl ExactSizeIterator<Item = &'l String>) {
-    if lines.len() > 0 {
+pub(crate) fn print(container: &str, output: &Excerpt) {
+    if !output.is_empty() {
         printer::message(&format!("--- last lines of {container}"));
         // Each line begins with the name: CI systems take some bare lines for their commands.
-        for line in lines {
-            printer::message(&format!("{container}  | {}", printer::inert(line.trim_end())));
+        for line in output.lines() {
+            printer::message(&format!("{container}  | {}", printer::inert(&line)));
         }
     }
 }
 
 /// Reads a log until its container is removed.
 fn read(client: Client, task: &TaskView) -> Reader {
-    let (kept, lines) = watch::channel(VecDeque::new());
+    let (kept, lines) = watch::channel(Excerpt::default());
     let query = LogQuery {
         hooks: false,
-        tail: Some(LAST_LINES_MAX as u64),
+        tail: Some(LINES_TO_READ),
         follow: true,
         until_end: FollowEnd::Removal,
         ..LogQuery::default()
@@ -192,12 +191,7 @@ fn read(client: Client, task: &TaskView) -> Reader {
     let reading = tokio::spawn(async move {
         let Ok(mut log) = client.send(call).await else { return };
         while let Ok(Some(line)) = log.next().await {
-            kept.send_modify(|kept| {
-                kept.push_back(line.log);
-                while kept.len() > LAST_LINES_MAX {
-                    kept.pop_front();
-                }
-            });
+            kept.send_modify(|kept| kept.push(&line.log));
         }
     });
     Reader { task: task.id.clone(), lines, reading }

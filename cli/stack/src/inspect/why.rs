@@ -26,6 +26,7 @@ use serde::Serialize;
 
 use super::status;
 use crate::client::legacy;
+use crate::follow::last_run;
 use crate::project::{named_service, stack_file};
 
 /// Containers that are explained. Replicas usually fail for the same reason.
@@ -245,12 +246,12 @@ async fn ask_node(client: &Client, task: &TaskView) -> (Diagnosis, Vec<String>) 
         return Default::default();
     }
     let diagnosis = client.call(&routes::CONTAINER_DIAGNOSIS, [container], &()).await.unwrap_or_default();
-    let query = LogQuery { tail: Some(LOG_LINES), hooks: true, ..LogQuery::default() };
-    let mut lines = Vec::new();
-    if let Ok(mut log) = client.call(&routes::CONTAINER_LOGS, [container], &query).await {
-        while let Ok(Some(line)) = log.next().await {
-            lines.push(line.log.trim_end().to_owned());
-        }
-    }
-    (diagnosis, lines)
+
+    let status = &task.status;
+    let has_failed = matches!(status.state, TaskState::Exited | TaskState::Restarting)
+        && task.desired == DesiredTask::Running
+        && status.exit_code != Some(0);
+    let query =
+        if has_failed { last_run::query(task) } else { LogQuery { tail: Some(LOG_LINES), ..LogQuery::default() } };
+    (diagnosis, last_run::read(client, task, &LogQuery { hooks: true, ..query }).await.lines())
 }

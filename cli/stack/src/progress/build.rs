@@ -2,12 +2,13 @@
 //!
 //! [`BuildState`] is pure. [`BuildProgress`] writes to the terminal, and keeps the output of the steps for the report of a failure.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
 use orch_api::build::{BuildEvent, BuildProblem, BuildStep, StepState};
 use orch_api::error::ErrorDetail;
+use orch_api::excerpt::Excerpt;
 use orch_api::registry::TransferStage;
 use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
@@ -18,8 +19,6 @@ use orch_console::units::size;
 use super::{ProgressWriter, Step};
 use crate::project::diagnostics::dockerfile::{Dockerfile, Severity};
 
-/// Lines of a failed step that are shown.
-const LAST_LINES_MAX: usize = 20;
 /// When a step without further events gets its line in a log: finding a cached result takes a few milliseconds.
 pub(crate) const STEP_REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Width of an instruction in a line of progress: the line must fit beside a name and the time.
@@ -167,7 +166,7 @@ struct Build {
     /// The number that the build's first step has in a log in BuildKit's form.
     first_number: usize,
     /// The last lines of the steps that run.
-    last_lines: BTreeMap<usize, VecDeque<String>>,
+    last_lines: BTreeMap<usize, Excerpt>,
     /// All output, in a file that stays only after a failure. `None` until there is some, and when it cannot be written.
     log: Option<tempfile::NamedTempFile>,
 }
@@ -177,12 +176,12 @@ impl Build {
         if self.last_lines.is_empty() {
             self.log = tempfile::Builder::new().prefix("orch-build-").suffix(".log").tempfile().ok();
         }
-        let kept = self.last_lines.entry(index).or_default();
-        // From the end: a program may print millions of lines.
-        let new: Vec<&str> = text.lines().rev().take(LAST_LINES_MAX).collect();
-        kept.extend(new.into_iter().rev().map(str::to_owned));
-        kept.drain(..kept.len().saturating_sub(LAST_LINES_MAX));
+
         let end = if text.ends_with('\n') { "" } else { "\n" };
+        let kept = self.last_lines.entry(index).or_default();
+        kept.push(text);
+        kept.push(end);
+
         if self.log.as_mut().is_some_and(|log| write!(log, "{text}{end}").is_err()) {
             self.log = None;
         }
@@ -302,8 +301,8 @@ impl BuildProgress {
             let failed = build.state.failed_step().and_then(|index| build.last_lines.get(&index));
             if let Some(lines) = failed.filter(|lines| !lines.is_empty()) {
                 printer::message("last output of the step:");
-                for line in lines {
-                    printer::message(&format!("  {}", printer::inert_line(line)));
+                for line in lines.lines() {
+                    printer::message(&format!("  {}", printer::inert_line(&line)));
                 }
             }
             if let Some((_, path)) = build.log.take().and_then(|log| log.keep().ok()) {

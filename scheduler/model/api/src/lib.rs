@@ -26,4 +26,4 @@ pub use metrics::{exposition, histogram};
 pub use node::{build, docker, history, host_paths, image, inspect, link, prune, registry, trash};
 pub use routes::{access, query, route, router};
 pub use stack::{change, control, egress, ingress, job, object, release, service, snapshot, status};
-pub use wire::{clock, error, stream};
+pub use wire::{clock, error, excerpt, stream};

@@ -86,7 +86,7 @@ fn add_container(container: &Container, lines: &mut Vec<String>) {
     facts.extend(container.nodes.iter().map(|text| ("not on", text)));
     lines.extend(facts.iter().filter(|(_, text)| !text.is_empty()).map(|(title, text)| format!("  {title}: {text}")));
 
-    let health: Vec<String> = container.health_output.lines().map(str::to_owned).collect();
+    let health: Vec<String> = container.health_output.lines().map(orch_api::excerpt::line).collect();
     add_block("output of the health check", &health, lines);
     add_block("last log lines before the exit", &container.log_before_exit, lines);
     let title = if container.log_before_exit.is_empty() { "last log lines" } else { "log lines since" };

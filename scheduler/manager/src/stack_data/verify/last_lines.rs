@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::body::to_bytes;
+use orch_api::excerpt::Excerpt;
 use orch_api::node::{LogLine, LogQuery};
 use orch_api::routes;
 use orch_core::Task;
@@ -12,12 +13,10 @@ use orch_spec::task::TaskState;
 use crate::http::refused::MAX_JSON_BYTES;
 use crate::stack_data::Data;
 
-/// As many as `up` shows.
+/// They become part of an error, which must stay small.
 const MAX_LINES: u64 = 20;
 /// Usually the first failures show the reason.
 const MAX_CONTAINERS: usize = 4;
-/// A longer line is cut: an error must stay small.
-const MAX_LINE_CHARACTERS: usize = 500;
 /// For each container. All of them together must take less than the copy's time to live.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -43,10 +42,8 @@ impl Data {
             if !log.is_empty() {
                 lines.push(format!("--- last lines of {name}"));
             }
-            for line in log {
-                let text = line.log.trim_end().chars().take(MAX_LINE_CHARACTERS);
-                let text: String = text.map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
-                lines.push(format!("{name}  | {text}"));
+            for line in log.iter().map(|line| &line.log).collect::<Excerpt>().lines() {
+                lines.push(format!("{name}  | {}", line.replace(char::is_control, " ")));
             }
         }
         lines

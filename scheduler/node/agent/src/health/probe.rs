@@ -9,12 +9,12 @@ use nix::sys::signal::Signal;
 use orch_engine::config::{ContainerId, ProcessConfig};
 use orch_engine::engine::{Engine, EngineError, ExecOptions, ExecSession};
 
-/// Output of a command that is kept: Docker's limit.
+/// Output of a command that is kept: Docker's limit. Docker keeps the beginning, but a traceback has its error at the end.
 const MAX_OUTPUT_BYTES: usize = 4096;
 /// How long to wait for remaining output after a process has exited.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a probe. Returns its exit code, if it ended within its timeout, and the beginning of its output.
+/// Runs a probe. Returns its exit code, if it ended within its timeout, and the end of its output.
 ///
 /// # Errors
 /// When it could not be started.
@@ -40,7 +40,7 @@ pub(crate) fn read_output(session: &mut ExecSession) -> Vec<JoinHandle<String>> 
     [session.stdout.take(), session.stderr.take()].into_iter().flatten().map(collect).collect()
 }
 
-/// Kills a process that is still running, and returns the beginning of its output.
+/// Kills a process that is still running, and returns the end of its output.
 pub(crate) fn finish(session: ExecSession, output: Vec<JoinHandle<String>>) -> String {
     if session.wait(Some(Duration::ZERO)).is_none() {
         // Including its children: if `sleep` hangs, killing only the shell that waits for it does not help.
@@ -56,7 +56,7 @@ pub(crate) fn finish(session: ExecSession, output: Vec<JoinHandle<String>>) -> S
     output.into_iter().filter(JoinHandle::is_finished).map(|reader| reader.join().unwrap_or_default()).collect()
 }
 
-/// Reads a stream to its end on a thread, and keeps the first bytes.
+/// Reads a stream to its end on a thread, and keeps the last bytes.
 fn collect(from: OwnedFd) -> JoinHandle<String> {
     std::thread::spawn(move || {
         let mut file = std::fs::File::from(from);
@@ -66,8 +66,8 @@ fn collect(from: OwnedFd) -> JoinHandle<String> {
             if count == 0 {
                 break;
             }
-            let room = MAX_OUTPUT_BYTES.saturating_sub(kept.len());
-            kept.extend_from_slice(&buffer[..count.min(room)]);
+            kept.extend_from_slice(&buffer[..count]);
+            kept.drain(..kept.len().saturating_sub(MAX_OUTPUT_BYTES));
         }
         String::from_utf8_lossy(&kept).into_owned()
     })

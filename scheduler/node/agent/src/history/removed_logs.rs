@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use orch_api::excerpt::{self, LINES_TO_READ};
 use orch_engine::config::ContainerId;
 use orch_engine::engine::Engine;
 use orch_engine::logs::entry::LogLine;
@@ -12,8 +13,6 @@ use parking_lot::Mutex;
 
 /// Containers whose lines are kept: more than an update usually starts on one node at a time.
 const MAX_CONTAINERS: usize = 16;
-/// Lines of each: as many as a command shows.
-const MAX_LINES: usize = 20;
 /// Exit codes of a success, of SIGKILL and of SIGTERM: every ordinary stop has one of them.
 const ORDINARY_EXIT_CODES: [i32; 3] = [0, 137, 143];
 
@@ -28,8 +27,18 @@ impl RemovedLogs {
         if !info.state.oom_killed && info.state.exit_code.is_none_or(|code| ORDINARY_EXIT_CODES.contains(&code)) {
             return;
         }
-        let query = LogQuery { tail: Some(MAX_LINES as u64), ..LogQuery::default() };
-        let lines = engine.logs(id, query).into_iter().flatten().take(MAX_LINES).flatten().collect();
+
+        let query = LogQuery { tail: Some(LINES_TO_READ), ..LogQuery::default() };
+        let mut lines = Vec::new();
+        let mut continues = false;
+        for entry in engine.logs(id, query).into_iter().flatten().map_while(Result::ok) {
+            let is_beginning = !continues;
+            continues = entry.is_partial();
+            if is_beginning {
+                lines.push(LogLine { text: excerpt::line(&entry.text) + "\n", ..entry });
+            }
+        }
+
         let mut all = self.0.lock();
         if all.len() == MAX_CONTAINERS {
             all.pop_front();

@@ -1,5 +1,6 @@
 //! Describes the exit of a container. The next start erases its code and its health checks, so the task's record keeps the description.
 
+use orch_api::excerpt::Excerpt;
 use orch_api::history::{ExitCause, LastExit};
 use orch_engine::confinement::UNMASK_PROC;
 use orch_engine::container::{ContainerState as EngineState, Phase};
@@ -12,8 +13,6 @@ use crate::{Shared, now_ms};
 
 /// The end of a stack trace, on one screen.
 const LOG_LINES: usize = 10;
-/// Of each line: the record stays small.
-const MAX_LINE_CHARS: usize = 1000;
 
 /// The exit of a task's container; `None` unless it has exited. Blocks.
 pub(crate) fn describe(shared: &Shared, id: &TaskId) -> Option<LastExit> {
@@ -31,14 +30,8 @@ pub(crate) fn describe(shared: &Shared, id: &TaskId) -> Option<LastExit> {
     }
 
     let query = LogQuery { tail: Some(LOG_LINES as u64), ..LogQuery::default() };
-    let mut log = Vec::new();
-    let mut continues = false;
-    for entry in shared.engine.logs(&container.id, query).into_iter().flatten().map_while(Result::ok) {
-        if !continues {
-            log.push(entry.text.trim_end().chars().take(MAX_LINE_CHARS).collect());
-        }
-        continues = entry.is_partial();
-    }
+    let entries = shared.engine.logs(&container.id, query).into_iter().flatten().map_while(Result::ok);
+    let log = entries.map(|entry| entry.text).collect::<Excerpt>().lines();
 
     Some(LastExit {
         cause: cause(&ended, &record, is_unhealthy),

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use orch_api::excerpt::Excerpt;
 use orch_assignment::{PreStart, TaskAssignment, TaskNetwork};
 use orch_engine::config::{ContainerId, NetworkNs};
 use orch_engine::container::Phase;
@@ -142,7 +143,7 @@ fn wait(shared: &Arc<Shared>, task: &TaskId, id: &ContainerId) -> Result<Option<
 fn last_lines(shared: &Arc<Shared>, id: &ContainerId) -> String {
     let query = LogQuery { tail: Some(QUOTED_LINES), ..LogQuery::default() };
     let lines = shared.engine.logs(id, query).into_iter().flatten().flatten();
-    lines.map(|line| line.text).collect::<String>().trim_end().to_owned()
+    lines.map(|line| line.text).collect::<Excerpt>().lines().join("\n").trim_end().to_owned()
 }
 
 /// Removes the container of a step that a former agent did not see to its end.

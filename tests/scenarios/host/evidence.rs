@@ -1,0 +1,39 @@
+//! One host: the message of a failure has its cause, short and readable.
+
+use orch_tests::host::Host;
+
+#[test]
+fn failed_job_shows_its_first_line_without_colours_and_cuts_a_long_one() {
+    let host = Host::with_busybox();
+    host.write("migrate.sh", r"printf '\033[31mERROR\033[39m: no table userz\n'; seq 60; head -c 3000000 /dev/zero | tr '\0' x; echo; echo end; exit 1");
+    host.stack(
+        "name: shop
+services:
+  migrate: {image: busybox, command: [sh, /migrate.sh], volumes: ['./migrate.sh:/migrate.sh:ro']}
+  api: {image: busybox, init: true, command: [sleep, infinity], depends_on: {migrate: {condition: service_completed_successfully}}}",
+    );
+
+    let up = host.orch(&["up", "-d", "--wait"]).code(1);
+    let why = host.orch(&["why", "migrate"]).ok();
+    for text in [up.stderr, why.stdout] {
+        assert!(text.len() < 10_000, "{} bytes", text.len());
+        assert!(["| ERROR: no table userz\n", "xx…\n", "| end\n"].iter().all(|part| text.contains(part)), "{text}");
+    }
+}
+
+#[test]
+fn failed_health_check_shows_the_end_of_its_output() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: shop
+services:
+  db:
+    image: busybox
+    init: true
+    command: [sleep, infinity]
+    healthcheck: {test: 'seq 5000; echo Authentication failed; exit 1', interval: 100ms, retries: 1}",
+    );
+
+    host.orch(&["up", "-d", "--wait"]).code(1).says(&["Authentication failed"]);
+    host.orch(&["why", "db"]).ok().prints(&["Authentication failed"]);
+}
