@@ -133,7 +133,10 @@ fn status_text(task: &TaskView, health: &str) -> String {
     let since = |then| ago(then).trim_end_matches(" ago").to_owned();
     let code = status.exit_code.unwrap_or(0);
     let why = [&task.blocked, &status.error, &status.note].into_iter().find(|text| !text.is_empty()).cloned();
-    let waits = || task.waiting_on.iter().map(|waits| waits.text.as_str()).collect::<Vec<_>>().join(", ");
+    let waits = || {
+        let texts: Vec<&str> = task.waiting_on.iter().map(|wait| wait.text.as_str()).collect();
+        if texts.is_empty() { String::new() } else { format!("waits for {}", texts.join(", ")) }
+    };
     match status.state {
         TaskState::Running if status.sleeping => format!("Sleeping {}", since(status.finished_at)),
         TaskState::Running | TaskState::Paused => {

@@ -37,3 +37,21 @@ services:
     host.orch(&["up", "-d", "--wait"]).code(1).says(&["Authentication failed"]);
     host.orch(&["why", "db"]).ok().prints(&["Authentication failed"]);
 }
+
+#[test]
+fn up_ends_when_a_dependency_is_in_a_crash_loop() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: shop
+services:
+  db:
+    image: busybox
+    command: [sh, -c, 'echo Permission denied; exit 1']
+    restart: unless-stopped
+    healthcheck: {test: 'false', interval: 30s, start_period: 90s}
+  web: {image: busybox, init: true, command: [sleep, infinity], depends_on: {db: {condition: service_healthy}}}",
+    );
+
+    host.orch(&["up", "-d"]).code(1).says(&["shop-db-1 is in a crash loop", "| Permission denied"]);
+    host.orch(&["ps", "-a"]).ok().prints(&["waits for service db to become healthy"]);
+}

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 const TURN: &str = "turn";
 const SUCCESSOR: &str = "successor";
+const DEPENDENCY: &str = "dependency";
 const SIBLING: &str = "sibling";
 
 /// Something that a task waits for.
@@ -28,6 +29,11 @@ impl Wait {
         self.kind == TURN
     }
 
+    /// The service in its `depends_on` that it waits for.
+    pub(crate) fn awaited_service(&self) -> Option<&str> {
+        if self.kind == DEPENDENCY { Some(&self.on) } else { None }
+    }
+
     /// Whether it waits until other replicas of its service are available.
     pub(crate) fn is_for_siblings(&self) -> bool {
         self.kind == SIBLING
@@ -40,7 +46,7 @@ impl Wait {
 
     /// A service in its `depends_on`.
     pub(crate) fn dependency(service: &str, verb: &str, reason: &str) -> Self {
-        Self::new("dependency", service, format!("service {service} to {verb} ({reason})"))
+        Self::new(DEPENDENCY, service, format!("service {service} to {verb} ({reason})"))
     }
 
     /// A dependent container, which must stop first.

@@ -8,7 +8,7 @@ use orch_spec::id::TaskId;
 use orch_spec::request::{
     ActOptions, Action, Change, DownOptions, Effect, ExitRule, Exits, Goal, RequestResult, Services,
 };
-use orch_spec::task::{DesiredTask, TaskState};
+use orch_spec::task::{DesiredTask, TaskState, TaskStatus};
 
 use crate::fleet::Fleet;
 use crate::turbulence::Dice;
@@ -131,6 +131,48 @@ fn failures_name_their_containers() {
         rest(&mut fleet);
         assert_eq!(result(&fleet, id), expected);
     }
+}
+
+fn report_status(fleet: &mut Fleet, service: &str, change: impl FnOnce(&mut TaskStatus)) {
+    let task = &fleet.tasks(service)[0];
+    let mut status = TaskStatus { task: task.id.clone(), ..task.status.clone() };
+    change(&mut status);
+    fleet.report(&"n1".into(), orch_assignment::NodeReport::Tasks(vec![status]));
+}
+
+fn crash_at(fleet: &mut Fleet, service: &str, time: u64) {
+    report_status(fleet, service, |status| {
+        (status.state, status.exit_code, status.oom_killed) = (TaskState::Restarting, Some(137), true);
+        (status.started_at, status.finished_at, status.restarts) = (Some(time - 10), Some(time), 5);
+    });
+}
+
+const BEHIND_A_CRASH: &str = "services:
+  db: {image: db, restart: always, healthcheck: {test: [CMD, ok]}}
+  web: {image: web, depends_on: {db: {condition: service_healthy}}}
+  proxy: {image: proxy, depends_on: [web]}";
+const CRASH_LOOP: &str = "container web-db-1 is in a crash loop: exited (137, out of memory), restarted 5 times";
+
+#[test]
+fn crash_loop_of_a_dependency_ends_the_wait_for_its_dependents() {
+    for goal in [Goal::Started, Goal::Ready] {
+        let mut fleet = Fleet::new(1);
+        let id = up(&mut fleet, BEHIND_A_CRASH, goal);
+        crash_at(&mut fleet, "db", 1000);
+        assert_eq!(result(&fleet, id), CRASH_LOOP);
+    }
+}
+
+#[test]
+fn crashing_dependency_gets_time_while_another_service_starts() {
+    let mut fleet = Fleet::new(1);
+    let id = up(&mut fleet, &format!("{BEHIND_A_CRASH}\n  store: {{image: store}}"), Goal::Started);
+    report_status(&mut fleet, "store", |status| (status.state, status.started_at) = (TaskState::Running, Some(500)));
+
+    crash_at(&mut fleet, "db", 30_000);
+    assert_eq!(result(&fleet, id), "open");
+    crash_at(&mut fleet, "db", 31_000);
+    assert_eq!(result(&fleet, id), CRASH_LOOP);
 }
 
 #[test]

@@ -20,6 +20,8 @@ const READY_UPTIME_AFTER_RESTART_MS: u64 = 3_000;
 const CRASH_LOOP_RESTARTS: u32 = 5;
 /// Docker's measure of a run that has succeeded, after which restarts are quick again.
 const GOOD_RUN_MS: u64 = 10_000;
+/// How long the other containers may need before they answer one that keeps crashing, as a database without a health check does.
+const OTHERS_START_MS: u64 = 30_000;
 /// Faults in one result. Results are part of the state, and the first faults tell the reason.
 const MAX_FAULTS: usize = 100;
 
@@ -57,7 +59,7 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
         return result(faults);
     }
 
-    let mut awaited = None;
+    let mut awaited = Vec::new();
     let mut uptime_ms = 0;
     let mut last_faults = Vec::new();
     // In an update only a task that is stuck counts, and that is not settled.
@@ -71,17 +73,20 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
             Judgement::Good => {}
             Judgement::Steadying { ms } => uptime_ms = uptime_ms.max(ms),
             Judgement::Waiting if let Some(fault) = overdue(subject, task, now_ms) => faults.push(fault),
-            Judgement::Waiting => awaited = Some(task),
+            Judgement::Waiting => awaited.push(task),
             Judgement::BadAtLast(fault) => last_faults.push(fault),
             Judgement::Bad(fault) => faults.push(fault),
         }
+    }
+    if faults.is_empty() && updating.is_empty() {
+        faults = crashing_dependencies(subject, &awaited);
     }
     if !faults.is_empty() {
         return result(faults);
     }
 
-    if awaited.is_some() || !updating.is_empty() || is_removing(subject) {
-        return Verdict::Waiting(awaited.map(|task| task.id.clone()));
+    if !awaited.is_empty() || !updating.is_empty() || is_removing(subject) {
+        return Verdict::Waiting(awaited.last().map(|task| task.id.clone()));
     }
     if uptime_ms > 0 {
         return Verdict::Steadying { ms: uptime_ms };
@@ -424,7 +429,49 @@ fn crash_loop(subject: Subject<'_>, task: &Task) -> Option<Fault> {
 
     let name = &task.container_name;
     let code = status.exit_code.unwrap_or(0);
-    Some(fault(task, format!("container {name} is in a crash loop: exited ({code}), restarted {restarts} times")))
+    let is_plain = !status.oom_killed || legacy::hides_memory_in_crash_loops(subject.state);
+    let why = if is_plain { "" } else { ", out of memory" };
+    Some(fault(task, format!("container {name} is in a crash loop: exited ({code}{why}), restarted {restarts} times")))
+}
+
+/// The crash loops of required dependencies, if the request waits only for the tasks behind them.
+fn crashing_dependencies(subject: Subject<'_>, awaited: &[&Task]) -> Vec<Fault> {
+    let state = subject.state;
+    let waits_for_others = |task: &&Task| matches!(state.prospect(task), Prospect::Waits(Awaited::Others));
+    if legacy::waits_for_crashing_dependencies(state) || !awaited.iter().all(waits_for_others) {
+        return Vec::new();
+    }
+
+    let mut required = BTreeSet::new();
+    for task in awaited {
+        let depends_on = &state.revision(task.revision).spec.depends_on;
+        let services = task.waits().iter().filter_map(Wait::awaited_service);
+        required.extend(services.filter(|name| depends_on.get(*name).is_some_and(|dependency| dependency.required)));
+    }
+
+    let mut faults = Vec::new();
+    for task in required.into_iter().flat_map(|name| subject.service_tasks(name)) {
+        if task.is_replica()
+            && matches!(state.prospect(task), Prospect::Retries)
+            && let Some(fault) = crash_loop(subject, task)
+            && !may_need_others(subject, task)
+        {
+            faults.push(fault);
+        }
+    }
+    faults
+}
+
+/// Whether the last crash of a task may have come from another service that was not ready.
+fn may_need_others(subject: Subject<'_>, task: &Task) -> bool {
+    let crashed_at = task.status.finished_at.unwrap_or(0);
+    let has_just_started = |other: &Task| {
+        other.status.started_at.is_some_and(|started_at| crashed_at < started_at.saturating_add(OTHERS_START_MS))
+    };
+
+    let others = subject.state.stack_tasks(&task.stack).filter(|other| other.service != task.service);
+    let mut running = others.filter(|other| other.status.state == TaskState::Running && other.status.restarts == 0);
+    running.any(|other| other.status.health == Health::Starting || has_just_started(other))
 }
 
 /// The fault of a task that has started, and stays unavailable.

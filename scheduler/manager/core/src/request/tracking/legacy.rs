@@ -12,3 +12,13 @@ pub(super) fn restart_ignores_lasting_faults(state: &State) -> bool {
 pub(super) fn started_migration_suffices(state: &State) -> bool {
     state.predates(Level::V0_4)
 }
+
+/// A request waited without end for the tasks behind a dependency in a crash loop.
+pub(super) fn waits_for_crashing_dependencies(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
+/// The fault of a crash loop had only the exit code.
+pub(super) fn hides_memory_in_crash_loops(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
