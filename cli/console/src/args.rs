@@ -65,7 +65,19 @@ pub use ui::Ui;
     version,
     disable_help_subcommand = false,
     infer_long_args = false,
-    after_help = "Run `orch up -d --wait` next to a stack.yaml or compose.yaml; `orch plan` shows the changes.\n\
+    after_help = "Go back:\n  \
+                  rollback          to the former version; the data stays\n  \
+                  undo              to the version and data before the last removal, restore or `up --snapshot`\n  \
+                  snapshot restore  to the version and data of any snapshot; the present data is saved\n  \
+                  reset             to the data of a snapshot, quickly, for tests; the present data is lost\n  \
+                  up --from         fill new volumes from a snapshot or backup, as for a copy or a new host\n\n\
+                  Find out:\n  \
+                  status            what is wrong on this host or cluster\n  \
+                  why SERVICE       why one service does not work\n  \
+                  explain CODE      what an error in the stack file means\n  \
+                  system doctor     whether this host can run containers\n  \
+                  report            write states, events and logs to a folder, to read them later\n\n\
+                  Run `orch up -d --wait` next to a stack.yaml or compose.yaml; `orch plan` shows the changes.\n\
                   Exit codes: 0 done, 1 failed, 2 usage error or invalid stack file, 10 `plan` found changes,\n\
                   124 timeout, 125/126/127 container not started / command not executable / not found,\n\
                   128+N killed by signal N."

@@ -10,6 +10,7 @@ pub mod help;
 pub mod overview;
 #[cfg(test)]
 mod reference;
+mod sections;
 mod shared_options;
 
 use std::ffi::OsString;

@@ -2,6 +2,7 @@
 
 use clap::{Arg, Command};
 
+use super::sections::placed;
 use super::shared_options::{Shown, shown};
 use super::{FILE_ARGUMENT, PROJECT_ARGUMENT};
 
@@ -34,6 +35,8 @@ fn described(command: Command, group: &str, has_examples: bool) -> Command {
             Some(Shown::As(text)) => arg.help(text).help_heading(None),
             Some(Shown::Yes) | None => arg,
         });
+    let command = command.mut_args(|arg| placed(arg, &name));
+
     let examples = examples(&command, &name);
     let command = if examples.is_empty() || !has_examples { command } else { command.after_help(text(&examples)) };
     command.mut_subcommands(|command| described(command, &name, has_examples))
