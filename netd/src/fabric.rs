@@ -477,7 +477,7 @@ impl Fabric {
     }
 
     /// Tests whether the underlay carries tunnels to a peer.
-    pub(crate) fn probe_underlay(&self, peer: IpAddr) -> Result<UnderlayVerdict, NetdError> {
+    pub(crate) fn probe_underlay(&self, peer: IpAddr, open_port: u16) -> Result<UnderlayVerdict, NetdError> {
         let (underlay, number) = {
             let cluster = self.cluster();
             let underlay = cluster.desired.mesh.as_ref().and(cluster.desired.underlay);
@@ -491,7 +491,7 @@ impl Fabric {
         // The tunnel follows a raised MTU only with the next sweep.
         let installed = self.cluster().mtu.map_or(0, |(_, mtu)| mtu);
         let mtu = self.tunnel_mtu(underlay.address, self.host.mtu_at(underlay.address)?, installed);
-        let verdict = probe::run(&self.host, peer, underlay, number, mtu)?;
+        let verdict = probe::run(&self.host, peer, open_port, underlay, number, mtu)?;
         Ok(match (verdict, encrypted) {
             (UnderlayVerdict::Filtered { port: inner }, Some(port)) => {
                 UnderlayVerdict::FilteredEncrypted { port, inner }

@@ -284,13 +284,13 @@ impl Netd {
     }
 
     /// Tests whether the network under the tunnels carries them to a peer, with packets as large as the interface here allows. Call it when a
-    /// node joins, once the mesh is up on both. It tests one direction: the other node tests its own. It takes a second or two if there is
-    /// a problem.
+    /// node joins, once the mesh is up on both. It tests one direction: the other node tests its own. It takes a few seconds if there is
+    /// a problem or a firewall. `open_port` is a TCP port that the peer's firewall should let pass; if none does, wrong checksums go unnoticed.
     ///
     /// # Errors
     /// When there is no tunnel to the peer from here.
-    pub fn probe_underlay(&self, peer: IpAddr) -> Result<UnderlayVerdict, NetdError> {
-        self.sandboxes.fabric.probe_underlay(peer)
+    pub fn probe_underlay(&self, peer: IpAddr, open_port: u16) -> Result<UnderlayVerdict, NetdError> {
+        self.sandboxes.fabric.probe_underlay(peer, open_port)
     }
 
     /// Runs one round of probes: see [`crate::paths`]. Call it every [`crate::paths::ROUND_INTERVAL`]. It takes seconds if probes fail.

@@ -3,6 +3,8 @@
 //! The other side needs no helper. The kernel answers a datagram to a closed port with "port unreachable" and a connection with a reset,
 //! both only if the checksum was right. Probes with the mesh's packet mark go through the tunnel. The answers return outside the tunnel, so
 //! each node tests its own direction.
+//!
+//! A firewall drops packets to closed ports, too. So a lost probe proves a wrong checksum only if the same probe arrives outside the tunnel.
 
 use std::fmt;
 use std::io;
@@ -115,12 +117,21 @@ struct Path {
     to: Ipv4Addr,
     /// Mark that routes packets through the tunnel; 0: outside it.
     mark: u32,
+    /// A TCP port that the node's firewall should let pass.
+    open_port: u16,
+}
+
+impl Path {
+    fn outside(self) -> Self {
+        Self { mark: 0, ..self }
+    }
 }
 
 /// Probes the tunnel to a peer with this number in marks. `mtu`: inside the tunnel.
 pub(crate) fn run(
     host: &Host,
     peer: IpAddr,
+    open_port: u16,
     underlay: Underlay,
     number: u16,
     mtu: u32,
@@ -129,44 +140,59 @@ pub(crate) fn run(
         return Err(NetdError::invalid(format_args!("node {peer}"), "only nodes with an IPv4 address can be probed"));
     };
     let overhead = host.mtu_at(underlay.address)?.saturating_sub(mtu);
-    let path = Path { from, to, mark: NodeMark::of(number).bits() };
+    let path = Path { from, to, mark: NodeMark::of(number).bits(), open_port };
     let judged = host.run(|| judge(path, mtu, underlay.port, overhead))?;
     judged.map_err(NetdError::system(format!("probe the underlay to node {peer}")))
 }
 
 fn judge(path: Path, mtu: u32, port: u16, overhead: u32) -> io::Result<UnderlayVerdict> {
-    let start = Instant::now();
-    if !datagram_arrives(path, MIN_PACKET_BYTES)? {
-        if echo_arrives(path, MIN_PACKET_BYTES, PROBE_TIMEOUT)? {
+    let outside = path.outside();
+    let mut start = Instant::now();
+    let answers_datagrams = datagram_arrives(path, MIN_PACKET_BYTES)?;
+    if !answers_datagrams {
+        start = Instant::now();
+        if !echo_arrives(path, MIN_PACKET_BYTES, PROBE_TIMEOUT)? {
+            let answers =
+                datagram_arrives(outside, MIN_PACKET_BYTES)? || echo_arrives(outside, MIN_PACKET_BYTES, PROBE_TIMEOUT)?;
+            return Ok(if answers { UnderlayVerdict::Filtered { port } } else { UnderlayVerdict::Unreachable });
+        }
+    }
+    let round_trip = start.elapsed();
+
+    if !answers_datagrams && datagram_arrives(outside, MIN_PACKET_BYTES)? {
+        return Ok(UnderlayVerdict::Checksums);
+    }
+
+    if !answers_datagrams || !datagram_arrives(path, mtu)? {
+        if !echo_arrives(path, mtu, PROBE_TIMEOUT)? {
+            return Ok(UnderlayVerdict::TooSmall { mtu, fits: largest_packet(path, mtu, round_trip)?, overhead });
+        }
+        if answers_datagrams {
             return Ok(UnderlayVerdict::Checksums);
         }
-        let outside = Path { mark: 0, ..path };
-        let answers =
-            datagram_arrives(outside, MIN_PACKET_BYTES)? || echo_arrives(outside, MIN_PACKET_BYTES, PROBE_TIMEOUT)?;
-        return Ok(if answers { UnderlayVerdict::Filtered { port } } else { UnderlayVerdict::Unreachable });
     }
-    // From here on, up to a dozen probes may time out, so the timeout adapts to the round trip.
-    let wait = (start.elapsed() * 8).clamp(MIN_PROBE_TIMEOUT, PROBE_TIMEOUT);
-    if !datagram_arrives(path, mtu)? {
-        if echo_arrives(path, mtu, PROBE_TIMEOUT)? {
-            return Ok(UnderlayVerdict::Checksums);
-        }
-        // With echo requests, since hosts limit other ICMP answers to one per second.
-        let (mut fits, mut too_large) = (MIN_PACKET_BYTES, mtu);
-        while too_large - fits > 1 {
-            let middle = fits.midpoint(too_large);
-            if echo_arrives(path, middle, wait)? {
-                fits = middle;
-            } else {
-                too_large = middle;
-            }
-        }
-        return Ok(UnderlayVerdict::TooSmall { mtu, fits, overhead });
-    }
-    if !connection_arrives(path)? {
+
+    if !connection_arrives(path)? && connection_arrives(outside)? {
         return Ok(UnderlayVerdict::Checksums);
     }
     Ok(UnderlayVerdict::Carries { mtu })
+}
+
+/// The largest size that arrives, in bytes. It uses echo requests, since hosts limit other ICMP answers to one per second.
+fn largest_packet(path: Path, mut too_large: u32, round_trip: Duration) -> io::Result<u32> {
+    // Up to a dozen probes may time out, so the timeout adapts to the round trip.
+    let wait = (round_trip * 8).clamp(MIN_PROBE_TIMEOUT, PROBE_TIMEOUT);
+
+    let mut fits = MIN_PACKET_BYTES;
+    while too_large - fits > 1 {
+        let middle = fits.midpoint(too_large);
+        if echo_arrives(path, middle, wait)? {
+            fits = middle;
+        } else {
+            too_large = middle;
+        }
+    }
+    Ok(fits)
 }
 
 /// Whether a datagram in a packet of `size` bytes arrives intact.
@@ -195,14 +221,14 @@ fn datagram_arrives(path: Path, size: u32) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether a TCP connection is answered, be it with a reset.
+/// Whether a TCP connection is answered, be it with a reset. The open port comes last, because its program sees the connection.
 fn connection_arrives(path: Path) -> io::Result<bool> {
-    for attempt in 0..PROBE_ATTEMPTS {
+    for port in [FIRST_PROBE_PORT, FIRST_PROBE_PORT + 1, path.open_port, path.open_port] {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let client = socket(AddressFamily::Inet, SockType::Stream, flags, None)?;
         setsockopt(&client, sockopt::Mark, &path.mark)?;
         bind(client.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(path.from, 0)))?;
-        match connect(client.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(path.to, FIRST_PROBE_PORT + attempt))) {
+        match connect(client.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(path.to, port))) {
             Ok(()) | Err(Errno::ECONNREFUSED) => return Ok(true),
             Err(Errno::EINPROGRESS) => {}
             Err(_) => continue,

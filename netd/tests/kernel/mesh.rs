@@ -358,11 +358,13 @@ fn port_on_one_address_is_published_by_the_host_with_that_address() {
     });
 }
 
+const OPEN_PORT: u16 = 7373;
+
 #[test]
 fn underlay_probe_reports_whether_tunnels_work_and_why_not() {
     in_cluster_of(2, 1500, |cluster| {
         apply(cluster, 1, &[]);
-        let verdict = || cluster.hosts[0].netd().probe_underlay(cluster.hosts[1].address.into()).unwrap();
+        let verdict = || cluster.hosts[0].netd().probe_underlay(cluster.hosts[1].address.into(), OPEN_PORT).unwrap();
         assert_eq!(verdict(), UnderlayVerdict::Carries { mtu: 1450 });
         // A switch port with a smaller MTU than the cards report.
         cluster.lan.run(|| ip("link set port2 mtu 1400")).unwrap();
@@ -383,8 +385,33 @@ fn underlay_probe_reports_whether_tunnels_work_and_why_not() {
         assert!(verdict().is_good());
         cluster.lan.run(|| ip("link set port2 down")).unwrap();
         assert_eq!(verdict(), UnderlayVerdict::Unreachable);
-        cluster.hosts[0].netd().probe_underlay(address("192.0.2.9")).unwrap_err();
+        cluster.hosts[0].netd().probe_underlay(address("192.0.2.9"), OPEN_PORT).unwrap_err();
     });
+}
+
+#[test]
+fn underlay_probe_tells_a_firewall_from_wrong_checksums() {
+    for refusal in ["drop", "reject with icmpx admin-prohibited"] {
+        in_cluster_of(2, 1500, |cluster| {
+            apply(cluster, 1, &[]);
+            let other = &cluster.hosts[1];
+            let verdict = || cluster.hosts[0].netd().probe_underlay(other.address.into(), OPEN_PORT).unwrap();
+            other.run("nft", "add table inet fw");
+            other.run("nft", "add chain inet fw input { type filter hook input priority 0 ; }");
+            other.run("nft", "add rule inet fw input ip protocol icmp accept");
+            other.run("nft", &format!("add rule inet fw input udp dport {TUNNEL_PORT} accept"));
+            other.run("nft", &format!("add rule inet fw input tcp dport {OPEN_PORT} accept"));
+            other.run("nft", &format!("add rule inet fw input {refusal}"));
+            assert_eq!(verdict(), UnderlayVerdict::Carries { mtu: 1450 }, "{refusal}");
+
+            cluster.lan.run(|| ip("link set port2 mtu 1400")).unwrap();
+            assert_eq!(verdict(), UnderlayVerdict::TooSmall { mtu: 1450, fits: 1350, overhead: 50 });
+            cluster.lan.run(|| ip("link set port2 mtu 1500")).unwrap();
+
+            other.run("nft", "insert rule inet fw input iifname \"orx-*\" meta l4proto { tcp, udp } drop");
+            assert_eq!(verdict(), UnderlayVerdict::Checksums);
+        });
+    }
 }
 
 #[test]

@@ -160,7 +160,9 @@ impl Agent {
 
     /// Probes the paths of containers and their clients now, for `system doctor`. Blocks.
     pub fn check_paths(&self) -> Vec<orch_api::node::Finding> {
-        paths::check(&self.shared)
+        let mut findings = paths::check(&self.shared);
+        findings.extend(crate::resources::network::underlay::check(&self.shared));
+        findings
     }
 
     /// Whether it answers the DNS queries of any container.

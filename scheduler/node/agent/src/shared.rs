@@ -33,7 +33,7 @@ pub(crate) use builds::Builds;
 pub(crate) use images::Images;
 pub(crate) use networking::{Encrypting, Lowered, Networking, ServedNames};
 pub(crate) use served_network::{OwnNames, ServedNetwork, warn_refused};
-pub(crate) use underlays::Path;
+pub(crate) use underlays::{Path, describe_software_checksums};
 
 /// State and services that all parts of the agent share.
 pub struct Shared {

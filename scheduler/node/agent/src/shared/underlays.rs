@@ -38,8 +38,6 @@ pub(crate) struct Underlays {
     paths: BTreeMap<NodeId, ProbedPath>,
     /// This host's address if its network card computes wrong checksums inside tunnels, so that the kernel computes them.
     pub(crate) software_checksums: Option<IpAddr>,
-    /// Name and driver of that card.
-    card: String,
     reported: Option<BTreeMap<NodeId, String>>,
 }
 
@@ -47,7 +45,7 @@ impl Underlays {
     /// Starts from the configuration that the previous agent has applied to netd.
     pub(crate) fn new(applied: Option<Underlay>) -> Self {
         let address = applied.filter(|underlay| underlay.own_checksums).map(|underlay| underlay.address);
-        Self { software_checksums: address, card: address.map(card).unwrap_or_default(), ..Self::default() }
+        Self { software_checksums: address, ..Self::default() }
     }
 
     /// Updates the set of paths.
@@ -101,7 +99,6 @@ impl Underlays {
             Some(_) if !is_confirmed => probed.due += CONFIRMATION_DELAY,
             Some(UnderlayVerdict::Checksums) if self.software_checksums != Some(path.0) => {
                 self.software_checksums = Some(path.0);
-                self.card = card(path.0);
                 probed.last = None;
                 probed.due += CONFIRMATION_DELAY;
                 return true;
@@ -130,14 +127,7 @@ impl Underlays {
 
         let mut all: BTreeMap<NodeId, String> = BTreeMap::new();
         for (node, known) in &self.paths {
-            let slow = (self.software_checksums == Some(known.path.0)).then(|| {
-                format!(
-                    "network card {} computes wrong checksums inside tunnels; the kernel computes them, which is slower",
-                    self.card
-                )
-            });
-            let failure = known.confirmed.map(|verdict| verdict.to_string()).or(slow);
-            all.extend(failure.map(|failure| (node.clone(), failure)));
+            all.extend(known.confirmed.map(|verdict| (node.clone(), verdict.to_string())));
         }
         all.extend(unpublished.map(|ports| (own.clone(), ports)));
 
@@ -152,6 +142,14 @@ impl Underlays {
 /// The kind of a verdict, without its figures.
 fn kind(verdict: Option<UnderlayVerdict>) -> Option<std::mem::Discriminant<UnderlayVerdict>> {
     verdict.map(|verdict| std::mem::discriminant(&verdict))
+}
+
+/// Says that the kernel computes the checksums of the card with this address.
+pub(crate) fn describe_software_checksums(address: IpAddr) -> String {
+    format!(
+        "network card {} computes wrong checksums inside tunnels; the kernel computes them, which is slower",
+        card(address)
+    )
 }
 
 /// The interface that has an address, with the name of its driver if it has one.
@@ -263,12 +261,11 @@ mod tests {
         let one = BTreeMap::from([("b".into(), path(2))]);
         reports(&mut underlays, &one, &mut now, &[("b", Checksums), ("b", Checksums)]);
         assert_eq!(underlays.software_checksums, Some(HERE.into()));
-        let report = reports(&mut underlays, &one, &mut now, &[("b", Carries { mtu: 1450 })]);
-        assert_eq!(report, [""; 0], "reported already");
-        let reported = underlays.reported.clone().unwrap_or_default();
+        reports(&mut underlays, &one, &mut now, &[("b", Carries { mtu: 1450 })]);
+        assert_eq!(underlays.reported, Some(BTreeMap::new()), "the packets arrive now");
         let slower =
             "network card lo computes wrong checksums inside tunnels; the kernel computes them, which is slower";
-        assert_eq!(reported, BTreeMap::from([("b".into(), slower.to_owned())]));
+        assert_eq!(describe_software_checksums(HERE.into()), slower);
         // The next agent keeps the setting.
         let underlay = Underlay { address: HERE.into(), port: 14_789, own_checksums: true, translated: None };
         assert_eq!(Underlays::new(Some(underlay)).software_checksums, Some(HERE.into()));

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use orch_api::node::Finding;
 use orch_assignment::{MeshAssignment, UNPUBLISHED_SEPARATOR};
 use orch_netd::UnderlayVerdict;
 use orch_spec::id::NodeId;
 
-use crate::shared::Path;
+use crate::shared::{Path, describe_software_checksums};
 use crate::{Shared, chain};
 
 /// Shortest time between two checks for due probes.
@@ -27,6 +28,12 @@ fn paths(mesh: Option<&MeshAssignment>) -> BTreeMap<NodeId, Path> {
 /// This host's address if the kernel must compute the checksums inside tunnels.
 pub(crate) fn software_checksums(shared: &Shared) -> Option<IpAddr> {
     shared.network.underlays.lock().software_checksums
+}
+
+/// What `system doctor` says of a network card with wrong checksums. It is no problem, since the packets arrive.
+pub(crate) fn check(shared: &Shared) -> Option<Finding> {
+    let found = describe_software_checksums(software_checksums(shared)?);
+    Some(Finding { check: "network card".to_owned(), ok: true, found, remedy: String::new() })
 }
 
 /// The network failures to report to the control plane, and the ports that this node does not publish, if they have changed.
@@ -90,7 +97,7 @@ pub(crate) async fn fault(shared: &Arc<Shared>, node: &NodeId) -> Result<Option<
 
 async fn verdict(shared: &Arc<Shared>, peer: IpAddr) -> Result<UnderlayVerdict, String> {
     let netd = shared.netd.clone();
-    let probed = tokio::task::spawn_blocking(move || netd.probe_underlay(peer)).await;
+    let probed = tokio::task::spawn_blocking(move || netd.probe_underlay(peer, orch_api::cluster::PORT)).await;
     probed.map_err(|panic| panic.to_string())?.map_err(|error| chain(&error))
 }
 
@@ -98,6 +105,7 @@ async fn probe(shared: &Arc<Shared>, node: &NodeId, path: Path) {
     let log = |error: &String| tracing::debug!(node = %node.0, error, "failed to probe the network path to a node");
     let verdict = verdict(shared, path.1).await.inspect_err(log).ok();
     if shared.network.underlays.lock().store(node, path, verdict, Instant::now()) {
+        tracing::warn!("{}", describe_software_checksums(path.0));
         shared.network.applying.notify();
     }
     shared.touch();
