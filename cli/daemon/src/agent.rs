@@ -120,7 +120,6 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
         entry::finish_leaving(&args.data_dir).context("remove the state of the previous cluster")?;
     }
     restore::finish(&args.data_dir).context("put the restored state in place")?;
-    let is_new = !args.data_dir.join("engine/format").exists();
     let _instance = instance::reserve(&args.instance)?;
     let composition = compose(args).await?;
     if has_left {
@@ -129,7 +128,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
     let docker = docker_socket::Switch::open(args)?;
     let router = composition.router.clone().merge(docker.routes());
     let router = if rootless::is_rootless(&args.run_dir) { admission::without_clusters(router) } else { router };
-    warnings.extend(admission::warnings(composition.agent.engine(), &args.data_dir, is_new));
+    warnings.extend(admission::warnings(composition.agent.engine(), &args.data_dir));
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let socket = args.run_dir.join("orch.sock");
     let listener = unix_socket::listen(&socket)?;

@@ -22,13 +22,13 @@ use orch_netd::wireguard::Implementation;
 use crate::rootless::{self, ways_to_more_ids};
 
 /// The limits of a single id.
-pub(crate) const ONE_ID: &str = "this user has no subordinate ids, so all users of a container share one: each of them owns all files, \
+const ONE_ID: &str = "this user has no subordinate ids, so all users of a container share one: each of them owns all files, \
                                  and builds cannot change owners";
 /// Root who may not change the network.
 pub(crate) const FOREIGN_NETWORK: &str = "orch may not change this network: root of a user namespace needs a network of its own; an ordinary user needs none";
 
 /// The limits of a masked /proc.
-pub(crate) fn masked_procfs() -> String {
+fn masked_procfs() -> String {
     format!(
         "/proc is masked, so containers share this one: they see all processes here, and can read each other's files and variables. \
          Only their root can listen on ports below 1024. To change that: {UNMASK_PROC}"

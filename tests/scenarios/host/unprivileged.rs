@@ -130,8 +130,8 @@ fn user_without_capabilities_runs_linked_services_with_a_masked_proc_and_one_id(
     start_job(&host, "");
     in_job(&host, "id -u; cat /proc/self/status").ok().prints(&["1000\n", "CapBnd:\t0000000000000000", "Seccomp:\t2"]);
     let limits = ["/proc is masked", "can read each other's files", "share one", "systempaths=unconfined"];
-    let warnings = services_are_linked(&host);
-    assert!(limits.iter().all(|limit| warnings.contains(limit)), "{warnings}");
+    let said = services_are_linked(&host);
+    assert!(!said.contains("warning"), "{said}");
     in_job(&host, "orch system doctor").ok().prints(&limits);
     containers_have_a_way_out(&host);
     entry_points_change_their_user(&host);
@@ -185,7 +185,8 @@ if 'EXITS' in os.environ: os._exit(0)";
 fn root_without_added_capabilities_gives_containers_all_ids() {
     let host = host_with_recipe();
     start_job(&host, AS_ROOT);
-    assert!(!services_are_linked(&host).contains("share one"));
+    services_are_linked(&host);
+    assert!(!in_job(&host, "orch system doctor").ok().text().contains("share one"));
     entry_points_change_their_user(&host);
     let closed = "orch container run --rm -u 999 busybox sh -c ': >/etc/passwd'";
     in_job(&host, closed).fails().says(&["Permission denied"]);

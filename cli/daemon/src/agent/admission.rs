@@ -13,16 +13,14 @@ use axum::response::{IntoResponse, Response};
 use orch_api::error::{ErrorBody, ErrorCode, ErrorDetail};
 use orch_api::routes;
 use orch_engine::engine::Engine;
-use orch_engine::privilege::Privilege;
 use orch_engine::probe::Probe;
 use orch_engine::storage::StorageKind;
 use orch_launch::{AgentOptions, DEFAULT_REGISTRIES, folders};
 
 use crate::host_check::{
-    FOREIGN_NETWORK, NO_MODES, NOEXEC, ONE_ID, OTHER_FILE_SYSTEM, has_locked_noexec, ignores_modes, masked_procfs,
-    unfiltered,
+    FOREIGN_NETWORK, NO_MODES, NOEXEC, OTHER_FILE_SYSTEM, has_locked_noexec, ignores_modes, unfiltered,
 };
-use crate::rootless::{RECORD_FILE, ways_to_more_ids};
+use crate::rootless::RECORD_FILE;
 
 /// The options with an ordinary user's own folders in place of root's.
 pub(super) fn with_own_folders(args: &AgentOptions) -> Result<AgentOptions> {
@@ -74,9 +72,9 @@ pub(super) fn check_host(is_rootless: bool) -> Result<()> {
     Ok(())
 }
 
-/// The warnings about this host. Those about what stays as it is come only with a new data directory.
-pub(super) fn warnings(engine: &Engine, data_dir: &Path, is_new: bool) -> Vec<String> {
-    let (folder, layout) = (data_dir.display(), engine.layout());
+/// The warnings about this host that concern every stack. `system doctor` has the other limits, and a command names those that it meets.
+pub(super) fn warnings(engine: &Engine, data_dir: &Path) -> Vec<String> {
+    let folder = data_dir.display();
     let mut warnings = Vec::new();
     match (engine.storage().kind, engine.overlay_obstacle()) {
         (StorageKind::Copy, Some(why)) => warnings.push(format!(
@@ -89,18 +87,8 @@ pub(super) fn warnings(engine: &Engine, data_dir: &Path, is_new: bool) -> Vec<St
     if engine.storage().kind == StorageKind::Copy && has_locked_noexec(data_dir) {
         warnings.push(format!("no container can run: {folder} {NOEXEC}"));
     }
-    if is_new && Privilege::current().has_one_id() {
-        warnings.push(format!("{ONE_ID}; {}", ways_to_more_ids()));
-    }
-    // These two depend on where the agent runs, and a data directory may come from a cache.
-    if Probe::current().has_masked_procfs {
-        warnings.push(masked_procfs());
-    }
     if orch_netd::unfiltered::is_on() {
         warnings.push(unfiltered("nftables, or a part of it"));
-    }
-    if is_new && layout.is_empty() {
-        warnings.push(format!("limits have no effect, and containers cannot be paused: {}", layout.why_missing("")));
     }
     warnings
 }
