@@ -174,7 +174,7 @@ async fn with_way_back(client: &Client, what: &Follow, failure: Failure) -> Fail
     if !matches!(what.expected.goal, Goal::Started | Goal::Ready) {
         return failure;
     }
-    match way_back::hint(client, &what.expected.stack, what.expected.applied.index).await {
+    match way_back::hint(client, &what.expected.stack, what.expected.applied.index, &failure).await {
         Some(hint) => failure.hint(hint),
         None => failure,
     }

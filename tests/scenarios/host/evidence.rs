@@ -55,3 +55,28 @@ services:
     host.orch(&["up", "-d"]).code(1).says(&["shop-db-1 is in a crash loop", "| Permission denied"]);
     host.orch(&["ps", "-a"]).ok().prints(&["waits for service db to become healthy"]);
 }
+
+#[test]
+fn failure_of_mounted_code_is_one_problem_and_no_reason_for_a_rollback() {
+    let host = Host::with_busybox();
+    let stack = |version: u8| {
+        host.stack(&format!(
+            "name: shop
+services:
+  migrate: {{image: busybox, environment: {{V: {version}}}, command: [sh, /app/migrate.sh], volumes: ['.:/app']}}
+  api: {{image: busybox, init: true, command: [sleep, infinity], depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+        ));
+    };
+    host.write("migrate.sh", "true");
+    stack(1);
+    host.up();
+
+    host.write("migrate.sh", "exit 1");
+    stack(2);
+    let up = host.orch(&["up", "-d", "--wait"]).code(1);
+    let status = host.orch(&["status"]).code(1).prints(&["service migrate of stack shop has failed"]);
+    assert!(!status.stdout.contains("release-failed"), "{}", status.stdout);
+    for output in [up, status, host.orch(&["ps"]).ok(), host.orch(&["why", "migrate"]).ok()] {
+        assert!(!output.transcript().contains("rollback"), "{}", output.transcript());
+    }
+}

@@ -5,6 +5,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::release::{ReleaseList, ReleaseOriginView, ReleaseState, ReleaseView, UndoView};
 use orch_api::routes;
 use orch_console::cells::{ago, milliseconds};
+use orch_console::exit::Failure;
 
 /// The releases of a stack; none if its agent is of an older version.
 pub(crate) async fn releases(client: &Client, stack: &str) -> ReleaseList {
@@ -24,8 +25,14 @@ pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
 }
 
 /// The way back from the release of the request with this log index, unless that is ready; 0 = the present one.
-pub(crate) async fn hint(client: &Client, stack: &str, index: u64) -> Option<String> {
-    let ReleaseList { releases, rollback, undo, .. } = releases(client, stack).await;
+pub(crate) async fn hint(client: &Client, stack: &str, index: u64, failure: &Failure) -> Option<String> {
+    let ReleaseList { releases, rollback, undo, working_copies, .. } = releases(client, stack).await;
+    let mut failed = failure.services.iter().map(|(service, _)| service).chain(&failure.service);
+    // `undo` still helps a working copy whose migration has spoiled the data.
+    if failed.any(|service| working_copies.contains(service)) && undo.is_none() {
+        return None;
+    }
+
     let own =
         releases.iter().find(|it| it.index <= index || index == 0).filter(|it| it.result != ReleaseState::Ready)?;
     let is_rollback =

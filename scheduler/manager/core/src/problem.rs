@@ -37,11 +37,13 @@ impl State {
         let mut problems = node::problems(self, now);
 
         for stack in self.stacks.values().filter(|stack| stack.removing.is_none()) {
-            for problem in service::problems(self, stack, now) {
-                problems.push(release::name_recent(self, problem, None));
-            }
+            let of_services = service::problems(self, stack, now);
+            let of_releases = release::problems(self, stack, &of_services, now);
+            let of_services = of_services.into_iter().map(|problem| (problem, None)).collect();
+
+            problems.extend(release::name_recent(self, stack, of_services));
             problems.extend(route::problems(self, stack));
-            problems.extend(release::problems(self, stack, now));
+            problems.extend(of_releases);
             problems.extend(object::problems(self, stack));
             problems.extend(self.backup_problem(stack, now));
             problems.extend(self.hold_problem(stack));

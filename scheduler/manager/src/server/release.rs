@@ -107,7 +107,9 @@ pub(super) async fn list(Inject(server): Injected, Path(stack): Path<String>) ->
 
         let deployed = state.stacks.get(&stack);
         let undo = if state.is_undoing(&stack) { None } else { state.undo(&stack).ok() };
+        let services = deployed.into_iter().flat_map(|record| record.services.keys());
         Ok(Json(ReleaseList {
+            working_copies: services.filter(|name| state.is_working_copy(&stack, name)).cloned().collect(),
             releases: releases.kept.iter().rev().map(|release| view(state, &stack, release)).collect(),
             rollback: state.rollback_target(&stack, None).ok().map(|target| target.number),
             undo: undo.map(|undo| undo_view(state, &stack, releases, undo)),

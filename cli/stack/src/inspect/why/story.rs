@@ -140,13 +140,14 @@ pub(super) fn release(explanation: &Explanation, list: &ReleaseList, now: u64) -
     let age = failed_at.saturating_sub(milliseconds(&found.created_at)?);
     let is_rollback = found.origin == ReleaseOriginView::Rollback;
     let is_present = list.releases.first().is_some_and(|present| present.number == found.number);
+    let can_go_back = list.rollback.is_some() && !list.working_copies.contains(&explanation.service);
     Some(Release {
         number: found.number,
         created_at: found.created_at.clone(),
         initiator: found.initiator.clone(),
         is_rollback,
         changes: found.changes_of(&explanation.service).into_iter().map(str::to_owned).collect(),
-        is_suspect: is_present && !is_rollback && list.rollback.is_some() && age <= SUSPECT_MS,
+        is_suspect: is_present && !is_rollback && can_go_back && age <= SUSPECT_MS,
     })
 }
 

@@ -2,8 +2,9 @@
 
 use orch_spec::task::{DesiredTask, StatusReason};
 
-use super::{Now, Problem, ProblemKind, service, why};
+use super::{Now, Problem, ProblemKind, node, service, why};
 use crate::state::{Release, ReleaseResult, RolloutState, Stack, State, Task};
+use crate::task::prospect::{Cause, Prospect};
 
 /// How long a failed release gets a message after its rollback began, milliseconds: longer than a change of leaders and the notifier's
 /// own delay.
@@ -17,21 +18,40 @@ const RECENT_RELEASE_MS: u64 = 1_800_000;
 /// By so much a problem may seem older than the release that has caused it, milliseconds: nodes have their own clocks.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
-/// Adds to a problem of a service that it began soon after a release, and the way back. `index`: that of the release; `None` = the
-/// present one. A release that has failed is a problem of its own.
-pub(super) fn name_recent(state: &State, mut problem: Problem, index: Option<u64>) -> Problem {
-    if problem.lost_node.is_none()
-        && let Some(addition) = recent_release(state, &problem, index)
-    {
-        problem.message += &addition;
+/// Adds to the problems of a stack's services that they began soon after a release, and the way back, unless another cause is known. Each
+/// comes with the index of its release; `None` = the present one. A release that has failed is a problem of its own.
+pub(super) fn name_recent(state: &State, stack: &Stack, problems: Vec<(Problem, Option<u64>)>) -> Vec<Problem> {
+    let lacks_node = !problems.is_empty() && state.stack_tasks(&stack.name).any(|task| lacks_node(state, task));
+
+    let mut named = Vec::new();
+    for (mut problem, index) in problems {
+        let has_other_cause =
+            lacks_node || problem.lost_node.is_some() || state.is_working_copy(&stack.name, &problem.object);
+        if !has_other_cause && let Some(addition) = recent_release(state, &problem, index) {
+            problem.message += &addition;
+        }
+        named.push(problem);
     }
-    problem
+    named
+}
+
+/// Whether a replica does not run because its node is down or drained.
+fn lacks_node(state: &State, task: &Task) -> bool {
+    let is_wanted = task.is_replica() && task.desired() == DesiredTask::Running && task.bound.is_none();
+    let prospect = state.prospect(task);
+    is_wanted
+        && (prospect == Prospect::Never(Cause::ClosedNode)
+            || !prospect.has_ended() && node::cause(state, task).is_some())
 }
 
 fn recent_release(state: &State, problem: &Problem, index: Option<u64>) -> Option<String> {
     let releases = state.releases.get(&problem.stack)?;
     let present = releases.present()?;
     let release = releases.kept.iter().find(|release| release.index == index.unwrap_or(present.index))?;
+    if index.is_none() && !release.unproved.contains(&problem.object) {
+        return None;
+    }
+
     let delay = (problem.since? + CLOCK_TOLERANCE_MS).checked_sub(release.created_at)?;
     if delay > RECENT_RELEASE_MS || release.origin.is_way_back() || matches!(release.result, ReleaseResult::Failed(_)) {
         return None;
@@ -48,9 +68,10 @@ fn recent_release(state: &State, problem: &Problem, index: Option<u64>) -> Optio
     Some(format!("; this began {when} after release {number}, which `orch -p {stack} rollback{target}` takes back"))
 }
 
-pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
+/// `of_services`: the problems that the services of the stack have.
+pub(super) fn problems(state: &State, stack: &Stack, of_services: &[Problem], now: Now) -> Vec<Problem> {
     let mut problems = Vec::new();
-    problems.extend(failed(state, stack, now));
+    problems.extend(failed(state, stack, of_services, now));
     for (name, record) in stack.services.iter().filter(|(_, service)| state.revision(service.revision).updates_itself) {
         if let Some(why) = record.auto_update_failure() {
             let what = format!("could not be updated automatically: {why}");
@@ -61,7 +82,7 @@ pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
 }
 
 /// The last release with a result, if it has failed and its services have neither recovered nor been stopped.
-fn failed(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
+fn failed(state: &State, stack: &Stack, of_services: &[Problem], now: Now) -> Option<Problem> {
     let releases = state.releases.get(&stack.name)?;
     let present = releases.present()?;
     // What failed before a `down` is over.
@@ -76,7 +97,11 @@ fn failed(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
 
     let services: Vec<String> =
         release.unproved.iter().filter(|name| is_behind(state, stack, release, name, now)).cloned().collect();
-    if services.is_empty() {
+    // A developer has released nothing, and the problem of her service says it all.
+    let is_said = |name: &String| {
+        state.is_working_copy(&stack.name, name) && of_services.iter().any(|problem| problem.object == *name)
+    };
+    if services.iter().all(is_said) {
         return None;
     }
 
@@ -89,7 +114,8 @@ fn failed(state: &State, stack: &Stack, now: Now) -> Option<Problem> {
         return Some(Problem { services, ..problem(stack, release, hint)? });
     }
 
-    let can_go_back = releases.last_ready().is_some() && !present.is_deploying();
+    let has_working_copy = services.iter().any(|name| state.is_working_copy(&stack.name, name));
+    let can_go_back = releases.last_ready().is_some() && !present.is_deploying() && !has_working_copy;
     let hint = match &services[..] {
         _ if can_go_back => format!("orch -p {} rollback", stack.name),
         [only] => why(&stack.name, only),

@@ -13,11 +13,22 @@ pub(super) fn problems(state: &State, stack: &Stack) -> Vec<Problem> {
     for answers in state.present_answers(&stack.name).filter(|answers| stack.services.contains_key(&answers.service)) {
         by_service.entry(&answers.service).or_default().push(answers);
     }
-    by_service.values().filter_map(|answers| problem(state, answers)).collect()
+
+    let mut problems = Vec::new();
+    let mut with_culprit = Vec::new();
+    for answers in by_service.values() {
+        let Some(problem) = problem(answers) else { continue };
+        match answers.iter().filter_map(|answers| answers.culprit).min() {
+            Some(index) => with_culprit.push((problem, Some(index))),
+            None => problems.push(problem),
+        }
+    }
+    problems.extend(release::name_recent(state, stack, with_culprit));
+    problems
 }
 
 /// `all`: what each node reports for each host of one service.
-fn problem(state: &State, all: &[&RouteAnswers]) -> Option<Problem> {
+fn problem(all: &[&RouteAnswers]) -> Option<Problem> {
     let worst = all.iter().max_by_key(|answers| (answers.error_percent, answers.comparison))?;
     let what = match worst.error_percent {
         Some(percent) => format!("answers {percent} % of the requests for {} with server errors (5xx)", worst.host),
@@ -26,9 +37,5 @@ fn problem(state: &State, all: &[&RouteAnswers]) -> Option<Problem> {
     };
 
     let problem = Problem::of_service(ProblemKind::ServerErrors, &worst.stack, &worst.service, &what);
-    let problem = Problem { since: all.iter().filter_map(|answers| answers.since).min(), ..problem };
-    match all.iter().filter_map(|answers| answers.culprit).min() {
-        Some(index) => Some(release::name_recent(state, problem, Some(index))),
-        None => Some(problem),
-    }
+    Some(Problem { since: all.iter().filter_map(|answers| answers.since).min(), ..problem })
 }

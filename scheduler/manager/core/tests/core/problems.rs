@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use orch_assignment::{NodeFacts, NodeReport};
 use orch_core::{Command, Now, StartRun};
-use orch_spec::task::TaskState;
+use orch_spec::task::{TaskState, TaskStatus};
 
 use crate::cluster::up;
 use crate::fleet::Fleet;
@@ -102,4 +102,30 @@ fn node_that_stays_suspect_is_a_problem() {
     assert!(found.len() == 1 && found[0].contains("is not back from its restart"), "{found:?}");
     fleet.observe("n2", orch_core::NodeState::Ready);
     assert_eq!(messages(&fleet), [""; 0]);
+}
+
+/// Ends the container of a service for good, and returns whether its problem names a release.
+fn blames_release(fleet: &mut Fleet, service: &str) -> bool {
+    let task = fleet.tasks(service)[0].clone();
+    let status =
+        TaskStatus { task: task.id.clone(), state: TaskState::Exited, exit_code: Some(1), ..task.status.clone() };
+    fleet.report(task.node.as_ref().expect("it runs"), NodeReport::Tasks(vec![status]));
+
+    let problems = messages(fleet);
+    let own = problems.iter().find(|message| message.starts_with(&format!("service {service} ")));
+    own.unwrap_or_else(|| panic!("{problems:?}")).contains("rollback")
+}
+
+#[test]
+fn problem_names_a_release_only_if_that_has_changed_the_service() {
+    let mut fleet = Fleet::new(1);
+    for version in ["1", "2"] {
+        up(
+            &mut fleet,
+            &format!("services: {{app: {{image: 'app:{version}', restart: 'no'}}, db: {{image: db, restart: 'no'}}}}"),
+        );
+        fleet.pass(MINUTE_MS);
+    }
+    assert!(!blames_release(&mut fleet, "db"));
+    assert!(blames_release(&mut fleet, "app"));
 }

@@ -20,6 +20,9 @@ pub struct ReleaseList {
     pub undo: Option<UndoView>,
     /// The IDs of the images that a rollback has taken back.
     pub taken_back_images: BTreeSet<String>,
+    /// The services whose code is mounted from the project: a rollback does not bring their former code back.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub working_copies: BTreeSet<String>,
     /// The paths of the stack files of its last `up`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
