@@ -37,6 +37,7 @@ fn guide_of_servers_runs_as_shown_and_its_context_outlives_the_first_manager() {
     guide::run(laptop, "docs/guides/servers.md");
 
     let up = || laptop.invoke(&["up", "-d"]).folder(&project).run().ok();
+    laptop.write("shop/notes.txt", "no step copies this");
     assert!(!up().stderr.contains("edits of the sources"));
     laptop.write("shop/index.html", "second");
     up().says(&["edits of the sources of web need `orch up --build`"]);

@@ -80,3 +80,16 @@ services:
         assert!(!output.transcript().contains("rollback"), "{}", output.transcript());
     }
 }
+
+#[test]
+fn run_says_that_its_image_is_older_than_the_sources() {
+    let host = Host::with_busybox();
+    host.write("Dockerfile", "FROM busybox\nCOPY test.sh /\n");
+    host.write("test.sh", "echo old");
+    host.stack("{name: shop, services: {tests: {build: ., command: [sh, /test.sh], profiles: [test]}}}");
+    let run = || host.orch(&["run", "--rm", "tests"]).ok();
+    assert!([run(), run()].iter().all(|output| !output.stderr.contains("--build")));
+
+    host.write("test.sh", "echo newer");
+    run().says(&["the sources of tests have changed", "`orch run --build`"]);
+}

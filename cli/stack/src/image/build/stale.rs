@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
@@ -21,8 +21,8 @@ use super::request::BuildOptions;
 use super::{BuildWhen, Builds, StackBuilds};
 
 impl StackBuilds<'_> {
-    /// Prints a hint if the sources of some services have changed since their images were built.
-    pub(crate) async fn report_stale(&self, settings: &Settings, client: &Client) {
+    /// Prints a hint if the sources of some services have changed since their images were built. `command` takes `--build`.
+    pub(crate) async fn report_stale(&self, settings: &Settings, client: &Client, command: &str) {
         if settings.quiet || settings.progress == Progress::Quiet {
             return;
         }
@@ -34,7 +34,7 @@ impl StackBuilds<'_> {
             let names = services.iter().zip(edited).filter(|(_, is_edited)| *is_edited != Some(false));
             let names = Vec::from_iter(names.map(|(name, _)| name.as_str())).join(", ");
             if !names.is_empty() {
-                printer::message(&format!("note: edits of the sources of {names} need `orch up --build`"));
+                printer::message(&format!("note: edits of the sources of {names} need `orch {command} --build`"));
             }
             return;
         }
@@ -53,7 +53,7 @@ impl StackBuilds<'_> {
         if !unknown.is_empty() && self.follows_restore(client).await {
             let names = unknown.join(", ");
             printer::message(&format!(
-                "note: {names} got the image of the snapshot; `orch up --build` builds these sources"
+                "note: {names} got the image of the snapshot; `orch {command} --build` builds these sources"
             ));
         }
 
@@ -61,10 +61,10 @@ impl StackBuilds<'_> {
         match names.as_slice() {
             [] => {}
             [name] => printer::message(&format!(
-                "the sources of {name} have changed since its image was built: `orch up --build` builds it again"
+                "the sources of {name} have changed since its image was built: `orch {command} --build` builds it again"
             )),
             names => printer::message(&format!(
-                "the sources of {} have changed since their images were built: `orch up --build` builds them again",
+                "the sources of {} have changed since their images were built: `orch {command} --build` builds them again",
                 names.join(", ")
             )),
         }
@@ -140,7 +140,12 @@ impl StackBuilds<'_> {
         let folder = Path::new(&build.context);
         let ignore = super::sources::ignore_file(build).map(|(_, text)| text).unwrap_or_default();
         let has_new_dockerfile = is_newer(&folder.join(&build.dockerfile), built).unwrap_or(false);
-        Some(has_new_dockerfile || has_newer_file(folder, &Ignore::parse(&ignore).ok()?, is_skipped, built).ok()?)
+
+        let (dockerfile, _) = super::sources::dockerfile(service, build).ok()?;
+        let copied = copied(&dockerfile).and_then(|sources| Ignore::from_patterns(&sources).ok());
+        let is_unused = |path: &Path| copied.as_ref().is_some_and(|it| !it.excludes(path.as_os_str().as_bytes()));
+        let is_skipped = |path: &Path| is_skipped(path) || is_unused(path);
+        Some(has_new_dockerfile || has_newer_file(folder, &Ignore::parse(&ignore).ok()?, &is_skipped, built).ok()?)
     }
 
     /// Whether the sources of a service have changed since its image was built; `None` = unknown.
@@ -162,11 +167,14 @@ impl StackBuilds<'_> {
     }
 }
 
-/// The sources of `COPY` and `ADD` that a `RUN` follows. It may install from them what no mount has, as from `requirements.txt`.
-fn copied_before_run(dockerfile: &str) -> Vec<String> {
+/// The sources of `COPY` and `ADD`, and how many of them a `RUN` follows.
+fn sources(dockerfile: &str) -> (Vec<String>, usize) {
+    let lines = dockerfile.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let instructions = Vec::from_iter(lines).join("\n").replace("\\\n", " ");
+
     let mut sources = Vec::new();
     let mut before_run = 0;
-    for line in dockerfile.replace("\r\n", "\n").replace("\\\n", " ").lines() {
+    for line in instructions.lines() {
         let mut words =
             line.split([' ', '\t', '[', ']', '"', ',']).filter(|word| !word.is_empty() && !word.starts_with("--"));
         match words.next().map(str::to_ascii_uppercase).as_deref() {
@@ -174,13 +182,35 @@ fn copied_before_run(dockerfile: &str) -> Vec<String> {
             Some("COPY" | "ADD") => {
                 // The last word is the destination.
                 words.next_back();
-                sources.extend(words.map(str::to_owned));
+                sources.extend(words.map(|word| word.trim_start_matches('/').to_owned()));
             }
             _ => {}
         }
     }
+    (sources, before_run)
+}
+
+/// The sources that a `RUN` follows. It may install from them what no mount has, as from `requirements.txt`.
+fn copied_before_run(dockerfile: &str) -> Vec<String> {
+    let (mut sources, before_run) = sources(dockerfile);
     sources.truncate(before_run);
     sources
+}
+
+/// The paths of its context that a build reads; `None` = it may read any. Without a `COPY`, the base image may have one in `ONBUILD`.
+fn copied(dockerfile: &str) -> Option<Vec<String>> {
+    let (sources, _) = sources(dockerfile);
+    let is_plain_path = |source: &String| {
+        let has_name = Path::new(source).components().any(|part| matches!(part, Component::Normal(_)));
+        has_name && source.chars().all(|letter| letter.is_alphanumeric() || "/._-*@".contains(letter))
+    };
+
+    let text = dockerfile.to_ascii_uppercase();
+    let has_quoted_paths = |line: &str| (line.contains("COPY ") || line.contains("ADD ")) && line.contains('"');
+    let is_plain_file =
+        !["--MOUNT", "ONBUILD", "ESCAPE"].iter().any(|word| text.contains(word)) && !text.lines().any(has_quoted_paths);
+
+    if is_plain_file && !sources.is_empty() && sources.iter().all(is_plain_path) { Some(sources) } else { None }
 }
 
 fn is_newer(path: &Path, time: SystemTime) -> io::Result<bool> {
@@ -215,4 +245,22 @@ fn has_newer_file(
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::copied;
+
+    #[test]
+    fn build_reads_only_the_paths_that_it_names() {
+        let named = copied("FROM a\nCOPY --chown=1:1 package*.json /src/ /app/\nRUN make\nadd \\ \n# why\n lib /lib");
+        assert_eq!(named.unwrap(), ["package*.json", "src/", "lib"]);
+
+        for step in
+            ["COPY . /", "COPY ./ /", "COPY / /", "COPY $DIR /", "COPY [\"a b\", \"/\"]", "RUN --mount=target=/s make"]
+        {
+            assert_eq!(copied(&format!("FROM a\nCOPY x /\n{step}")), None, "{step}");
+        }
+        assert_eq!(copied("FROM onbuild"), None);
+    }
 }
