@@ -2,6 +2,7 @@
 
 mod causes;
 pub mod change;
+pub(crate) mod exits;
 pub(crate) mod hidden_files;
 mod last_lines;
 pub(crate) mod last_run;
@@ -85,7 +86,8 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
     let Expectation { stack, goal, applied, .. } = &what.expected;
     let shows_logs = matches!(goal, Goal::Started | Goal::Ready);
     let since = Some(applied.index).filter(|index| *index > 0 && shows_logs);
-    let deadline = what.timeout.map(|timeout| Instant::now() + timeout);
+    let began = Instant::now();
+    let deadline = what.timeout.map(|timeout| began + timeout);
     let mut observed = ObservedStack::since(since);
     let mut last_lines = LastLines::new(client);
     let mut progress = ProgressWriter::of(settings).reporting_work(&applied.plan);
@@ -133,6 +135,9 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
     progress.finish();
     if shows_logs {
         HiddenFilesWarnings::default().print(&applied.plan, observed.tasks.values());
+    }
+    if applied.index > 0 && began.elapsed() >= exits::MIN_GRACE_PERIOD {
+        exits::warn_of_kills(client, stack, applied.index, |service| what.includes(service)).await;
     }
     let Some(faults) = faults(result) else {
         report_routes(client, what, reachability).await?;

@@ -57,6 +57,57 @@ services:
 }
 
 #[test]
+fn commands_name_a_service_that_they_have_killed_after_its_grace_period() {
+    let host = Host::with_busybox();
+    let stack = |version: u8| {
+        host.stack(&format!(
+            "name: shop
+services:
+  db: {{image: busybox, command: [sleep, infinity], stop_grace_period: 1s, environment: {{V: {version}}}}}
+  web: {{image: busybox, init: true, command: [sleep, infinity], stop_grace_period: 1s}}"
+        ));
+    };
+    let warnings =
+        |arguments: &[&str]| host.orch(arguments).ok().stderr.matches("warning: db did not stop in time").count();
+    stack(1);
+    host.up();
+
+    stack(2);
+    assert_eq!(warnings(&["up", "-d", "--wait"]), 1);
+    assert_eq!(warnings(&["restart"]), 1);
+    assert_eq!(warnings(&["restart", "-t", "1"]), 0, "the user has asked for it");
+    assert_eq!(warnings(&["stop"]), 1);
+    assert_eq!(warnings(&["up", "-d", "--wait"]), 0);
+    assert_eq!(warnings(&["down"]), 1);
+}
+
+#[test]
+fn ci_names_a_crash_during_its_command_but_no_restart_that_the_command_asks_for() {
+    let host = Host::with_busybox();
+    host.write(
+        "api.sh",
+        "trap 'exit 1' TERM; until rm /die 2>/dev/null; do sleep 0.1; done; echo heap is gone; exit 7",
+    );
+    host.stack(
+        "name: shop
+services:
+  api: {image: busybox, restart: always, command: [sh, /api.sh], volumes: ['./api.sh:/api.sh:ro']}",
+    );
+    let ci = |script: &str| {
+        let script = format!("orch() {{ {} \"$@\"; }}; {script}", orch_tests::binary::binary().display());
+        host.orch(&["ci", "--report", "report", "--", "sh", "-ec", &script]).ok()
+    };
+
+    let calm = ci("orch restart; orch stop; orch start; ! orch run --rm api false");
+    assert!(!calm.stderr.contains("crashed") && !calm.stderr.contains("report written"), "{}", calm.stderr);
+
+    let crashed = ci(
+        "orch exec -T api touch /die; until orch events --since 1m --until 0s | grep -q exit_code=7; do sleep 0.1; done",
+    );
+    crashed.says(&["| heap is gone", "container shop-api-1 has crashed, with exit code 7, while", "report written"]);
+}
+
+#[test]
 fn failure_of_mounted_code_is_one_problem_and_no_reason_for_a_rollback() {
     let host = Host::with_busybox();
     let stack = |version: u8| {

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::deploy::apply::{apply_request, apply_with_data, images, options};
 use crate::deploy::{host_check, outcome, plan};
-use crate::follow::{Follow, change, follow};
+use crate::follow::{Follow, change, exits, follow};
 use crate::inspect::{environment, report};
 use crate::project::stack_file::Loaded;
 
@@ -101,17 +101,25 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         followed = outcome::follow_and_report(&client, settings, &loaded, &what) => followed.map(drop),
         signal = signals.next() => Err(Failure::reported(Exit::Code(128 + signal as i32)).into()),
     };
+    let mut began_at = None;
     let exit = match started {
-        Ok(()) => run_command(settings, &client, &loaded, &args, &mut signals)
-            .await
-            .unwrap_or_else(|error| settings.report(&error)),
+        Ok(()) => {
+            // Programs may crash until their database answers. Only later crashes count.
+            began_at = client.call(&routes::STACK, [stack], &()).await.ok().map(|view| view.index);
+            let ran = run_command(settings, &client, &loaded, &args, &mut signals).await;
+            ran.unwrap_or_else(|error| settings.report(&error))
+        }
         Err(error) => match settings.report(&error) {
             exit @ (Exit::Deadline | Exit::Code(129..)) => exit,
             _ => SERVICE_FAILED,
         },
     };
     let end = async {
-        if exit.code() != 0
+        let has_crashed = match began_at {
+            Some(index) => exits::warn_of_crashes(&client, stack, index).await,
+            None => false,
+        };
+        if (exit.code() != 0 || has_crashed)
             && let Some(folder) = &args.report
             && let Err(error) = report::write(&client, stack, folder).await
         {

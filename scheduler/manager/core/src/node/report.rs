@@ -260,6 +260,7 @@ impl State {
     fn status_events(&mut self, moment: Moment, old: &TaskStatus, new: &TaskStatus) {
         let id = &new.task;
         let had_died = self.has_reported_death(old, new);
+        let exit = self.exit_attributes(old, new);
         let mut emit = |action: &'static str, attributes: &[(&'static str, String)]| {
             self.task_event(moment, id, action, attributes)
         };
@@ -268,7 +269,10 @@ impl State {
             emit("create", &[("container", new.container.clone()), ("image", new.image_id.clone())]);
         }
 
-        let code = [("exit_code", new.exit_code.map_or_else(String::new, |code| code.to_string()))];
+        if new.stop_timeout_at > old.stop_timeout_at {
+            emit("stop_timeout", &[]);
+        }
+
         let has_slept = new.sleeps > old.sleeps;
         if has_slept {
             emit("sleep", &[]);
@@ -278,7 +282,7 @@ impl State {
             if new.oom_killed {
                 emit("oom", &[]);
             }
-            emit("die", &code);
+            emit("die", &exit);
         }
 
         if new.started_at.is_some() && new.started_at != old.started_at {
@@ -308,10 +312,24 @@ impl State {
             TaskState::Paused => emit("pause", &[]),
             TaskState::Running if old.state == TaskState::Paused => emit("unpause", &[]),
             TaskState::Failed => emit("fail", &[("error", new.error.clone())]),
-            TaskState::Exited if !ended && !had_died => emit("die", &code),
+            TaskState::Exited if !ended && !had_died => emit("die", &exit),
             TaskState::Removed => emit("destroy", &[]),
             _ => {}
         }
+    }
+
+    /// The attributes of a `die` event. The failure of a job or of a one-off container is its result, and no crash.
+    fn exit_attributes(&self, old: &TaskStatus, new: &TaskStatus) -> Vec<(&'static str, String)> {
+        let mut attributes = vec![("exit_code", new.exit_code.map_or_else(String::new, |code| code.to_string()))];
+        if legacy::marks_no_crashes(self) {
+            return attributes;
+        }
+
+        let task = &self.tasks[&new.task];
+        if !task.one_off && !job::is_task(self, task) && task.has_crashed(old) {
+            attributes.push(("crashed", "true".to_owned()));
+        }
+        attributes
     }
 
     /// Whether the old status showed the exit of this run already, so that it has had its `die` event.

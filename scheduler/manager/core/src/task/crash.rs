@@ -15,7 +15,7 @@ const SHORTEST_RUN_MS: u64 = 10_000;
 
 impl Task {
     /// Whether the new status reports an exit that counts.
-    fn has_crashed(&self, old: &TaskStatus) -> bool {
+    pub(crate) fn has_crashed(&self, old: &TaskStatus) -> bool {
         let new = &self.status;
         let has_exited = new.finished_at.is_some() && new.finished_at != old.finished_at && new.sleeps == old.sleeps;
         let is_unasked = self.desired() == DesiredTask::Running && old.restart_generation >= self.desired_generation();

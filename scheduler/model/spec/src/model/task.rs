@@ -113,6 +113,9 @@ pub struct TaskStatus {
     /// When it last killed a process while the container kept running, in milliseconds since the epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_kill_at: Option<u64>,
+    /// When its node last killed it at the end of its `stop_grace_period`, in milliseconds since the epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_timeout_at: Option<u64>,
     /// See [`Health`].
     pub health: Health,
     /// Output of the last failed probe, cut.

@@ -211,6 +211,8 @@ pub struct ObservedTask {
     pub stand_ins: usize,
     /// When the kernel last killed one of its processes for lack of memory while it kept running, in milliseconds since the epoch.
     pub memory_kill_at: Option<u64>,
+    /// When it was last killed at the end of its `stop_grace_period`, in milliseconds since the epoch.
+    pub stop_timeout_at: Option<u64>,
     /// Why its readiness condition is not met yet.
     pub not_ready: String,
     /// Why it cannot sleep.
@@ -468,6 +470,7 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         exit_code: if running || sleep.is_some() { None } else { container.and_then(|c| c.exit_code) },
         oom_killed: container.is_some_and(|c| c.oom_killed),
         memory_kill_at: seen.memory_kill_at,
+        stop_timeout_at: seen.stop_timeout_at,
         health: sleep.map_or(if running { seen.health } else { Health::None }, |sleep| sleep.health),
         sleeping: sleep.is_some() && !running,
         sleeps: record.sleeps.saturating_sub((running && seen.is_asleep()).into()),

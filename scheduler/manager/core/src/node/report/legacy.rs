@@ -15,6 +15,11 @@ pub(super) fn repeats_die_event(state: &State) -> bool {
     state.predates(Level::V0_2)
 }
 
+/// Before 0.5, a `die` event did not tell a crash from a stop.
+pub(super) fn marks_no_crashes(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
 /// Before 0.5, a manager dropped the fields of a status that it did not know.
 pub(super) fn drop_unknown_fields(state: &State, status: &mut TaskStatus) {
     if state.predates(Level::V0_2) {
@@ -26,5 +31,6 @@ pub(super) fn drop_unknown_fields(state: &State, status: &mut TaskStatus) {
     }
     if state.predates(Level::V0_5) {
         status.hidden_files.clear();
+        status.stop_timeout_at = None;
     }
 }

@@ -59,6 +59,8 @@ words! {
         Start = "start",
         /// A container's process has ended.
         Die = "die",
+        /// A container was killed at the end of its `stop_grace_period`.
+        StopTimeout = "stop_timeout",
         /// A change has been warned of.
         Warning = "warning",
     }

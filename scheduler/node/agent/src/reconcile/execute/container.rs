@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use orch_assignment::{TaskAssignment, TaskNetwork};
 use orch_engine::config::{ContainerId, NetworkNs};
@@ -28,6 +28,9 @@ use crate::state::lower::label;
 use crate::state::plan::{Resource, StartCause, owners, resources};
 use crate::state::task::{BegunStart, ContainerState};
 use crate::{Shared, chain, now_ms};
+
+/// The exit code after SIGKILL.
+const KILLED_EXIT_CODE: i32 = 137;
 
 /// Fails when a resource that the task needs is not available.
 fn require_resources(shared: &Arc<Shared>, task: &TaskAssignment) -> Result<(), TaskFailure> {
@@ -255,17 +258,39 @@ pub(super) fn stop_container(shared: &Arc<Shared>, id: &TaskId, by_request: bool
     if task.is_some_and(|task| task.desired == DesiredTask::Removed) {
         shared.engine.expect_removal(&container);
     }
+
+    let began = Instant::now();
     let mut succeeded = true;
-    if let Err(e) = shared.engine.stop(&container, signal, timeout)
-        && !matches!(e, EngineError::NotFound { .. })
-    {
-        tracing::warn!(task = %id, error = chain(&e), "failed to stop a container");
-        succeeded = false;
+    match shared.engine.stop(&container, signal, timeout) {
+        // A user who gives a timeout expects the kill.
+        Ok(ended) if ended.exit_code == Some(KILLED_EXIT_CODE) && timeout.is_none() => {
+            note_stop_timeout(shared, id, began.elapsed());
+        }
+        Ok(_) | Err(EngineError::NotFound { .. }) => {}
+        Err(e) => {
+            tracing::warn!(task = %id, error = chain(&e), "failed to stop a container");
+            succeeded = false;
+        }
     }
 
     refresh(shared, &container);
     finish(shared, id);
     succeeded
+}
+
+/// Records the kill of a container, if its stop has taken the whole grace period.
+fn note_stop_timeout(shared: &Shared, id: &TaskId, waited: Duration) {
+    let mut state = shared.lock();
+    let Some(grace_period) = state.task(id).map(|task| task.spec.stop_timeout().to_std()) else { return };
+
+    // The engine waits for whole seconds.
+    let seconds = grace_period.as_secs();
+    if seconds > 0
+        && waited.as_secs() >= seconds
+        && let Some(seen) = state.observed.tasks.get_mut(id)
+    {
+        seen.stop_timeout_at = Some(now_ms());
+    }
 }
 
 /// Makes the anonymous volumes of a slot's last task those of the slot, so that the next `up` does not return to discarded ones.
