@@ -741,10 +741,11 @@ fn earlier_restore_does_not_make_the_backup_of_an_empty_folder_the_latest() {
 fn status_misses_a_volume_that_was_recreated_since_the_backup() {
     let host = Host::with_busybox();
     host.write("password", "correct");
-    host.stack(&format!("x-snapshots: {{schedule: 24h, repo: repo, passphrase: password}}{SHOP}"));
+    // No run is due: `down` would interrupt one that still tidies the repository, and the next `up` would repeat it.
+    host.stack(&format!("x-snapshots: {{schedule: '0 0 29 2 *', repo: repo, passphrase: password}}{SHOP}"));
     host.up();
-    until(WAIT_TIMEOUT, "the first backup", || status(&host)["name"].is_string());
-    assert_eq!(status(&host)["missing"], json!([]));
+    back_up(&host, "first");
+    assert_eq!((&status(&host)["name"], &status(&host)["missing"]), (&json!("first"), &json!([])));
     host.orch(&["down", "-v", "-t", "0"]).ok();
     host.up();
     let problem = "not in the backups of shop: shop_data (it was recreated; the next one will have it)";
