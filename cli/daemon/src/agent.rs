@@ -262,7 +262,9 @@ async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activ
                 // A member of a cluster never exits when idle, nor does an agent with schedules, notifications or work on data.
                 let is_alone = composition.peers.membership().borrow().is_none();
                 let has_work = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work() || state.has_scheduled_jobs() || !state.notifications.is_empty());
-                let is_needed = composition.control.as_ref().is_some_and(has_work);
+                // Only a running agent empties the trash.
+                let has_trash = !composition.agent.engine().volumes().trash().is_empty();
+                let is_needed = has_trash || composition.control.as_ref().is_some_and(has_work);
                 let is_idle = composition.agent.is_idle() && composition.agent.log_drivers().is_idle();
                 if activity.take_had_clients() || !is_alone || is_needed || !is_idle {
                     idle_since = Instant::now();

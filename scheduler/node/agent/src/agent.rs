@@ -180,9 +180,9 @@ impl Agent {
         metrics::write(&self.shared, out);
     }
 
-    /// Whether nothing runs, nothing is assigned and no operation is in progress. A trash needs its agent, which empties it.
+    /// Whether nothing runs, nothing is assigned and no operation is in progress.
     pub fn is_idle(&self) -> bool {
-        self.shared.engine.volumes().trash().is_empty() && self.shared.lock().is_idle()
+        self.shared.lock().is_idle()
     }
 
     /// Whether nothing is assigned, and only standalone containers are left.
