@@ -12,7 +12,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # Debian 12. The link runs containers to order the functions.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --volume /tmp
     steps:
       - uses: actions/checkout@v7

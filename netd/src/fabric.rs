@@ -432,7 +432,7 @@ impl Fabric {
             let configured = cached.as_ref().and_then(|cached| cached.indices.get(&mesh_link).copied());
             let has_same_tunnels =
                 |it: &Installed| it.setup.tunnels == desired.tunnels && it.cluster.encryption == present.encryption;
-            let changed = Some(&changed).filter(|_| cached.as_ref().is_some_and(has_same_tunnels));
+            let changed = if cached.as_ref().is_some_and(has_same_tunnels) { Some(&changed) } else { None };
             let known = cached.take().map(|it| {
                 let overlays = changed.map_or(&it.cluster.overlays, |(before, _)| before);
                 (self.with_remotes(it.setup, overlays, &it.cluster), it.indices)

@@ -2,7 +2,6 @@
 //!
 //! Three managers run tasks while threads keep every CPU busy twice over. No link is cut and no process is stopped or killed, so each
 //! node that is reported as suspect or down, and each new leader, is a false alarm. Exits with 1 when there was any.
-#![expect(clippy::print_stdout, reason = "its output is its purpose")]
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,7 +2,6 @@
 //!
 //! Three managers. In every round the leader's agent is killed with SIGKILL, and from that moment on a node label is set through another
 //! host; the time until that command succeeds is printed. Nothing is asserted.
-#![expect(clippy::print_stdout, reason = "its output is its purpose")]
 
 use std::time::{Duration, Instant};
 

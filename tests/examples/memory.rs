@@ -1,5 +1,4 @@
 //! The agent's memory while stacks come and go: see `tests/bench/memory`.
-#![expect(clippy::print_stdout, reason = "its output is its purpose")]
 
 use std::time::Duration;
 

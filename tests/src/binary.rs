@@ -13,9 +13,9 @@ pub fn binary() -> PathBuf {
     let find = || match std::env::var_os("ORCH").filter(|given| !given.is_empty()) {
         Some(given) => Path::new(&given).canonicalize().expect("$ORCH names a file"),
         None => {
-            // PROFILE/deps/TEST or PROFILE/examples/NAME
             let test = std::env::current_exe().expect("the test has a file");
-            let built = test.ancestors().nth(2).expect("the test is in cargo's folder").join("orch");
+            let profile = test.ancestors().find(|folder| folder.join("examples").is_dir());
+            let built = profile.expect("the test is in cargo's folder").join("orch");
             check_up_to_date(&built).unwrap_or_else(|why| panic!("{why}: run tests/quick, or `cargo build -p orch`"));
             built
         }

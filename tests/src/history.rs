@@ -164,11 +164,10 @@ impl<'a> Search<'a> {
         loop {
             let mut until = Duration::MAX;
             let (mut next, mut read) = (Vec::new(), None);
-            for call in place.from..self.calls.len() {
+            for (call, &found) in self.calls.iter().enumerate().skip(place.from) {
                 if has(&place.executed, call) {
                     continue;
                 }
-                let found = self.calls[call];
                 if found.begun > until {
                     break;
                 }

@@ -477,7 +477,6 @@ impl Default for Host {
 }
 
 impl Drop for Host {
-    #[expect(clippy::print_stderr, reason = "cargo shows what a failed test has said")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             let log = self.agent_log();

@@ -160,7 +160,7 @@ fn repeat(address: Ipv4Addr, request: &str, goes_on: impl Fn() -> bool) -> Vec<S
         let answer =
             kept.take().map_or_else(|| Connection::open(address), Ok).and_then(|mut connection: Connection| {
                 let answer = connection.ask(request)?;
-                kept = Some(connection).filter(|_| !answer.contains("Connection: close"));
+                kept = if answer.contains("Connection: close") { None } else { Some(connection) };
                 Ok(answer.split("\r\n\r\n").nth(1).and_then(|body| body.lines().next()).unwrap_or_default().to_owned())
             });
         outcomes.push(answer.unwrap_or_else(|error| format!("{address}: {error}")));

@@ -11,7 +11,7 @@ const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz
 /// The base64 digits that `text` has after `before` other bytes, as far as they depend on `text` alone.
 fn base64(text: &str, before: usize) -> String {
     let bytes: Vec<u8> = std::iter::repeat_n(0, before).chain(text.bytes()).collect();
-    let digits = bytes.chunks_exact(3).flat_map(|three| {
+    let digits = bytes.as_chunks::<3>().0.iter().flat_map(|three| {
         let bits = three.iter().fold(0, |bits, byte| bits << 8 | usize::from(*byte));
         [18, 12, 6, 0].map(|shift| char::from(DIGITS[bits >> shift & 63]))
     });

@@ -22,10 +22,7 @@ impl SeededRandom {
                 u64::from(now.subsec_nanos()) ^ now.as_secs() << 20
             }
         };
-        #[expect(clippy::print_stdout, reason = "cargo shows what a failed test has printed")]
-        {
-            println!("{what}: ORCH_TESTS_SEED={seed}");
-        }
+        println!("{what}: ORCH_TESTS_SEED={seed}");
         Self::from(seed)
     }
 

@@ -56,7 +56,6 @@ pub fn print_duration(what: &str, begun: Instant) {
 }
 
 /// Prints an observation for readers of `--no-capture`.
-#[expect(clippy::print_stdout, reason = "the harness of the tests shows it on request")]
 pub fn print_note(what: &str) {
     println!("seen: {what}");
 }

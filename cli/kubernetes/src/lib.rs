@@ -102,5 +102,5 @@ pub fn export(input: &Input<'_>) -> Export {
     }
     let (list, problems) = draft.finish();
     let objects = Objects { stack: name::label(&input.spec.name), list };
-    Export { objects: Some(objects).filter(|_| !problems.iter().any(Diagnostic::is_error)), problems }
+    Export { objects: if problems.iter().any(Diagnostic::is_error) { None } else { Some(objects) }, problems }
 }

@@ -130,7 +130,7 @@ fn decode(bytes: &[u8]) -> Option<HashMap<Version, ([u8; 32], bool)>> {
         return None;
     }
     let mut files = HashMap::with_capacity(entries.len() / ENTRY_BYTES);
-    for entry in entries.chunks_exact(ENTRY_BYTES) {
+    for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
         let number = |at: usize| Some(u64::from_le_bytes(entry.get(at..at + 8)?.try_into().ok()?));
         let signed = |at: usize| Some(i64::from_le_bytes(entry.get(at..at + 8)?.try_into().ok()?));
         let version =

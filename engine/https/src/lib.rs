@@ -9,10 +9,17 @@ use std::sync::Arc;
 
 use reqwest::{Client, ClientBuilder, Url, redirect};
 pub use resolver::SystemResolver;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 
 use crate::verifier::{Authorities, Verifier};
+
+/// The cryptography of all connections to servers outside the cluster.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; deny.toml says why orch has no second library")]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
 
 /// The roots of the host, else Mozilla's.
 pub fn host_roots() -> RootCertStore {
@@ -43,13 +50,13 @@ pub fn client_trusting(server: &Url, mut trusted: Vec<CertificateDer<'static>>) 
     let mut roots = host_roots();
     roots.add_parsable_certificates(trusted.iter().cloned());
     trusted.extend(rustls_native_certs::load_native_certs().certs);
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let algorithms = provider().signature_verification_algorithms;
     let verifier = Arc::new(Verifier { authorities: Some(Authorities::new(roots, &trusted)), algorithms });
     with_tls(server, tls().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 fn tls() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring has the cipher suites of TLS 1.2 and 1.3")
 }

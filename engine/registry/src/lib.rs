@@ -9,6 +9,10 @@
 //! Digests of manifests and configurations are checked here, those of layers when they are unpacked.*
 
 #![forbid(unsafe_code)]
+#![expect(
+    clippy::result_large_err,
+    reason = "an error ends a request over the network, which costs far more than its copy"
+)]
 
 mod address;
 mod answer;

@@ -117,7 +117,7 @@ pub(crate) async fn refusal(names: &Names, proxy: &str, target: &Url) -> Option<
     let addresses: Vec<std::net::SocketAddr> = addresses.into_iter().map(|address| (address, port).into()).collect();
     let authority = format!("{}:{}", target.host_str()?, target.port_or_known_default()?);
     let mut request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n");
-    let parsed = Matcher::builder().all(proxy.to_owned()).build().intercept(&target.as_str().parse().ok()?)?;
+    let parsed = Matcher::builder().all(proxy.to_owned()).build_lossy().intercept(&target.as_str().parse().ok()?)?;
     if let Some(login) = parsed.basic_auth() {
         request.push_str(&format!("Proxy-Authorization: {}\r\n", login.to_str().ok()?));
     }

@@ -160,7 +160,7 @@ impl Engine {
         if let Some(toolbox) = toolbox {
             runtime::add_tools(&mut planned, toolbox.into_files())?;
         }
-        let plan = postcard::to_stdvec(&planned)
+        let plan = postcard::to_vec(&planned)
             .map_err(|e| EngineError::Invalid(format!("cannot encode the exec plan: {e}")))?;
         let number = link.next_number();
         let exit = Arc::new(ExecExit::default());

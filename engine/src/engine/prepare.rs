@@ -27,7 +27,7 @@ impl Inner {
             // The user's ids come from the image's passwd.
             chown_to_user(config, files, (plan.process.uid, plan.process.gid))?;
         }
-        postcard::to_stdvec(&plan).map_err(|e| EngineError::Invalid(format!("cannot encode the start plan: {e}")))
+        postcard::to_vec(&plan).map_err(|e| EngineError::Invalid(format!("cannot encode the start plan: {e}")))
     }
 
     /// The file of the host's lease.

@@ -16,7 +16,7 @@ struct Full(AtomicUsize);
 impl Watch for Full {
     fn before(&self, act: Act<'_>) -> io::Result<()> {
         let needs_room = !matches!(act, Act::Remove(_) | Act::Rename(..) | Act::SyncDir(_) | Act::SyncFile(_));
-        let left = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+        let left = self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         if left.is_err() && needs_room { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 

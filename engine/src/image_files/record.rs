@@ -87,7 +87,7 @@ impl Record {
     fn write_incomplete(&self, place: &Path) -> io::Result<File> {
         let mut bytes = serde_json::to_vec(&self.head)?;
         bytes.push(b'\n');
-        let bytes = postcard::to_extend(&self.listing, bytes).map_err(io::Error::other)?;
+        postcard::to_extend(&self.listing, &mut bytes).map_err(io::Error::other)?;
 
         let mut file = File::create(place.join(INCOMPLETE_FILE))?;
         file.write_all(&bytes)?;

@@ -42,7 +42,6 @@ pub(crate) fn start(listener: OwnedFd) -> io::Result<()> {
 }
 
 /// Runs the process. Its standard input is the listener.
-#[must_use]
 pub fn main() -> ExitCode {
     crate::memory::limit_arenas(1);
     let _ = nix::sys::prctl::set_name(c"orch-users");

@@ -58,8 +58,8 @@ impl Outgoing {
     /// # Errors
     /// `Malformed` when it is beyond the bounds.
     pub fn new<T: Serialize>(version: u16, message: &T, descriptors: Vec<OwnedFd>) -> Result<Self, FrameError> {
-        let bytes =
-            postcard::to_extend(message, vec![0_u8; HEADER_BYTES]).map_err(|e| FrameError::Malformed(e.to_string()))?;
+        let mut bytes = vec![0_u8; HEADER_BYTES];
+        postcard::to_extend(message, &mut bytes).map_err(|e| FrameError::Malformed(e.to_string()))?;
         let body = bytes.len() - HEADER_BYTES;
         if body > MAX_BODY_BYTES || descriptors.len() > descriptor::MAX_PASSED_DESCRIPTORS {
             return Err(FrameError::Malformed(format!(

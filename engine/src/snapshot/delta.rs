@@ -40,7 +40,7 @@ pub(super) enum Record<'r> {
 }
 
 pub(super) fn write_record(to: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
-    let bytes = postcard::to_stdvec(record).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(record).map_err(io::Error::other)?;
     to.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
     to.write_all(&bytes)
 }

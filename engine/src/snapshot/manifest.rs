@@ -63,7 +63,7 @@ impl Manifest {
 
     /// Names the content: equal folders have the same.
     pub(super) fn id(&self) -> io::Result<String> {
-        let digest = Sha256::digest(postcard::to_stdvec(&self.items).map_err(io::Error::other)?);
+        let digest = Sha256::digest(postcard::to_vec(&self.items).map_err(io::Error::other)?);
         Ok(hex::encode(&digest[..16]))
     }
 

@@ -92,7 +92,7 @@ impl Index {
     }
 
     pub(super) fn write(&self, path: &Path) -> Result<(), IoError> {
-        let bytes = postcard::to_stdvec(self).map_err(io::Error::other);
+        let bytes = postcard::to_vec(self).map_err(io::Error::other);
         bytes.and_then(|bytes| std::fs::write(path, bytes)).map_err(IoError::on("write", path))
     }
 

@@ -113,7 +113,7 @@ impl SnapshotStore {
             }
             std::fs::write(
                 folder.join(format!("{MANIFEST_PREFIX}{result}")),
-                postcard::to_stdvec(&new).map_err(io::Error::other)?,
+                postcard::to_vec(&new).map_err(io::Error::other)?,
             )?;
             std::fs::write(folder.join(NEWEST_FILE), &result)?;
             let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);

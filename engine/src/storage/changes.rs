@@ -98,7 +98,7 @@ fn list_path(root: &Path) -> PathBuf {
 pub(super) fn record(root: &Path) -> io::Result<()> {
     let listed = Listed::read(&File::open(root)?.into(), 0)?;
     let path = list_path(root);
-    std::fs::write(&path, postcard::to_stdvec(&listed).map_err(io::Error::other)?)?;
+    std::fs::write(&path, postcard::to_vec(&listed).map_err(io::Error::other)?)?;
     // A write within the same tick of the file system's clock would leave the change time as it is.
     let (file, latest, began) = (File::open(&path)?, listed.latest_change(), Instant::now());
     while file.metadata().map(|now| (now.ctime(), now.ctime_nsec()))? <= latest && began.elapsed() < LONGEST_CLOCK_TICK

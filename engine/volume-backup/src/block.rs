@@ -72,8 +72,8 @@ pub(crate) fn store(
 /// Writes into a file that already has its size. Whole pages of zeros stay holes.
 pub(crate) fn write(file: &File, offset: u64, content: &[u8]) -> io::Result<()> {
     let mut start = 0;
-    for (number, page) in content.chunks_exact(PAGE_BYTES).enumerate() {
-        if page == [0; PAGE_BYTES] {
+    for (number, page) in content.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
+        if *page == [0; PAGE_BYTES] {
             file.write_all_at(&content[start..number * PAGE_BYTES], offset + start as u64)?;
             start = (number + 1) * PAGE_BYTES;
         }

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use rtnetlink::packet_core::{NetlinkSerializable, Parseable};
+use rtnetlink::packet_core::{Emitable, Parseable};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 use rtnetlink::packet_route::link::{
     InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo,
@@ -99,9 +99,10 @@ impl LinkBatch {
 
     fn push(&mut self, message: &RouteNetlinkMessage, flags: u16) {
         self.batch.push(message.message_type(), flags, |bytes| {
-            let start = bytes.len();
-            bytes.resize(start + NetlinkSerializable::buffer_len(message), 0);
-            message.serialize(&mut bytes[start..]);
+            // Only an attribute beyond 64 KiB fails. The request then stays empty, and the kernel refuses it.
+            if let Err(error) = message.emit(bytes) {
+                tracing::warn!(%error, "cannot encode a request for the kernel");
+            }
         });
     }
 
@@ -131,17 +132,17 @@ impl LinkBatch {
             .name(pair.name)
             .address(pair.mac.0.to_vec())
             .mtu(pair.mtu)
-            .append_extra_attribute(LinkAttribute::NumTxQueues(1))
-            .append_extra_attribute(LinkAttribute::NumRxQueues(1))
+            .append_attribute(LinkAttribute::NumTxQueues(1))
+            .append_attribute(LinkAttribute::NumRxQueues(1))
             .setns_by_fd(pair.namespace.as_raw_fd())
             .build();
         let message = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Veth)
             .name(pair.host_name)
             .mtu(pair.mtu)
             .controller(pair.bridge)
-            .append_extra_attribute(LinkAttribute::NumTxQueues(1))
-            .append_extra_attribute(LinkAttribute::NumRxQueues(1))
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
+            .append_attribute(LinkAttribute::NumTxQueues(1))
+            .append_attribute(LinkAttribute::NumRxQueues(1))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]))
             .build();
         self.push_creation(message);
         self.set_port(pair.host_name, pair.isolated, &pair.alias);
@@ -169,8 +170,8 @@ impl LinkBatch {
     pub(crate) fn stop_port(&mut self, name: &str) {
         let message = LinkMessageBuilder::<LinkUnspec>::new()
             .name(name)
-            .append_extra_attribute(LinkAttribute::OperState(State::Dormant))
-            .append_extra_attribute(LinkAttribute::Mode(LinkMode::Dormant))
+            .append_attribute(LinkAttribute::OperState(State::Dormant))
+            .append_attribute(LinkAttribute::Mode(LinkMode::Dormant))
             .build();
         self.push(&RouteNetlinkMessage::SetLink(message), 0);
     }
@@ -209,7 +210,7 @@ impl LinkBatch {
 
     /// Sets an interface up, and its MTU.
     pub(crate) fn set_up(&mut self, index: u32, mtu: Option<u32>) {
-        let mut message = LinkMessageBuilder::<LinkUnspec>::new().index(index).up();
+        let mut message = LinkMessageBuilder::<LinkUnspec>::new().ifindex(index).up();
         if let Some(mtu) = mtu {
             message = message.mtu(mtu);
         }
@@ -218,7 +219,7 @@ impl LinkBatch {
 
     pub(crate) fn set_mtu(&mut self, index: u32, mtu: u32) {
         self.push(
-            &RouteNetlinkMessage::SetLink(LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(mtu).build()),
+            &RouteNetlinkMessage::SetLink(LinkMessageBuilder::<LinkUnspec>::new().ifindex(index).mtu(mtu).build()),
             0,
         );
     }
@@ -257,7 +258,7 @@ impl LinkBatch {
         let message = match address {
             IpAddr::V4(v4) => {
                 let mut message =
-                    AddressMessageBuilder::<std::net::Ipv4Addr>::new().index(index).address(v4, length).build();
+                    AddressMessageBuilder::<std::net::Ipv4Addr>::new().ifindex(index).address(v4, length).build();
                 if v4.is_loopback() {
                     message.header.scope = AddressScope::Host;
                 }
@@ -265,8 +266,8 @@ impl LinkBatch {
             }
             IpAddr::V6(v6) => {
                 let mut message =
-                    AddressMessageBuilder::<std::net::Ipv6Addr>::new().index(index).address(v6, length).build();
-                message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
+                    AddressMessageBuilder::<std::net::Ipv6Addr>::new().ifindex(index).address(v6, length).build();
+                message.attributes.push(AddressAttribute::Flags(AddressFlags::NoDad));
                 message
             }
         };
@@ -299,8 +300,12 @@ impl LinkBatch {
 
 fn default_route(gateway: IpAddr, index: u32) -> RouteMessage {
     match gateway {
-        IpAddr::V4(v4) => RouteMessageBuilder::<std::net::Ipv4Addr>::new().gateway(v4).output_interface(index).build(),
-        IpAddr::V6(v6) => RouteMessageBuilder::<std::net::Ipv6Addr>::new().gateway(v6).output_interface(index).build(),
+        IpAddr::V4(v4) => {
+            RouteMessageBuilder::<std::net::Ipv4Addr>::new_static().gateway(v4).output_interface(index).build()
+        }
+        IpAddr::V6(v6) => {
+            RouteMessageBuilder::<std::net::Ipv6Addr>::new_static().gateway(v6).output_interface(index).build()
+        }
     }
 }
 

@@ -241,7 +241,7 @@ impl NetlinkSocket {
         // The kernel may have no netfilter at all. On this protocol it sends nothing, and refuses every request.
         let is_absent = protocol == libc::NETLINK_NETFILTER && crate::kernel::unfiltered::is_on();
         let protocol = if is_absent { libc::NETLINK_USERSOCK } else { protocol };
-        let mut socket = Socket::new(protocol as isize)?;
+        let socket = Socket::new(protocol)?;
         // Explanations cost nothing without a failure. The copy of the request in each error is not needed.
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_cap_ack(true);
@@ -256,7 +256,7 @@ impl NetlinkSocket {
         setsockopt(&socket, sockopt::ReceiveTimeout, &answer).map_err(io::Error::from)?;
         let port = socket.bind_auto()?.port_number();
         socket.connect(&SocketAddr::new(0, 0))?;
-        Ok(NetlinkSocket { socket: Arc::new(socket), port, sequence: 1, answer: Vec::with_capacity(64 << 10) })
+        Ok(NetlinkSocket { socket: Arc::new(socket), port, sequence: 1, answer: vec![0; 64 << 10] })
     }
 
     /// A membership in a multicast group, not joined yet.
@@ -283,8 +283,8 @@ impl NetlinkSocket {
         self.socket.send(&batch.bytes, 0).map_err(io_error)?;
         let mut errors = Vec::new();
         loop {
-            self.receive().map_err(io_error)?;
-            for message in messages(&self.answer) {
+            let length = self.receive().map_err(io_error)?;
+            for message in messages(&self.answer[..length]) {
                 let request = message.sequence.wrapping_sub(first) as usize;
                 // Answers to an earlier exchange that timed out are skipped.
                 if message.kind != ERROR || request >= batch.len() {
@@ -302,8 +302,7 @@ impl NetlinkSocket {
 
     /// Whether no further answer is queued. The kernel queues all answers to a batch before `sendmsg` returns.
     fn is_drained(&self) -> bool {
-        let mut probe = Vec::with_capacity(1);
-        self.socket.recv(&mut probe, libc::MSG_DONTWAIT | libc::MSG_PEEK).is_err()
+        self.socket.recv(&mut [0], libc::MSG_DONTWAIT | libc::MSG_PEEK).is_err()
     }
 
     /// Sends one request, for a dump or with an acknowledgement, and passes the type and body of each answered object to `each`.
@@ -317,8 +316,8 @@ impl NetlinkSocket {
         self.socket.send(&request.bytes, 0).map_err(|e| NetlinkError::from_io(&e))?;
         let mut interrupted = false;
         loop {
-            self.receive().map_err(|e| NetlinkError::from_io(&e))?;
-            for message in messages(&self.answer).filter(|m| m.sequence == sequence) {
+            let length = self.receive().map_err(|e| NetlinkError::from_io(&e))?;
+            for message in messages(&self.answer[..length]).filter(|m| m.sequence == sequence) {
                 interrupted |= message.flags & INTERRUPTED != 0;
                 match message.kind {
                     DONE => return end_of_dump(&message, interrupted),
@@ -345,7 +344,7 @@ impl NetlinkSocket {
             Ok(_) => {}
         }
         match self.receive() {
-            Ok(()) => messages(&self.answer).for_each(|message| each(&message)),
+            Ok(length) => messages(&self.answer[..length]).for_each(|message| each(&message)),
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
                 each(&Message { kind: 0, flags: 0, sequence: 0, port: 0, body: &[] });
             }
@@ -357,20 +356,19 @@ impl NetlinkSocket {
     /// Passes the notifications that have arrived to `each`, those of `most` datagrams. Lost ones are not reported.
     pub(crate) fn drain(&mut self, most: usize, mut each: impl FnMut(&Message<'_>)) {
         for _ in 0..most {
-            self.answer.clear();
             match self.socket.recv(&mut self.answer, libc::MSG_DONTWAIT) {
-                Ok(_) => messages(&self.answer).for_each(|message| each(&message)),
+                Ok(length) => messages(&self.answer[..length]).for_each(|message| each(&message)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(_) => {}
             }
         }
     }
 
-    fn receive(&mut self) -> io::Result<()> {
+    /// Reads one datagram into `answer`, and returns its length.
+    fn receive(&mut self) -> io::Result<usize> {
         loop {
-            self.answer.clear();
             match self.socket.recv(&mut self.answer, 0) {
-                Ok(_) => return Ok(()),
+                Ok(length) => return Ok(length),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }

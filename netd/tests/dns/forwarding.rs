@@ -175,7 +175,7 @@ fn long(asked: &Message, tcp: bool) -> Vec<Vec<u8>> {
     let mut message = reply(asked, ResponseCode::NoError);
     if tcp {
         for number in 0..60 {
-            let text = TXT::new(vec![format!("{number:03} {}", "x".repeat(96))]);
+            let text = TXT::try_new([format!("{number:03} {}", "x".repeat(96)).into_bytes()].into_iter()).unwrap();
             message.add_answer(Record::from_rdata(asked.queries[0].name.clone(), 60, RData::TXT(text)));
         }
     } else {

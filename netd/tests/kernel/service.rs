@@ -241,8 +241,8 @@ fn services_are_available_only_to_sandboxes_on_their_networks() {
             desired.overlays[0].remote.insert(orch_netd::RemoteEndpoint::new(nth(10), host.address.into()));
             desired
         };
-        for n in 1..3 {
-            cluster.hosts[n].apply(&remote(n));
+        for (n, host) in cluster.hosts.iter().enumerate().take(3).skip(1) {
+            host.apply(&remote(n));
         }
         // Its default route uses network b, but its source address is the one on network a.
         for _ in 0..6 {

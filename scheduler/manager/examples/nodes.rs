@@ -75,7 +75,7 @@ struct Node {
 
 impl Node {
     async fn run(mut self, first_turn: usize) {
-        for turn in first_turn.. {
+        for turn in first_turn..=usize::MAX {
             let managers = self.peers.membership().borrow().as_ref().map(|it| it.managers.clone()).unwrap_or_default();
             // The figures show a node without a session.
             let _ = self.converse(&managers[turn % managers.len()]).await;

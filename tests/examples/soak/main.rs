@@ -3,7 +3,6 @@
 //! A round injects up to two faults, requests one or two changes meanwhile, ends the faults, waits until the cluster has settled, and
 //! compares the state of the control plane with the containers, networks and files on each host. Exits with 1 at the first difference that
 //! persists.
-#![expect(clippy::print_stdout, reason = "its output is its purpose")]
 
 mod act;
 mod check;

@@ -7,7 +7,8 @@ const BLOCK_BYTES: usize = 512;
 /// The archive with a valid checksum in each block that has the magic of a header. Without that, no mutated header would be read.
 pub(crate) fn with_checksums(input: &[u8]) -> Vec<u8> {
     let mut archive = input.to_vec();
-    for block in archive.chunks_exact_mut(BLOCK_BYTES).filter(|block| block[257..].starts_with(b"ustar")) {
+    for block in archive.as_chunks_mut::<BLOCK_BYTES>().0.iter_mut().filter(|block| block[257..].starts_with(b"ustar"))
+    {
         let mut header = Header::from_byte_slice(block).clone();
         header.set_cksum();
         block.copy_from_slice(header.as_bytes());

@@ -53,7 +53,7 @@ impl Supervisor {
     /// are deliberately not checked, because a restart would not repair them.
     pub(super) async fn watch(&self, router: &Router, agent: &Agent) -> Infallible {
         let Some(interval) = self.watchdog_interval.filter(|_| self.socket.is_some()) else {
-            return std::future::pending().await;
+            std::future::pending::<Infallible>().await
         };
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

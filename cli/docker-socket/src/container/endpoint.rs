@@ -136,8 +136,8 @@ pub(crate) fn endpoints(
     networks: &[NetworkView],
 ) -> Map<String, Value> {
     let (mode, none) = (details.network_mode(view), Addresses::default());
-    let built_in =
-        Some((&mode, &none)).filter(|_| view.networks.is_empty() && matches!(mode.as_str(), "host" | "none"));
+    let is_built_in = view.networks.is_empty() && matches!(mode.as_str(), "host" | "none");
+    let built_in = if is_built_in { Some((&mode, &none)) } else { None };
     let all = view.networks.iter().chain(built_in);
     all.map(|(name, addresses)| (name.clone(), endpoint(view, details, connections, networks, name, addresses)))
         .collect()

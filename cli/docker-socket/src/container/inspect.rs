@@ -282,7 +282,7 @@ fn host_config(view: &ContainerView, details: &Details, live: &ContainerDetails)
     set("RestartPolicy", restart_policy(live.restart_policy));
     set("NetworkMode", details.network_mode(view).into());
     for (name, paths) in [("MaskedPaths", &engine.masked_paths), ("ReadonlyPaths", &engine.read_only_paths)] {
-        set(name, json!(Some(paths).filter(|_| !engine.privileged)));
+        set(name, json!(if engine.privileged { None } else { Some(paths) }));
     }
     config
 }

@@ -85,7 +85,7 @@ impl<'c> Copier<'c> {
             Ok(())
         };
         let take_thread =
-            || self.free_threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(1));
+            || self.free_threads.try_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(1));
         let help = || {
             let done = work(&mut |_| {});
             self.free_threads.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,5 @@
 //! A registry in this process that does what a test says, and remembers what it was asked.
+#![expect(clippy::result_large_err, reason = "the errors are those of the crate")]
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

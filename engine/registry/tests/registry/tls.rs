@@ -17,7 +17,7 @@ use crate::scripted::{Client, Contents, Reply, Server, assert_says, limits, word
 
 /// Puts TLS before a server, and returns `elsewhere.test:port`.
 async fn with_tls(server: &Server, certificate: &str, key: &str, version: &'static SupportedProtocolVersion) -> String {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = orch_https::provider();
     let key = provider.key_provider.load_private_key(PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap()).unwrap();
     let identity = CertifiedKey::new(vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()], key);
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();

@@ -53,7 +53,7 @@ impl Map {
     }
 
     fn parts(&mut self, fields: &[u8]) -> Result<(), String> {
-        for field in fields.chunks_exact(24) {
+        for field in fields.as_chunks::<24>().0 {
             // An empty field ends the list.
             if field.iter().all(|byte| *byte == 0) {
                 break;

@@ -75,8 +75,10 @@ impl Compiler<'_> {
         for mount in &plan.mounts {
             for op in self.mount(mount, plan, cgroup)? {
                 ops.push(op);
-                let source = if let MountSource::Bind { source, subpath, .. } = &mount.source {
-                    Some(source).filter(|_| subpath.is_empty())
+                let source = if let MountSource::Bind { source, subpath, .. } = &mount.source
+                    && subpath.is_empty()
+                {
+                    Some(source)
                 } else {
                     None
                 };

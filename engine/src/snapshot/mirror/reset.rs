@@ -48,7 +48,7 @@ impl Baseline {
         let now_ns = now.tv_sec().saturating_mul(1_000_000_000).saturating_add(now.tv_nsec());
         let index = Index(note(&folder, &fstat(&folder)?, now_ns, 0)?);
         let baseline = Self { source: source.to_owned(), index };
-        std::fs::write(path, postcard::to_stdvec(&baseline).map_err(io::Error::other)?)
+        std::fs::write(path, postcard::to_vec(&baseline).map_err(io::Error::other)?)
     }
 }
 

@@ -19,7 +19,8 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The program with the `shim` command: built with the tests, beside them.
 pub(crate) fn enginectl() -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    let path = own.parent().unwrap().parent().unwrap().join("examples/enginectl");
+    let examples = own.ancestors().map(|folder| folder.join("examples")).find(|folder| folder.is_dir()).unwrap();
+    let path = examples.join("enginectl");
     assert!(
         path.exists(),
         "{} is missing: run cargo build -p orch-engine --example enginectl (cargo test -p orch-engine does)",

@@ -84,7 +84,7 @@ impl Fixture {
     pub(crate) fn plan(&self) -> LaunchPlan {
         let plan = prepare(&self.config, &self.context).unwrap();
         // Encoded and decoded, as on its way to the shim.
-        let bytes = postcard::to_stdvec(&plan).unwrap();
+        let bytes = postcard::to_vec(&plan).unwrap();
         let arrived: LaunchPlan = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(plan, arrived);
         arrived

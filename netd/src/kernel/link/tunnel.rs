@@ -75,7 +75,7 @@ impl LinkBatch {
         ];
         match tunnel.local {
             // The inner packet has its own checksums, and many cards cannot compute both at once. IPv6 requires the outer one.
-            IpAddr::V4(v4) => info.extend([InfoVxlan::Local(v4), InfoVxlan::UDPCsum(false)]),
+            IpAddr::V4(v4) => info.extend([InfoVxlan::Local(v4), InfoVxlan::UdpCsum(false)]),
             IpAddr::V6(v6) => info.push(InfoVxlan::Local6(v6)),
         }
         let mut message = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Vxlan)
@@ -137,7 +137,7 @@ impl LinkBatch {
             InfoBridgePort::UnicastFlood(false),
             InfoBridgePort::MulticastFlood(false),
             InfoBridgePort::BroadcastFlood(false),
-            InfoBridgePort::NeighSupress(true),
+            InfoBridgePort::NeighSuppress(true),
         ];
         let message = LinkMessageBuilder::<LinkUnspec>::new()
             .name(name)

@@ -54,7 +54,10 @@ mod tests {
     fn round_is_limited_in_bytes_and_has_no_request_that_has_ended() {
         let (queue, mut callers) = (RoundQueue::<_, (), 1>::default(), Vec::new());
         for (name, bytes) in [("a", 5), ("ended", 1), ("b", 5), ("c", 1), ("huge", 20), ("d", 1)] {
-            callers.extend(Some(queue.push(name, bytes)).filter(|_| name != "ended"));
+            let caller = queue.push(name, bytes);
+            if name != "ended" {
+                callers.push(caller);
+            }
         }
         assert_eq!([(); 5].map(|()| queue.take_round(10).0.join(" ")), ["a b", "c", "huge", "d", ""]);
     }

@@ -92,6 +92,7 @@ impl Http1 {
         Ok(Self { requests, interims: mpsc::channel(MAX_INTERIM_ANSWERS) })
     }
 
+    #[expect(clippy::result_large_err, reason = "hyper gives the request back in its error")]
     async fn send(&mut self, mut request: Box<Request<Upload>>, interims: &mut Interims<'_>) -> Answer {
         let (sender, heads) = (self.interims.0.clone(), &mut self.interims.1);
         hyper::ext::on_informational(&mut request, move |answer| {
@@ -257,7 +258,9 @@ impl Backend {
     pub(crate) fn claim(self: &Arc<Self>) -> Option<Claim> {
         // In this order, either the request sees the removal or `busy` sees the request.
         self.requests.fetch_add(1, SeqCst);
-        Some(Claim { backend: Arc::clone(self), sender: None }).filter(|_| self.is_listed.load(SeqCst))
+        // Its drop takes the request back.
+        let claim = Claim { backend: Arc::clone(self), sender: None };
+        if self.is_listed.load(SeqCst) { Some(claim) } else { None }
     }
 
     fn keep(self: &Arc<Self>, sender: Sender) {
@@ -317,6 +320,7 @@ impl Claim {
         Ok(())
     }
 
+    #[expect(clippy::result_large_err, reason = "hyper gives the request back in its error")]
     pub(crate) async fn send(&mut self, request: Box<Request<Upload>>, interims: &mut Interims<'_>) -> Answer {
         // A connection is used again only after an answer.
         let mut sender = self.sender.take().expect("a request is sent after `reuse` or `connect`");

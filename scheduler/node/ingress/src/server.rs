@@ -52,7 +52,7 @@ impl Server {
     /// `limit`: of connections, and of open requests.
     pub(crate) fn new(limit: usize, workers: Workers) -> Self {
         let (table, tables) = watch::channel(Arc::default());
-        let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let mut tls = ServerConfig::builder_with_provider(orch_api::client::tls::provider())
             .with_safe_default_protocol_versions()
             .expect("ring has the cipher suites of TLS 1.2 and 1.3")
             .with_no_client_auth()

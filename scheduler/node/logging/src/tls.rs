@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use orch_https::verifier::{Authorities, Verifier};
 use orch_spec::log_driver::Tls;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 /// Reads the files each time, so that a new connection has renewed certificates.
 pub(crate) fn client_config(tls: &Tls) -> io::Result<ClientConfig> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = orch_https::provider();
     let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

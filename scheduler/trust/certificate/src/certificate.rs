@@ -53,7 +53,7 @@ impl Certificate {
 
         let key = PrivateKeyDer::from_pem_slice(without_byte_order_mark(&pair.key.0))
             .map_err(|_| "the key is not in PEM format, or has a passphrase")?;
-        match CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()) {
+        match CertifiedKey::from_der(chain, key, &orch_https::provider()) {
             Ok(key) => Ok(Self { key: Arc::new(key), not_before, not_after }),
             Err(rustls::Error::InconsistentKeys(_)) => {
                 Err("the key does not belong to the first certificate".to_owned())

@@ -87,7 +87,7 @@ mod tests {
         let authority = authority("c", SystemTime::now()).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(chain(&authority.chain.0).unwrap());
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = orch_https::provider().signature_verification_algorithms.all;
         let is_believed = |host| {
             let issued = Certificate::read(&issue(&authority, host, SystemTime::now()).unwrap()).unwrap();
             assert!(issued.covers(host) && !issued.covers("other.test"));

@@ -36,6 +36,7 @@ pub fn digest(bytes: &[u8]) -> [u8; 32] {
 }
 
 /// The cryptography that everything uses.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; deny.toml says why orch has no second library")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

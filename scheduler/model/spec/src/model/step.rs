@@ -38,7 +38,7 @@ pub(crate) fn target(index: usize, path: &str) -> String {
 /// The step and the path that a target stands for. `None` = a path of the service's own container.
 pub fn split(target: &str) -> Option<(usize, &str)> {
     let (index, path) = target.strip_prefix(PREFIX)?.split_once(']')?;
-    Some((index.parse().ok()?, path)).filter(|_| path.starts_with('/'))
+    if path.starts_with('/') { Some((index.parse().ok()?, path)) } else { None }
 }
 
 /// The mounts or files of a service that a container gets, at their paths there: that of a step, or with `None` the service's own.

@@ -112,18 +112,19 @@ impl Builder<'_> {
 
     fn take(&mut self, event: Event<'_>, span: Span) -> Step {
         match event {
-            Event::DocumentStart(..) => {
+            Event::DocumentStart { .. } => {
                 self.anchors.clear();
                 Ok(())
             }
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 self.charge(1, text.len(), span)?;
                 let mark = mark_of(tag.as_deref());
-                if style == ScalarStyle::Plain {
+                let is_plain = matches!(style, ScalarStyle::Plain { .. });
+                if is_plain {
                     self.no_break_space(&text, span);
                 }
-                let plain_merge = style == ScalarStyle::Plain && &*text == "<<";
-                let value = resolve(text, style, tag.as_deref());
+                let plain_merge = is_plain && &*text == "<<";
+                let value = resolve(text, is_plain, tag.as_deref());
                 let mut node = Node::new(value, span);
                 node.mark = mark;
                 if let Value::Text(text) = &node.value {
@@ -134,14 +135,14 @@ impl Builder<'_> {
                 }
                 self.place(node, 0, plain_merge)
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                 self.open(Value::List(Vec::new()), anchor, mark_of(tag.as_deref()), span)
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id: anchor, tag, .. } => {
                 self.open(Value::Map(Map::new()), anchor, mark_of(tag.as_deref()), span)
             }
-            Event::SequenceEnd | Event::MappingEnd => self.close(span),
-            Event::Alias(id) => self.alias(id, span),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close(span),
+            Event::Alias { anchor_id, .. } => self.alias(anchor_id, span),
             _ => Ok(()),
         }
     }
@@ -355,9 +356,9 @@ fn plain_words(info: &str) -> String {
 }
 
 /// What a scalar means: YAML 1.2's core schema with the numbers of Compose's parser (`022` is octal, `1_000` a thousand).
-fn resolve(text: Cow<'_, str>, style: ScalarStyle, tag: Option<&Tag>) -> Value {
+fn resolve(text: Cow<'_, str>, is_plain: bool, tag: Option<&Tag>) -> Value {
     let core = tag.and_then(Tag::core_suffix);
-    if core == Some("str") || (style != ScalarStyle::Plain && core.is_none()) {
+    if core == Some("str") || (!is_plain && core.is_none()) {
         return Value::Text(text.into());
     }
     match &*text {

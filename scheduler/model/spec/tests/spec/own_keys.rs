@@ -282,7 +282,7 @@ fn invalid_value_is_reported_and_keeps_its_form() {
         assert!(mistake.contains(&format!("`{key}")), "{mistake}");
         let text = serde_json::to_string(&spec).expect("a spec is JSON");
         assert!(text.contains(&format!(r#""extensions":{{"{key}":{{"map":{{"odd":{{"float":1.5}}}}}}}}"#)), "{text}");
-        let bytes = postcard::to_allocvec(&spec).expect("a spec has a binary form");
+        let bytes = postcard::to_vec(&spec).expect("a spec has a binary form");
         let again: StackSpec = postcard::from_bytes(&bytes).expect("the bytes are a spec");
         assert_eq!((&again, again.check_own_keys()), (&spec, Err(mistake)));
     }

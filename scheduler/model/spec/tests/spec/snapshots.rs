@@ -132,7 +132,7 @@ fn spec_survives_json_and_postcard_and_debug_hides_secrets() {
         let spec = loaded.spec.expect("a good stack has a spec");
         let json = serde_json::to_string(&spec).expect("serialises");
         assert_eq!(spec, serde_json::from_str(&json).expect("deserialises"));
-        let bytes = postcard::to_stdvec(&spec).expect("serialises");
+        let bytes = postcard::to_vec(&spec).expect("serialises");
         assert_eq!(spec, postcard::from_bytes(&bytes).expect("deserialises"));
         assert!(!format!("{spec:?}").contains("hunter2"), "{}: a secret is shown", script.display());
     }

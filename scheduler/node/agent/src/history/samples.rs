@@ -75,7 +75,7 @@ impl Samples {
             frame.rows.push((number, [used.cpu_ms, used.memory_kib, used.restarts, used.requests, used.errors]));
         }
 
-        let bytes = postcard::to_stdvec(&frame).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(&frame).map_err(io::Error::other)?;
         File::options().write(true).open(self.path(hour))?.write_all_at(&bytes, open.length)?;
         open.length += bytes.len() as u64;
         *guard = Some(open);

@@ -22,7 +22,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut changes = shared.version.subscribe();
     while !shared.lock().assigned && changes.changed().await.is_ok() {}
     let interval = u64::try_from(shortened(SAMPLE_INTERVAL).as_millis()).unwrap_or(u64::MAX);
-    for round in 0_u64.. {
+    for round in 0..=u64::MAX {
         let _ = shared.blocking(move |shared| record(shared, round % SAMPLES_PER_EXPIRY == 1)).await;
         // All nodes take their samples at the full minute, so that these can be added up.
         tokio::time::sleep(Duration::from_millis(interval - now_ms() % interval)).await;

@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 
 /// For `protocol: https`. Such containers make their own certificates, and the proxy knows their addresses, so it checks none.
 pub(super) static TLS: LazyLock<TlsConnector> = LazyLock::new(|| {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(orch_api::client::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("ring has the cipher suites of TLS 1.2 and 1.3");
     Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth())
@@ -54,7 +54,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        orch_api::client::tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -154,6 +154,7 @@ impl Download<'_> {
     }
 
     /// Receives the next bytes of a layer. While the transfer stalls, the progress shows what it waits for.
+    #[expect(clippy::result_large_err, reason = "the error is that of the registry")]
     async fn next(
         &self,
         bytes: &mut orch_registry::BlobStream,

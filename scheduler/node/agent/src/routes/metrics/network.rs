@@ -175,7 +175,7 @@ const PROTOCOL_COUNTERS: &[&str] = &[
 /// Pairs of lines: `Tcp: ActiveOpens …` and `Tcp: 12 …`.
 fn protocols(text: &str, out: &mut Exposition) {
     let lines: Vec<&str> = text.lines().collect();
-    for pair in lines.chunks_exact(2) {
+    for pair in lines.as_chunks::<2>().0 {
         let [Some((protocol, keys)), Some((_, values))] = [pair[0].split_once(": "), pair[1].split_once(": ")] else {
             continue;
         };
@@ -194,7 +194,7 @@ fn protocols(text: &str, out: &mut Exposition) {
 fn sockets(text: &str, out: &mut Exposition) {
     for (protocol, rest) in text.lines().filter_map(|line| line.split_once(": ")) {
         let words: Vec<&str> = rest.split(' ').collect();
-        for pair in words.chunks_exact(2) {
+        for pair in words.as_chunks::<2>().0 {
             let Ok(value) = pair[1].parse::<f64>() else { continue };
             let help = format!("{} of {protocol} sockets.", pair[0]);
             out.value(&format!("node_sockstat_{protocol}_{}", pair[0]), Kind::Gauge, &help, value);
