@@ -3,6 +3,7 @@
 
 pub mod chunks;
 pub mod each;
+pub(crate) mod events;
 pub mod legacy;
 pub mod lookup;
 pub mod reconnect;

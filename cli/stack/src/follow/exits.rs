@@ -7,33 +7,19 @@ use std::time::Duration;
 use orch_api::client::Client;
 use orch_api::control::{Event, EventAction};
 use orch_api::history::ExitCause;
-use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
 use orch_console::printer;
 
 use super::last_lines;
+use crate::client::events;
 use crate::progress::short_list;
 
 /// A quicker command has waited for no grace period, and need not ask.
 pub(super) const MIN_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// Usually the first crashes show the reason.
-const MAX_QUOTED_CONTAINERS: usize = 4;
-
-/// The events of a stack after a log index; none if the agent does not give them.
-async fn events(client: &Client, stack: &str, since: u64) -> Vec<Event> {
-    let query = ClusterEventQuery { since_index: Some(since), follow: false, stack: Some(stack.to_owned()) };
-    let mut all = Vec::new();
-    if let Ok(mut events) = client.call(&routes::EVENTS, [], &query).await {
-        while let Ok(Some(event)) = events.next().await {
-            all.push(event);
-        }
-    }
-    all
-}
 
 /// Names the services that have not stopped in time since a log index, as far as `is_own` is true for them.
 pub(super) async fn warn_of_kills(client: &Client, stack: &str, since: u64, is_own: impl Fn(&str) -> bool) {
-    let events = events(client, stack, since).await;
+    let events = events::since(client, stack, since).await.unwrap_or_default();
     let kills = events.iter().filter(|event| event.action == EventAction::StopTimeout);
     let services = kills.filter_map(|event| Some(event.attributes.get("service")?.as_str()));
     let services: BTreeSet<&str> = services.filter(|service| is_own(service)).collect();
@@ -48,7 +34,7 @@ pub(super) async fn warn_of_kills(client: &Client, stack: &str, since: u64, is_o
 
 /// Names the containers that have crashed after a log index, with their last lines. Returns whether there were any.
 pub(crate) async fn warn_of_crashes(client: &Client, stack: &str, since: u64) -> bool {
-    let events = events(client, stack, since).await;
+    let events = events::since(client, stack, since).await.unwrap_or_default();
     let mut crashes: BTreeMap<&str, (usize, &Event)> = BTreeMap::new();
     for event in events.iter().filter(|event| event.action == EventAction::Die) {
         if event.attributes.contains_key("crashed") {
@@ -58,7 +44,7 @@ pub(crate) async fn warn_of_crashes(client: &Client, stack: &str, since: u64) ->
     }
 
     for (position, (name, (count, last))) in crashes.iter().enumerate() {
-        if position < MAX_QUOTED_CONTAINERS
+        if position < last_lines::FAILED_CONTAINERS_MAX
             && let Ok(diagnosis) = client.call(&routes::CONTAINER_DIAGNOSIS, [*name], &()).await
             && let Some(exit) = diagnosis.last_exit.filter(|exit| exit.cause != ExitCause::Stopped)
         {

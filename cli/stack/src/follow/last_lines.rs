@@ -8,19 +8,19 @@ use orch_api::client::Client;
 use orch_api::control::{EventAction, TaskView};
 use orch_api::excerpt::{Excerpt, LINES_TO_READ};
 use orch_api::node::{FollowEnd, LogQuery};
-use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
 use orch_console::printer;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use crate::client::events;
 use crate::progress::ObservedStack;
 
 /// Logs that are read in advance. Each costs a connection to its node, and an update that gets past so many rarely fails.
 const LOG_READERS_MAX: usize = 16;
 /// Containers whose logs are shown: usually the first failures show the reason.
-const FAILED_CONTAINERS_MAX: usize = 4;
+pub(super) const FAILED_CONTAINERS_MAX: usize = 4;
 /// How long the first lines may take to arrive from a busy node. A container that printed nothing delays the error by as much.
 const FIRST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -148,10 +148,8 @@ impl LastLines {
 
     /// Tasks that have failed and are gone, by the stack's events. A rollback can remove one before any change has shown it on its node.
     async fn removed_failures(&self, observed: &ObservedStack, stack: &str, since: u64) -> Vec<TaskView> {
-        let query = ClusterEventQuery { since_index: Some(since), follow: false, stack: Some(stack.to_owned()) };
-        let Ok(mut events) = self.client.call(&routes::EVENTS, [], &query).await else { return Vec::new() };
         let mut failed = Vec::new();
-        while let Ok(Some(mut event)) = events.next().await {
+        for mut event in events::since(&self.client, stack, since).await.unwrap_or_default() {
             // Every ordinary stop ends with one of these.
             let has_failed =
                 event.attributes.get("exit_code").is_some_and(|code| !matches!(code.as_str(), "0" | "137" | "143"));

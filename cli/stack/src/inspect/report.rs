@@ -8,7 +8,6 @@ use anyhow::{Context, Result};
 use orch_api::client::Client;
 use orch_api::control::TaskView;
 use orch_api::node::LogQuery;
-use orch_api::query::ClusterEventQuery;
 use orch_api::routes;
 use orch_console::connect::connect;
 use orch_console::exit::Exit;
@@ -16,6 +15,7 @@ use orch_console::printer;
 use orch_console::settings::Settings;
 use serde_json::Value;
 
+use crate::client::events;
 use crate::project::stack_file;
 
 /// `report`.
@@ -33,10 +33,8 @@ pub(crate) async fn write(client: &Client, stack: &str, folder: &Path) -> Result
         std::fs::write(folder.join(name), text).with_context(|| format!("write {name} in {}", folder.display()))
     };
     save("ps.json", super::list::json_lines(client, &view).await?)?;
-    let query = ClusterEventQuery { since_index: Some(0), follow: false, stack: Some(stack.to_owned()) };
-    let mut events = client.call(&routes::EVENTS, [], &query).await?;
     let mut text = String::new();
-    while let Some(event) = events.next().await? {
+    for event in events::since(client, stack, 0).await? {
         text += &(serde_json::to_string(&event)? + "\n");
     }
     save("events.json", text)?;

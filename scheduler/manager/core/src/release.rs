@@ -17,7 +17,6 @@ mod surplus;
 mod target;
 pub(crate) mod version;
 mod way_back;
-mod working_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 

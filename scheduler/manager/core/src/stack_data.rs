@@ -28,6 +28,7 @@ mod saved_removal;
 mod schedule;
 mod status;
 mod survey;
+mod working_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

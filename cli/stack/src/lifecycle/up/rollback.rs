@@ -6,13 +6,13 @@ use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::{ApplyResponse, EventAction, Goal};
 use orch_api::error::ErrorCode;
-use orch_api::query::ClusterEventQuery;
 use orch_api::release::{ReleaseOriginView, ReleaseState, ReleaseView};
 use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
 
+use crate::client::events;
 use crate::follow::{self, Follow, way_back};
 
 /// How long after its client's timeout a release may get its own, and how often that is checked.
@@ -85,10 +85,8 @@ async fn await_verdict(client: &Client, stack: &str, index: u64) -> Vec<ReleaseV
 
 /// The warnings of a change that the leader has made by itself. They are events of its log entry.
 async fn warnings_of(client: &Client, stack: &str, index: u64) -> Result<Vec<String>> {
-    let query = ClusterEventQuery { since_index: Some(index - 1), follow: false, stack: Some(stack.to_owned()) };
-    let mut events = client.call(&routes::EVENTS, [], &query).await?;
     let mut warnings = Vec::new();
-    while let Some(mut event) = events.next().await? {
+    for mut event in events::since(client, stack, index - 1).await? {
         if event.action == EventAction::Warning && event.index == index {
             warnings.extend(event.attributes.remove("message"));
         }

@@ -260,7 +260,8 @@ impl State {
     fn status_events(&mut self, moment: Moment, old: &TaskStatus, new: &TaskStatus) {
         let id = &new.task;
         let had_died = self.has_reported_death(old, new);
-        let exit = self.exit_attributes(old, new);
+        let has_exited = new.finished_at != old.finished_at || new.state == TaskState::Exited;
+        let exit = if has_exited { self.exit_attributes(old, new) } else { Vec::new() };
         let mut emit = |action: &'static str, attributes: &[(&'static str, String)]| {
             self.task_event(moment, id, action, attributes)
         };

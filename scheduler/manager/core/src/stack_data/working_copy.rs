@@ -4,6 +4,7 @@ use std::path::Path;
 
 use orch_spec::model::MountSource;
 
+use super::folder_survey::project_of;
 use crate::state::State;
 
 impl State {
@@ -13,7 +14,7 @@ impl State {
         let Some(record) = stack.services.get(service) else { return false };
         let spec = &self.revision(record.revision).spec;
 
-        let project = stack.files.first().and_then(|file| Path::new(file).parent());
+        let project = Some(Path::new(project_of(&stack.files)));
         let build = spec.build_spec();
         let context = build.as_ref().map(|build| Path::new(&build.context));
 
