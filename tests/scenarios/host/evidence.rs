@@ -67,8 +67,9 @@ services:
   web: {{image: busybox, init: true, command: [sleep, infinity], stop_grace_period: 1s}}"
         ));
     };
-    let warnings =
-        |arguments: &[&str]| host.orch(arguments).ok().stderr.matches("warning: db did not stop in time").count();
+    let warnings = |arguments: &[&str]| {
+        host.orch(arguments).ok().stderr.matches("warning: service db did not stop in time").count()
+    };
     stack(1);
     host.up();
 
@@ -114,7 +115,7 @@ fn failure_of_mounted_code_is_one_problem_and_no_reason_for_a_rollback() {
         host.stack(&format!(
             "name: shop
 services:
-  migrate: {{image: busybox, environment: {{V: {version}}}, command: [sh, /app/migrate.sh], volumes: ['.:/app']}}
+  migrate: {{image: busybox, environment: {{V: {version}}}, command: [sh, /app/migrate.sh], volumes: ['.:/app', /data]}}
   api: {{image: busybox, init: true, command: [sleep, infinity], depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
         ));
     };
@@ -130,6 +131,13 @@ services:
     for output in [up, status, host.orch(&["ps"]).ok(), host.orch(&["why", "migrate"]).ok()] {
         assert!(!output.transcript().contains("rollback"), "{}", output.transcript());
     }
+
+    host.write("migrate.sh", "true");
+    host.up();
+    host.write("migrate.sh", "exit 1");
+    stack(3);
+    let up = host.orch(&["up", "-d", "--wait", "--snapshot"]).code(1).says(&["`orch undo` returns to the data of"]);
+    assert!(!up.stderr.contains("rollback"), "{}", up.stderr);
 }
 
 #[test]
@@ -142,5 +150,6 @@ fn run_says_that_its_image_is_older_than_the_sources() {
     assert!([run(), run()].iter().all(|output| !output.stderr.contains("--build")));
 
     host.write("test.sh", "echo newer");
-    run().says(&["the sources of tests have changed", "`orch run --build`"]);
+    run().says(&["the sources of tests have changed", "`orch run --build tests`"]);
+    host.orch(&["run", "--build", "tests"]).ok().prints(&["newer"]);
 }

@@ -25,8 +25,9 @@ pub(super) async fn warn_of_kills(client: &Client, stack: &str, since: u64, is_o
     let services: BTreeSet<&str> = services.filter(|service| is_own(service)).collect();
 
     if !services.is_empty() {
+        let noun = if services.len() == 1 { "service" } else { "services" };
         printer::warnings(&[format!(
-            "{} did not stop in time, and got SIGKILL: raise `stop_grace_period`, or add `init: true` if the program ignores SIGTERM",
+            "{noun} {} did not stop in time, and got SIGKILL: raise `stop_grace_period`, or add `init: true` if the program ignores SIGTERM",
             short_list(services)
         )]);
     }

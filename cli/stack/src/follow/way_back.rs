@@ -28,10 +28,7 @@ pub(crate) fn explain_old_agent(error: ClientError) -> ClientError {
 pub(crate) async fn hint(client: &Client, stack: &str, index: u64, failure: &Failure) -> Option<String> {
     let ReleaseList { releases, rollback, undo, working_copies, .. } = releases(client, stack).await;
     let mut failed = failure.services.iter().map(|(service, _)| service).chain(&failure.service);
-    // `undo` still helps a working copy whose migration has spoiled the data.
-    if failed.any(|service| working_copies.contains(service)) && undo.is_none() {
-        return None;
-    }
+    let is_working_copy = failed.any(|service| working_copies.contains(service));
 
     let own =
         releases.iter().find(|it| it.index <= index || index == 0).filter(|it| it.result != ReleaseState::Ready)?;
@@ -46,7 +43,7 @@ pub(crate) async fn hint(client: &Client, stack: &str, index: u64, failure: &Fai
     }
     let word = if has_failed { "has failed" } else { "is not ready" };
     let is_present = releases.first().is_some_and(|present| present.number == own.number);
-    let skipped = describe_skipped(&releases, rollback);
+    let skipped = if is_working_copy { None } else { describe_skipped(&releases, rollback) };
     if rollback.is_none() && is_present {
         return skipped.map(|skipped| format!("release {} {word}; {skipped}", own.number));
     }
@@ -60,6 +57,10 @@ pub(crate) async fn hint(client: &Client, stack: &str, index: u64, failure: &Fai
     // A rollback would take back the release of another command.
     if !is_present {
         return None;
+    }
+    // No release has the mounted code, but its migration may have spoiled the data.
+    if is_working_copy {
+        return with_data.map(|undo| format!("`orch undo` returns to the data of {}", age(&undo)));
     }
     let with_data =
         with_data.map(|undo| format!("`orch undo` returns to release {ready} with its data of {}; ", age(&undo)));

@@ -231,7 +231,7 @@ impl<'a> Deployment<'a> {
 
     /// Says what the progress of the containers will not show.
     async fn report_changes(&self, response: &ApplyResponse) {
-        self.images.report_stale(self.settings, self.client, "up").await;
+        self.images.report_stale(self.settings, self.client, None).await;
         if self.args.change_passphrase {
             printer::message("the passphrase of the stack file opens all backups of the repository");
         }

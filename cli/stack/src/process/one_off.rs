@@ -219,7 +219,7 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let mut warnings = made.warnings.clone();
     warnings.retain(|warning| !printed.contains(warning));
     printer::warnings(&warnings);
-    images.report_stale(settings, &client, "run").await;
+    images.report_stale(settings, &client, Some(name)).await;
     OneOff { settings, client: &client, stack: &stack, made: &made }.run(&args, goal, tty, stdin).await
 }
 

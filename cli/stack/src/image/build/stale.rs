@@ -21,8 +21,9 @@ use super::request::BuildOptions;
 use super::{BuildWhen, Builds, StackBuilds};
 
 impl StackBuilds<'_> {
-    /// Prints a hint if the sources of some services have changed since their images were built. `command` takes `--build`.
-    pub(crate) async fn report_stale(&self, settings: &Settings, client: &Client, command: &str) {
+    /// Prints a hint if the sources of some services have changed since their images were built. `run`: the service of a `run`; `None` = `up`.
+    pub(crate) async fn report_stale(&self, settings: &Settings, client: &Client, run: Option<&str>) {
+        let command = run.map_or("up --build".to_owned(), |service| format!("run --build {service}"));
         if settings.quiet || settings.progress == Progress::Quiet {
             return;
         }
@@ -34,7 +35,7 @@ impl StackBuilds<'_> {
             let names = services.iter().zip(edited).filter(|(_, is_edited)| *is_edited != Some(false));
             let names = Vec::from_iter(names.map(|(name, _)| name.as_str())).join(", ");
             if !names.is_empty() {
-                printer::message(&format!("note: edits of the sources of {names} need `orch {command} --build`"));
+                printer::message(&format!("note: edits of the sources of {names} need `orch {command}`"));
             }
             return;
         }
@@ -50,10 +51,10 @@ impl StackBuilds<'_> {
 
         // Only the host that has built an image knows its sources.
         let unknown = with_verdict(None);
-        if !unknown.is_empty() && self.follows_restore(client).await {
+        if run.is_none() && !unknown.is_empty() && self.follows_restore(client).await {
             let names = unknown.join(", ");
             printer::message(&format!(
-                "note: {names} got the image of the snapshot; `orch {command} --build` builds these sources"
+                "note: {names} got the image of the snapshot; `orch {command}` builds these sources"
             ));
         }
 
@@ -61,10 +62,10 @@ impl StackBuilds<'_> {
         match names.as_slice() {
             [] => {}
             [name] => printer::message(&format!(
-                "the sources of {name} have changed since its image was built: `orch {command} --build` builds it again"
+                "the sources of {name} have changed since its image was built: `orch {command}` builds it again"
             )),
             names => printer::message(&format!(
-                "the sources of {} have changed since their images were built: `orch {command} --build` builds them again",
+                "the sources of {} have changed since their images were built: `orch {command}` builds them again",
                 names.join(", ")
             )),
         }

@@ -123,10 +123,10 @@ impl<'a> Images<'a> {
         self.builds.as_ref().is_some_and(|builds| !builds.first().is_empty())
     }
 
-    /// Prints a hint if the sources of built images have changed. `command` takes `--build`.
-    pub(crate) async fn report_stale(&self, settings: &Settings, client: &Client, command: &str) {
+    /// Prints a hint if the sources of built images have changed. `run`: the service of a `run`; `None` = `up`.
+    pub(crate) async fn report_stale(&self, settings: &Settings, client: &Client, run: Option<&str>) {
         if let Some(builds) = &self.builds {
-            builds.report_stale(settings, client, command).await;
+            builds.report_stale(settings, client, run).await;
         }
     }
 
