@@ -142,12 +142,12 @@ async fn a_registry_with_passwords_wants_the_right_one() {
 
 /// A CA, and a certificate of it for 127.0.0.1.
 fn certificates() -> (String, String, String) {
-    let authority_key = KeyPair::generate().unwrap();
+    let authority_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = params.self_signed(&authority_key).unwrap();
     let issuer = Issuer::new(params, authority_key);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let names = vec!["127.0.0.1".to_owned(), "elsewhere.test".to_owned()];
     let certificate = CertificateParams::new(names).unwrap().signed_by(&key, &issuer).unwrap();
     (authority.pem(), certificate.pem(), key.serialize_pem())
@@ -225,7 +225,7 @@ impl Signer {
 
 #[tokio::test]
 async fn a_token_server_decides_who_may_push() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = CertificateParams::new(Vec::new()).unwrap().self_signed(&key).unwrap();
     let random = SystemRandom::new();
     let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.serialized_der(), &random).unwrap();

@@ -46,7 +46,10 @@ async fn registry() -> Server {
 
 /// One certificate for the CA and the server, as `openssl req -x509` makes it, and its key.
 fn own_authority(name: &str, years: (i32, i32)) -> (String, String) {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new([name.to_owned()]).unwrap());
+    let (key, mut params) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        CertificateParams::new([name.to_owned()]).unwrap(),
+    );
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     (params.not_before, params.not_after) = (date_time_ymd(years.0, 1, 1), date_time_ymd(years.1, 1, 1));
     (params.self_signed(&key).unwrap().pem(), key.serialize_pem())

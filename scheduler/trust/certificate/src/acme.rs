@@ -263,8 +263,9 @@ impl Account {
                     .unwrap_or("the CA has refused the order".into()));
             }
         }
-        let key = order.finalize().await?;
-        Ok(keyed(order.poll_certificate(&POLLING).await?, key))
+        let (key, request) = new_request(host).map_err(|error| Error::Other(error.into()))?;
+        order.finalize_csr(request.der()).await?;
+        Ok(keyed(order.poll_certificate(&POLLING).await?, key.serialize_pem()))
     }
 
     /// What the CA says about the renewal of a certificate; `None` if it says nothing.
@@ -273,6 +274,16 @@ impl Account {
         let window = info.suggested_window.start.into()..info.suggested_window.end.into();
         (window.start < window.end).then_some(Renewal { window, ask_after })
     }
+}
+
+/// A key, and the request to certify it. The library's own choice is P-384, with which each handshake of the proxy costs more.
+fn new_request(host: &str) -> Result<(rcgen::KeyPair, rcgen::CertificateSigningRequest), rcgen::Error> {
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let mut params = rcgen::CertificateParams::new([host.to_owned()])?;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+
+    let request = params.serialize_request(&key)?;
+    Ok((key, request))
 }
 
 /// What the CA has seen in place of the right answer.

@@ -36,7 +36,8 @@ fn params(
 /// # Errors
 /// When the host has no random numbers.
 pub fn authority(cluster: &str, now: SystemTime) -> Result<KeyedChain, rcgen::Error> {
-    let (mut params, key) = (params(Vec::new(), "orch", now, AUTHORITY_DAYS)?, KeyPair::generate()?);
+    let (mut params, key) =
+        (params(Vec::new(), "orch", now, AUTHORITY_DAYS)?, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?);
     params.distinguished_name.push(DnType::CommonName, format!("orch local authority {cluster:.12}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -55,7 +56,10 @@ pub fn authority(cluster: &str, now: SystemTime) -> Result<KeyedChain, rcgen::Er
 /// # Errors
 /// When the host has no random numbers.
 pub fn stand_in(now: SystemTime) -> Result<KeyedChain, rcgen::Error> {
-    let (params, key) = (params(Vec::new(), "orch ingress stand-in", now, AUTHORITY_DAYS)?, KeyPair::generate()?);
+    let (params, key) = (
+        params(Vec::new(), "orch ingress stand-in", now, AUTHORITY_DAYS)?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     Ok(keyed(params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
@@ -66,8 +70,10 @@ pub fn stand_in(now: SystemTime) -> Result<KeyedChain, rcgen::Error> {
 pub fn issue(authority: &KeyedChain, host: &str, now: SystemTime) -> Result<KeyedChain, rcgen::Error> {
     let [own, own_key] = [&authority.chain, &authority.key].map(|pem| String::from_utf8_lossy(&pem.0));
     let issuer = Issuer::from_ca_cert_pem(&own, KeyPair::from_pem(&own_key)?)?;
-    let (mut params, key) =
-        (params(vec![host.to_owned()], "orch ingress", now, CERTIFICATE_DAYS)?, KeyPair::generate()?);
+    let (mut params, key) = (
+        params(vec![host.to_owned()], "orch ingress", now, CERTIFICATE_DAYS)?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.use_authority_key_identifier_extension = true;

@@ -92,7 +92,7 @@ impl Authority {
     }
 
     fn with_params(params: CertificateParams) -> Result<Self, AuthorityError> {
-        let key = KeyPair::generate().map_err(AuthorityError::Make)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::Make)?;
         let certificate = params.self_signed(&key).map_err(AuthorityError::Make)?.der().clone();
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
@@ -188,7 +188,7 @@ impl Authority {
         now: SystemTime,
         life: Duration,
     ) -> Result<(String, Vec<u8>), AuthorityError> {
-        let key = KeyPair::generate().map_err(AuthorityError::Issue)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::Issue)?;
         let certificate = self.sign(subject, &key, now, life)?;
         Ok((key.serialize_pem(), certificate))
     }

@@ -174,7 +174,7 @@ impl Identity {
             let text = String::from_utf8(bytes).map_err(|e| wrong.clone()(e.into()))?;
             return KeyPair::from_pem(&text).map_err(|e| wrong(e.into()));
         }
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         self.write(KEY_FILE, key.serialize_pem().as_bytes())?;
         Ok(key)
     }
