@@ -386,3 +386,25 @@ fn undo_takes_back_up_v_of_a_stack_that_is_down() {
         assert_eq!(host.exec("db", "cat /anonymous/f"), "orders", "{policy}");
     }
 }
+
+#[test]
+fn search_through_old_snapshots_keeps_the_data_of_today() {
+    let host = deployed("");
+    host.orch(&["snapshot", "create", "old"]).ok();
+    host.orch(&["snapshot", "restore", "old"]).ok();
+    host.exec("db", "echo today >/data/f");
+
+    let replaced = || -> Vec<String> {
+        let names = host.orch(&["snapshot", "ls", "-q"]).ok();
+        names.text().lines().filter(|name| name.starts_with("restore-")).map(Into::into).collect()
+    };
+    let first = replaced();
+    host.orch(&["snapshot", "restore", "old"]).ok();
+    let today = replaced().into_iter().find(|name| !first.contains(name)).expect("the restore has taken a snapshot");
+    for _ in 0..6 {
+        host.orch(&["snapshot", "restore", "old"]).ok();
+    }
+
+    host.orch(&["snapshot", "restore", &today]).ok();
+    assert_eq!(host.exec("db", "cat /data/f"), "today");
+}

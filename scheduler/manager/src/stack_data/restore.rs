@@ -400,7 +400,7 @@ impl Data {
             (SnapshotPhase::Exchanging | SnapshotPhase::Collecting, _) | (SnapshotPhase::Ready, Cause::Restore) => {
                 let stack = snapshot.taker();
                 let replaces = snapshot.restored.is_some() && snapshot.cause == Cause::Restore;
-                let RestoreSummary { source, filled, warnings } = snapshot.restored.unwrap_or_default();
+                let RestoreSummary { source, filled, warnings, .. } = snapshot.restored.unwrap_or_default();
 
                 let source = self.record(&source).ok().filter(|source| source.id != job.id || !replaces);
                 let restored =

@@ -45,20 +45,37 @@ fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack
     !occasion.changes_settings && !renews_volumes && has_same_replicas
 }
 
-/// The snapshots of `down -v` that the trash would still keep. So a script that repeats `up` and `down -v` does not push out the real data.
-fn unexpired<'s>(downs: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
-    let now = downs.iter().max_by_key(|down| down.named).map_or(0, |down| down.created_at);
-    let longest = u64::try_from(stay_of_removed(Duration::MAX).as_millis()).unwrap_or(u64::MAX);
-    downs
-        .iter()
-        .copied()
-        .filter(|down| now < down.kept_until.unwrap_or(down.created_at.saturating_add(longest)))
-        .collect()
+/// Those of these snapshots with removed or replaced data that the trash would still keep. So neither a script that repeats `up` and
+/// `down -v` nor a search through old snapshots pushes out the real data.
+fn unexpired<'s>(spared: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
+    let now = spared.iter().max_by_key(|snapshot| snapshot.named).map_or(0, |snapshot| snapshot.created_at);
+    let end_of = |snapshot: &StackSnapshot| {
+        let age_ms = snapshot.restored.as_ref().and_then(|restore| restore.replaced_age_ms);
+        let age = age_ms.map_or(Duration::MAX, Duration::from_millis);
+        let stay = u64::try_from(stay_of_removed(age).as_millis()).unwrap_or(u64::MAX);
+        snapshot.kept_until.unwrap_or(snapshot.created_at.saturating_add(stay))
+    };
+    spared.iter().copied().filter(|snapshot| now < end_of(snapshot)).collect()
+}
+
+/// For how long containers may have written to the data that a restore replaces, milliseconds: since an earlier restore has copied it from a
+/// snapshot. `None` = some of it has another origin. `earlier`: the oldest first.
+fn age_of_replaced(snapshot: &StackSnapshot, earlier: &[&StackSnapshot]) -> Option<u64> {
+    let mut age = 0;
+    for part in &snapshot.parts {
+        let mut restores = earlier.iter().filter_map(|other| Some((other.created_at, other.restored.as_ref()?)));
+        let (time, restore) = restores.rfind(|(_, restore)| restore.filled.contains_key(&part.key))?;
+        if restore.has_moved {
+            return None;
+        }
+        age = age.max(snapshot.created_at.saturating_sub(time));
+    }
+    Some(age)
 }
 
 /// Takes the snapshots that `is_spared` selects out of the surplus, unless there are too many of one cause: each has the only copy of the
-/// data that a restore has replaced, or that `down -v` has removed. `all`: the first to go first. `lasting` selects those of
-/// `down -v` that stay in any number.
+/// data that a restore has replaced, or that `down -v` has removed. `all`: the first to go first. `lasting` selects those that
+/// stay in any number.
 fn spare_only_copies<'s>(
     all: &mut Vec<&'s StackSnapshot>,
     is_spared: impl Fn(&StackSnapshot) -> bool,
@@ -75,9 +92,8 @@ fn spare_only_copies<'s>(
         );
     }
 
-    let downs: Vec<_> =
-        all.iter().chain(&kept).copied().filter(|snapshot| snapshot.is_of_down() && is_spared(snapshot)).collect();
-    for snapshot in lasting(&downs) {
+    let spared: Vec<_> = all.iter().chain(&kept).copied().filter(|snapshot| is_spared(snapshot)).collect();
+    for snapshot in lasting(&spared) {
         surplus.remove(&snapshot.id);
     }
 
@@ -292,6 +308,14 @@ impl State {
         surplus_ids(&all)
     }
 
+    /// See [`age_of_replaced`]. The snapshot of the restore is not listed yet.
+    pub(crate) fn age_of_replaced_data(&self, snapshot: &StackSnapshot) -> Option<u64> {
+        if legacy::guesses_real_data(self) {
+            return None;
+        }
+        age_of_replaced(snapshot, &self.undo_snapshots(&snapshot.taker()))
+    }
+
     /// Whether a snapshot has the data that a restore has replaced. One that brings back removed volumes often replaces none.
     pub fn has_replaced_data(&self, snapshot: &StackSnapshot) -> bool {
         if legacy::counts_restores_without_data(self) {
@@ -355,6 +379,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::{RestoreSummary, SnapshotPart};
 
     /// The places of the snapshots that stay, after a `down -v` in each of these minutes, each of data that stays so many minutes.
     fn left_after(downs: &[(u64, u64)]) -> Vec<u64> {
@@ -383,5 +408,45 @@ mod tests {
         assert_eq!(left_after(&[&[(0, 5), (0, 900), (0, 5)], &rounds[..]].concat()), [1, 5, 6, 7, 8, 9]);
         assert_eq!(left_after(&[&[(0, 900)], &rounds[..], &[(900, 5)]].concat()), [4, 5, 6, 7, 8]);
         assert_eq!(left_after(&[(0, 5); 7]), [0, 1, 2, 3, 4, 5, 6]);
+    }
+
+    /// The same after restores of one volume in these minutes. That at `moving` brings it back from the trash.
+    fn left_after_restores(minutes: &[u64], moving: Option<u64>) -> Vec<u64> {
+        let mut listed = Vec::new();
+        for (named, minute) in (0..).zip(minutes) {
+            let mut snapshot = StackSnapshot {
+                id: named.to_string(),
+                cause: Cause::Restore,
+                named,
+                created_at: minute * 60_000,
+                parts: vec![SnapshotPart { key: "data".to_owned(), ..SnapshotPart::default() }],
+                ..StackSnapshot::default()
+            };
+            snapshot.restored = Some(RestoreSummary {
+                filled: [("data".to_owned(), "shop_data".to_owned())].into(),
+                has_moved: moving == Some(named),
+                replaced_age_ms: age_of_replaced(&snapshot, &Vec::from_iter(&listed)),
+                ..RestoreSummary::default()
+            });
+            listed.push(snapshot);
+
+            let mut all = Vec::from_iter(&listed);
+            spare_only_copies(&mut all, |_| true, unexpired);
+            let surplus = surplus_ids(&all);
+            listed.retain(|snapshot| !surplus.contains(&snapshot.id));
+        }
+        listed.iter().map(|snapshot| snapshot.named).collect()
+    }
+
+    #[test]
+    fn replaced_data_stays_for_as_long_as_it_was_in_use() {
+        let search = [0, 900, 910, 920, 930, 940, 950, 960, 970];
+        assert_eq!(left_after_restores(&search, None), [0, 1, 4, 5, 6, 7, 8]);
+
+        let after_undo = [0, 1, 10, 20, 30, 40, 50, 60];
+        assert_eq!(left_after_restores(&after_undo, Some(0)), [0, 1, 3, 4, 5, 6, 7]);
+
+        let hourly: Vec<u64> = (0..500).map(|hour| hour * 60).collect();
+        assert_eq!(left_after_restores(&hourly, None), [495, 496, 497, 498, 499]);
     }
 }

@@ -738,6 +738,7 @@ impl State {
         let nodes = nodes.into_iter().chain(replaced.iter().map(|part| part.node.clone())).collect();
         let source_id = source.id.clone();
         let source_name = source.name.clone();
+        let has_moved = source.is_of_removed_volumes();
         let mut kept =
             StackSnapshot { id: id.clone(), phase: SnapshotPhase::Exchanging, parts: replaced, nodes, ..kept };
 
@@ -746,7 +747,7 @@ impl State {
         for SnapshotPart { name, hostname, .. } in &kept.left_folders {
             plan.answer.warnings.push(format!("the former files of folder {name} stay on {hostname}"));
         }
-        kept.restored = self.restore_summary(&source_id, &plan);
+        kept.restored = self.restore_summary(&kept, &source_id, &plan, has_moved);
         self.snapshots.insert(id.clone(), kept);
 
         let reset_from = if is_reset { Some(source_id.clone()) } else { None };
@@ -768,7 +769,13 @@ impl State {
     }
 
     /// What any leader needs to report on a restore.
-    fn restore_summary(&self, source_id: &str, plan: &RestorePlan) -> Option<RestoreSummary> {
+    fn restore_summary(
+        &self,
+        kept: &StackSnapshot,
+        source_id: &str,
+        plan: &RestorePlan,
+        has_moved: bool,
+    ) -> Option<RestoreSummary> {
         if legacy::records_no_summary(self) {
             return None;
         }
@@ -777,6 +784,8 @@ impl State {
             source: source_id.to_owned(),
             filled: plan.exchanges.iter().map(|exchange| (exchange.key.clone(), exchange.volume.clone())).collect(),
             warnings: plan.answer.warnings.clone(),
+            has_moved,
+            replaced_age_ms: self.age_of_replaced_data(kept),
         })
     }
 

@@ -18,7 +18,8 @@ const REAL_DATA_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The oldest and the largest snapshot of `down -v` from the week before the newest. A script may repeat `up` and `down -v`, and only the
 /// first round has real data. The size alone does not show that, because a new database can be larger than one in use.
-pub(in crate::release) fn likely_real_data<'s>(downs: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
+pub(in crate::release) fn likely_real_data<'s>(spared: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
+    let downs: Vec<&StackSnapshot> = spared.iter().copied().filter(|snapshot| snapshot.is_of_down()).collect();
     let newest = downs.iter().max_by_key(|down| down.named).map_or(0, |down| down.created_at);
     let recent = downs.iter().copied().filter(|down| newest.saturating_sub(down.created_at) < REAL_DATA_MS);
 
