@@ -408,3 +408,29 @@ fn search_through_old_snapshots_keeps_the_data_of_today() {
     host.orch(&["snapshot", "restore", &today]).ok();
     assert_eq!(host.exec("db", "cat /data/f"), "today");
 }
+
+#[test]
+fn snapshot_before_up_has_the_last_save_of_a_service_that_is_renamed() {
+    let host = Host::with_busybox();
+    let write_stack = |service: &str| {
+        host.stack(&format!(
+            "name: shop
+x-snapshots: {{before_up: true}}
+services:
+  {service}:
+    image: busybox
+    command: [sh, -c, 'trap \"echo saved by {service} >>/data/f; exit\" TERM; touch /dev/shm/up; sleep infinity & wait']
+    healthcheck: {{test: [CMD, test, -e, /dev/shm/up], interval: 100ms, retries: 100}}
+    volumes: ['data:/data']
+volumes: {{data: {{}}}}"
+        ));
+    };
+    write_stack("redis");
+    host.up();
+
+    write_stack("cache");
+    host.orch(&["up", "--wait", "--remove-orphans"]).ok();
+    host.orch(&["undo"]).ok();
+    write_stack("redis");
+    assert_eq!(host.exec("redis", "cat /data/f"), "saved by redis");
+}

@@ -88,13 +88,18 @@ impl State {
         jobs.map(|task| task.service.clone()).collect()
     }
 
-    /// The servers among `writers` that an `up` with this plan replaces. A service with a profile would count as stopped in its last release,
+    /// The servers among `writers` that an `up` with this plan replaces or removes. A service with a profile would count as stopped in its last release,
     /// and no rollback would start it.
     pub fn replaced_servers(&self, stack: &str, plan: &Answer, writers: &BTreeSet<String>) -> Vec<TaskId> {
         let recreations = plan.plan.unordered().filter(|operation| operation.verb == Verb::Recreate);
         let replaced = recreations.map(|operation| operation.service.clone()).filter(|name| writers.contains(name));
 
-        let servers = self.servers_of(stack, &replaced.collect());
+        let replaced: BTreeSet<String> = replaced.collect();
+        let removals = plan.plan.unordered().filter(|operation| operation.verb == Verb::Remove);
+        let removed: BTreeSet<&TaskId> = removals.filter_map(|operation| operation.task.as_ref()).collect();
+
+        let mut servers = self.servers_of(stack, writers);
+        servers.retain(|task| replaced.contains(&task.service) || removed.contains(&task.id));
         let lasting = servers.into_iter().filter(|task| !self.revision(task.revision).has_profile());
         lasting.map(|task| task.id.clone()).collect()
     }
