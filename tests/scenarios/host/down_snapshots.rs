@@ -87,6 +87,7 @@ fn repeated_up_and_down_v_keep_the_snapshot_with_the_orders() {
         host.orch(&["down", "-v"]).ok();
     }
     assert_eq!(snapshots(&host), 7, "the trash would keep each of them");
+    host.orch(&["undo"]).ok().says(&[&format!("`orch snapshot restore {first}`")]);
     host.orch(&["snapshot", "restore", &first]).ok();
     assert_eq!(host.exec("db", "cat /data/f"), "orders");
 }

@@ -101,5 +101,8 @@ pub(crate) fn describe(undo: &UndoView) -> String {
     if let Some(name) = &undo.newer {
         lines.push(format!("note: for the newest saved data, use `orch snapshot restore {name}`"));
     }
+    if let Some(name) = &undo.older {
+        lines.push(format!("note: for the data of an earlier removal, use `orch snapshot restore {name}`"));
+    }
     lines.join("\n")
 }

@@ -88,7 +88,9 @@ fn undo_view(state: &State, stack: &str, releases: &Releases, Undo { snapshot, r
     }
 
     let newer = state.newest_data(stack).filter(|newer| newer.created_at > snapshot.created_at);
+    let older = state.earlier_removal(stack, snapshot).map(|older| older.name.clone());
     UndoView {
+        older: older.filter(|name| others.values().all(|other| other != name)),
         snapshot: snapshot.name.clone(),
         created_at: time(snapshot.created_at),
         release,

@@ -265,6 +265,16 @@ impl State {
         if has_later_release || has_later_snapshot { None } else { Some(removal) }
     }
 
+    /// After a second `down -v`, the last snapshot has only the data of a new database. This is the first of the week before it.
+    pub fn earlier_removal(&self, stack: &str, last: &StackSnapshot) -> Option<&StackSnapshot> {
+        if !last.is_of_down() {
+            return None;
+        }
+
+        let mut earlier = self.undo_snapshots(stack).into_iter().filter(|snapshot| snapshot.named < last.named);
+        earlier.find(|snapshot| snapshot.is_of_down() && last.created_at.saturating_sub(snapshot.created_at) < KEPT_MS)
+    }
+
     fn releases_since(&self, stack: &str, removal: &Removal) -> usize {
         let kept = self.releases.get(stack).into_iter().flat_map(|releases| &releases.kept);
         kept.filter(|release| release.index > removal.before.named).count()

@@ -153,6 +153,9 @@ pub struct UndoView {
     /// The name of the stack's newest snapshot, if that has newer data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newer: Option<String>,
+    /// If it takes back a removal: the name of the snapshot of the first removal in the week before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub older: Option<String>,
 }
 
 /// Returns all services of a stack to a former release. Data stays.
