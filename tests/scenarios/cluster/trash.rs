@@ -86,3 +86,18 @@ fn moved_volume_stays_that_of_its_stack() {
     let is_of_stack = |line: &&str| line.split_whitespace().skip(1).take(2).eq(["shop_data", "shop"]);
     assert!(listing.lines().iter().any(is_of_stack), "{}", listing.transcript());
 }
+
+#[test]
+fn undo_takes_back_the_rolling_update_of_up_v() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let manager = hosts.host(1);
+    manager.stack(&SHOP.replace("HOST", "host2"));
+    manager.up();
+    manager.exec("db", "echo orders >/anonymous/f");
+
+    manager.orch(&["up", "--wait", "-V"]).ok();
+    assert_eq!(manager.exec("db", "echo later >/data/f; ls /anonymous"), "");
+    manager.orch(&["undo"]).ok();
+    assert_eq!(manager.exec("db", "cat /anonymous/f /data/f"), "orders\nlater");
+}

@@ -88,6 +88,17 @@ impl State {
             }
             taken.volumes.extend(names);
         }
+
+        // A rolling update makes its tasks after the plan.
+        for (name, service) in records.stack.iter().flat_map(|planned| &planned.services).filter(|_| renews) {
+            let is_new = service.rollout.as_ref().is_some_and(|rollout| rollout.begun == self.index);
+            if !is_new || service.renewing_generation != service.generation {
+                continue;
+            }
+            for task in self.service_tasks(stack, name).filter(|task| task.is_replica()) {
+                taken.volumes.extend(task.status.anonymous_volumes.iter().map(|path| task.anonymous_volume(path)));
+            }
+        }
         taken
     }
 
