@@ -171,7 +171,7 @@ pub struct ContainerConfig {
 
 impl ContainerConfig {
     /// The files and folders of the host that it can write to. The step of a build, which has `layers`, mounts only orch's own.
-    pub(crate) fn writable_binds(&self) -> impl Iterator<Item = &Path> {
+    pub fn writable_binds(&self) -> impl Iterator<Item = &Path> {
         self.mounts.iter().filter(|_| self.layers.is_none()).filter_map(Mount::writable_bind)
     }
 

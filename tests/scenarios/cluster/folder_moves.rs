@@ -91,3 +91,13 @@ fn move_takes_no_other_files_for_a_missing_folder_and_goes_on_after_its_renaming
     manager.up();
     assert_eq!(manager.exec("db", "xargs </data/rows"), "orders saved");
 }
+
+#[test]
+fn move_refuses_the_empty_mount_point_of_a_written_folder() {
+    let (hosts, folder) = shop_on_the_worker("", "");
+    let manager = hosts.host(1);
+    manager.orch(&["down"]).ok();
+    hosts.host(2).sh(Place::Host, &format!("mv {folder} {folder}.unmounted; mkdir {folder}"));
+
+    manager.orch(&["volume", "mv", &folder, "host1"]).code(1).says(&["its data is gone from host2"]);
+}

@@ -141,3 +141,32 @@ fn export_and_sizes_take_a_folder_and_listings_of_volumes_do_not() {
     host.orch(&["system", "df", "-v"]).ok().prints(&["FOLDER", "/pg"]);
     assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "");
 }
+
+#[test]
+fn no_job_run_or_schedule_takes_the_mount_point_that_a_service_waits_for() {
+    let host = Host::with_busybox();
+    host.stack(
+        "name: shop
+x-snapshots: {schedule: 5s, include: [./pg]}
+services:
+  db: {image: busybox, init: true, command: [sleep, infinity], restart: unless-stopped, volumes: ['./pg:/data']}
+  dump: {image: busybox, command: [touch, /data/dump], volumes: ['./pg:/data'], deploy: {mode: replicated-job}, x-schedule: '0 0 29 2 *'}",
+    );
+    host.up();
+    host.exec("db", "echo orders >/data/rows");
+    host.lose_power();
+    host.bash("mv pg disk; mkdir pg").run().ok();
+    host.start_agent();
+    until(WAIT_TIMEOUT, "the reason is shown", || host.orch(&["why", "db"]).transcript().contains("pg is gone"));
+
+    host.orch(&["run", "--rm", "db", "touch", "/data/new"]).fails().says(&["pg is gone"]);
+    host.orch(&["job", "run", "dump"]).fails();
+    until(WAIT_TIMEOUT, "the schedule fails", || {
+        host.orch(&["status"]).stdout.contains("the folder is gone; bring it back")
+    });
+    assert_eq!(host.bash("ls pg").run().ok().text(), "");
+
+    host.bash("rmdir pg; mv disk pg").run().ok();
+    host.becomes("db", "running", |container| container["state"] == "running");
+    assert_eq!(host.exec("db", "cat /data/rows"), "orders");
+}

@@ -421,6 +421,9 @@ impl State {
         if !may_be_partial {
             self.check_has_data(record)?;
         }
+        if naming.is_some_and(|naming| naming.cause == Cause::Schedule) {
+            self.check_has_folders(record)?;
+        }
         snapshot.nodes = snapshot.parts.iter().map(|part| part.node.clone()).collect();
 
         if let Some(Naming { name: Some(name), force, .. }) = naming {

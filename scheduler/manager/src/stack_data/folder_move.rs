@@ -70,6 +70,10 @@ impl Data {
             return Err(refuse(format!("{} sees the same folder", host(to))));
         }
         if matches!(target.content, PathContent::Missing | PathContent::EmptyFolder) {
+            if source.has_lost_writes && source.content != PathContent::Data {
+                let gone = refuse(format!("its data is gone from {}", host(from)));
+                return Err(gone.with_hint("bring the folder back, for example by mounting its disk"));
+            }
             return Ok(true);
         }
 

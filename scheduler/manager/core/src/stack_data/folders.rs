@@ -30,6 +30,17 @@ impl State {
         stack.data.policy.as_ref().map(|policy| policy.include.clone()).unwrap_or_default()
     }
 
+    /// Refuses the snapshot of an included folder whose disk is not there. Its mount point would become the newest backup.
+    pub(super) fn check_has_folders(&self, stack: &Stack) -> Result<(), DataFault> {
+        for path in self.included(stack).into_values() {
+            if self.folder(&stack.name, &path).is_some_and(|folder| folder.is_awaited()) {
+                let why = "the folder is gone; bring it back, or run `orch up` to start empty".to_owned();
+                return Err(DataFault::Volume { volume: path, why });
+            }
+        }
+        Ok(())
+    }
+
     /// The folder at a path on each node, as a stack has last found it.
     pub(super) fn known_folders(
         &self,

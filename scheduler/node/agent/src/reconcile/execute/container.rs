@@ -1,6 +1,7 @@
 //! Creates, starts, stops and removes the containers of tasks.
 
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -137,14 +138,43 @@ pub(super) fn start_container(
 
 /// Fails while a folder is gone that containers have written to, as on a disk that is mounted late. The container would fill the mount
 /// point. `up` replaces it, and a new container recreates the folder. So does a standalone one, as in Docker.
+/// A job or a `run` does not while a server waits for the folder.
 fn require_bind_sources(shared: &Shared, task: &TaskAssignment, container: &ContainerId) -> Result<(), TaskFailure> {
     if task.stack.is_empty() {
         return Ok(());
     }
 
-    let lost = shared.engine.lost_bind_sources(&shared.engine.inspect(container)?);
+    let info = shared.engine.inspect(container)?;
+    let mut lost = shared.engine.lost_bind_sources(&info);
+    if is_single_run(task) && info.config.writable_binds().next().is_some() {
+        let shares = |awaited: &PathBuf| {
+            info.config.writable_binds().any(|own| own.starts_with(awaited) || awaited.starts_with(own))
+        };
+        lost.extend(awaited_bind_sources(shared).into_iter().filter(shares));
+    }
+
     let Some(source) = lost.first() else { return Ok(()) };
     Err(format!("its data in {} is gone; bring it back, or run `orch up` to start empty", source.display()).into())
+}
+
+/// Whether a task has a new container for each start, as that of a job or of `run` does.
+fn is_single_run(task: &TaskAssignment) -> bool {
+    task.one_off || task.spec.deploy.mode.is_job()
+}
+
+/// The written folders that the servers of this node wait for.
+fn awaited_bind_sources(shared: &Shared) -> Vec<PathBuf> {
+    let state = shared.lock();
+    let mut waiting = Vec::new();
+    for (id, seen) in state.observed.tasks.iter().filter(|(_, seen)| !seen.is_alive()) {
+        if state.task(id).is_some_and(|task| task.desired == DesiredTask::Running && !is_single_run(task)) {
+            waiting.extend(seen.container.as_ref().map(|container| container.id.clone()));
+        }
+    }
+    drop(state);
+
+    let containers = waiting.iter().filter_map(|id| shared.engine.inspect(id).ok());
+    containers.flat_map(|container| shared.engine.lost_bind_sources(&container)).collect()
 }
 
 /// A start whose checks have passed, and that needs only its network.
