@@ -76,6 +76,14 @@ impl Engine {
         self.measure_trash().iter().map(|(_, bytes)| bytes).sum()
     }
 
+    /// Lets the trash make room for so many bytes, unless they would not fit even without it.
+    pub fn make_room_in_trash(&self, wanted: u64) {
+        let trash = self.volumes().trash();
+        let free = trash.free_bytes();
+        let can_fit = wanted <= free || wanted <= free.saturating_add(self.trash_bytes());
+        trash.make_room(if can_fit { wanted } else { 0 });
+    }
+
     fn measure_trash(&self) -> Vec<(Trashed, u64)> {
         let trash = self.volumes().trash();
         let mut measured = Vec::new();

@@ -52,6 +52,11 @@ pub struct Trashed {
 impl Trashed {
     fn new(removed_us: i64, name: &str, stored: Stored) -> Self {
         let removed = removed_us.saturating_mul(1000);
+        let age_here = Duration::from_nanos(u64::try_from(removed.saturating_sub(stored.created)).unwrap_or(0));
+        // Data that has come from another node is older than its copy here.
+        let has_moved = stored.stamp.as_ref().is_some_and(|stamp| stamp.generation > 1);
+        let age = if has_moved { age_here.max(orch_holder::stay_of_removed(Duration::MAX)) } else { age_here };
+
         Self {
             id: id_of(removed_us),
             name: name.to_owned(),
@@ -59,7 +64,7 @@ impl Trashed {
             group: stored.group,
             data: stored.stamp.map(|stamp| stamp.id),
             removed,
-            age: Duration::from_nanos(u64::try_from(removed.saturating_sub(stored.created)).unwrap_or(0)),
+            age,
             reserved_until: None,
         }
     }
@@ -228,7 +233,8 @@ impl Trash {
         Ok(volume)
     }
 
-    /// Erases volumes, the youngest data first, until a tenth of the disk is free after `wanted` further bytes.
+    /// Erases volumes, the youngest data first, until a tenth of the disk is free after `wanted` further bytes. The caller has checked
+    /// that those bytes can fit.
     pub fn make_room(&self, wanted: u64) {
         let is_short = || !self.is_empty() && self.disk().is_ok_and(|disk| disk.is_short(wanted));
         if !is_short() {
@@ -278,6 +284,11 @@ impl Trash {
     fn remove_empty_folders(&self, id: &str) {
         let _ = std::fs::remove_dir(self.slot(id));
         let _ = std::fs::remove_dir(self.volumes.join(FOLDER));
+    }
+
+    /// The free bytes of its disk.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.disk().map_or(0, |disk| disk.free_bytes)
     }
 
     fn disk(&self) -> nix::Result<Disk> {

@@ -101,3 +101,20 @@ fn undo_takes_back_the_rolling_update_of_up_v() {
     manager.orch(&["undo"]).ok();
     assert_eq!(manager.exec("db", "cat /anonymous/f /data/f"), "orders\nlater");
 }
+
+#[test]
+fn volume_that_has_just_moved_stays_in_the_trash_for_a_week() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let manager = hosts.host(1);
+    manager.stack(&SHOP.replace("HOST", "host2"));
+    manager.up();
+    manager.exec("db", "echo orders >/data/f");
+    manager.orch(&["down"]).ok();
+
+    manager.orch(&["volume", "mv", "shop_data", "host1"]).ok();
+    manager.orch(&["volume", "rm", "shop_data"]).ok();
+    let usage = manager.orch(&["system", "df", "-v"]).ok().stdout;
+    let row = usage.lines().skip_while(|line| !line.contains("TRASH ID")).find(|line| line.contains("shop_data"));
+    assert!(row.is_some_and(|row| row.contains("host1") && row.contains(" days")), "{usage}");
+}

@@ -86,6 +86,7 @@ fn removed_volume_stays_in_the_trash_until_it_expires() {
     let trash = engine.volumes().trash();
     assert_eq!(trash.list(), removed);
     trash.expire(removed[0].expires() - 1);
+    engine.make_room_in_trash(u64::MAX / 2);
     assert_eq!(trash.list(), removed);
 
     trash.reserve(&removed[1].id).unwrap();

@@ -24,7 +24,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 /// Empties the trash and then removes unused images if the disk is filling up, until `wanted` more bytes fit. Failures are only logged: the
 /// next write to a full disk fails by itself.
 pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
-    let _ = shared.blocking(move |shared| shared.engine.volumes().trash().make_room(wanted)).await;
+    let _ = shared.blocking(move |shared| shared.engine.make_room_in_trash(wanted)).await;
 
     let Ok(needs) = needs::find(shared, false).await else { return };
     let shared = shared.clone();
