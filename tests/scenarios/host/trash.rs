@@ -530,3 +530,14 @@ fn undo_names_the_data_that_it_leaves_in_the_trash() {
     follow_note(host.orch(&["undo"]).ok().says(&["snapshot down-"]));
     assert_has_all_data(&host);
 }
+
+#[test]
+fn undo_takes_back_down_v_of_a_stack_that_only_run_has_used() {
+    let host = Host::with_busybox();
+    host.stack("{name: shop, services: {db: {image: busybox, volumes: ['data:/data']}}, volumes: {data: {}}}");
+    host.orch(&["run", "--rm", "db", "sh", "-c", "echo orders >/data/f"]).ok();
+
+    host.orch(&["down", "-v"]).ok();
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.orch(&["run", "--rm", "db", "cat", "/data/f"]).ok().text(), "orders");
+}

@@ -40,7 +40,15 @@ pub(crate) async fn last_removal(selected: &Selected<'_>, wait: &RestoreWait) ->
         printer::warnings(&[was_erased(&found.volume).to_string()]);
     }
     note_older_data(selected, &kept).await;
-    bring_into_stack(selected, &kept, true, wait).await.map(Some)
+    if !trash.has_no_services {
+        return bring_into_stack(selected, &kept, true, wait).await.map(Some);
+    }
+
+    for found in kept {
+        let found = OnNode { node: found.node.clone(), volume: found.volume.clone() };
+        bring_back_alone(selected.settings, &selected.client, &found).await?;
+    }
+    Ok(Some(Exit::Done))
 }
 
 /// After a second `down -v`, the last removal has only the data of a new database. The real data must not expire unnoticed.

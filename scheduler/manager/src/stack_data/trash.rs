@@ -196,7 +196,9 @@ impl Data {
         });
         let answers = answers.await;
 
-        let mut trash = StackTrash::default();
+        let has_no_services = known.removed.as_ref().is_some_and(|removed| removed.content.spec.services.is_empty())
+            && self.read(|state| !state.stacks.contains_key(&known.stack));
+        let mut trash = StackTrash { has_no_services, ..StackTrash::default() };
         for ((id, hostname, _), answer) in nodes.into_iter().zip(answers) {
             if let Some(volumes) = answer {
                 trash.volumes.extend(volumes);

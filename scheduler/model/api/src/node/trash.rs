@@ -79,6 +79,9 @@ pub struct StackTrash {
     pub silent: Vec<String>,
     /// One of those nodes has a volume of the last removal.
     pub is_incomplete: bool,
+    /// Only `run` has used the stack, so there is no version to return to.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_services: bool,
 }
 
 /// One of them.
