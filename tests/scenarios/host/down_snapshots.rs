@@ -435,3 +435,26 @@ volumes: {{data: {{}}}}"
     write_stack("redis");
     assert_eq!(host.exec("redis", "cat /data/f"), "saved by redis");
 }
+
+#[test]
+fn snapshot_is_restored_although_its_version_mounts_a_volume_that_was_removed() {
+    let host = Host::with_busybox();
+    let deploy = |volume: &str| {
+        host.stack(&format!(
+            "name: shop
+x-snapshots: {{before_up: true}}
+services: {{db: {{image: busybox, init: true, command: [sleep, infinity], volumes: ['{volume}:/data']}}}}
+volumes: {{{volume}: {{}}}}"
+        ));
+        host.up();
+        host.exec("db", &format!("echo {volume} >/data/f"));
+    };
+    deploy("data");
+    deploy("pgdata");
+    host.orch(&["down"]).ok();
+    host.orch(&["volume", "rm", "shop_pgdata"]).ok();
+
+    deploy("data");
+    host.orch(&["undo"]).ok();
+    assert_eq!(host.exec("db", "ls /data"), "");
+}

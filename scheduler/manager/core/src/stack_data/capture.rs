@@ -315,8 +315,25 @@ impl State {
                 content.skipped.insert(format!("{}@{}", volume.name, self.hostname(node)), SkipReason::Unreachable);
             }
         }
+        self.define_removed_volumes(stack, &mut spec);
 
         SnapshotContent { spec: Arc::new(spec), ..content }
+    }
+
+    /// The last version of a stack that is down may mount volumes that were removed since. No restore accepts a key without its volume.
+    fn define_removed_volumes(&self, stack: &Stack, spec: &mut StackSpec) {
+        if super::legacy::leaves_removed_volumes_undefined(self) {
+            return;
+        }
+
+        for (.., revision) in self.file_services(stack).filter(|(name, ..)| spec.services.contains_key(*name)) {
+            // One of another name may have been external.
+            for (key, name) in revision.volumes.iter().filter(|(key, name)| **name == format!("{}_{key}", stack.name)) {
+                spec.volumes
+                    .entry(key.clone())
+                    .or_insert_with(|| VolumeSpec { name: name.clone(), ..VolumeSpec::default() });
+            }
+        }
     }
 
     /// Whether the content of a stack has a service. It lacks the tools that have ended, and the services that no restore could create.

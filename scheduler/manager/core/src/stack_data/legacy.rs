@@ -164,3 +164,8 @@ pub(super) fn has_no_trash(state: &State) -> bool {
 pub(super) fn takes_no_snapshot_after_down(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, the version in a snapshot lacked the volumes that had been removed.
+pub(super) fn leaves_removed_volumes_undefined(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
