@@ -118,3 +118,25 @@ fn volume_that_has_just_moved_stays_in_the_trash_for_a_week() {
     let row = usage.lines().skip_while(|line| !line.contains("TRASH ID")).find(|line| line.contains("shop_data"));
     assert!(row.is_some_and(|row| row.contains("host1") && row.contains(" days")), "{usage}");
 }
+
+#[test]
+fn undo_of_one_volume_says_which_anonymous_one_its_service_leaves() {
+    let hosts = Hosts::cluster(&["worker"]);
+    hosts.load("busybox");
+    let manager = hosts.host(1);
+    manager.stack(&SHOP.replace("node.hostname == HOST", ""));
+    let start_beside = |paused: &str| {
+        manager.orch(&["node", "update", "--availability", "pause", paused]).ok();
+        manager.up();
+        manager.orch(&["node", "update", "--availability", "active", paused]).ok();
+    };
+    start_beside("host1");
+    manager.exec("db", "echo orders >/data/f");
+    manager.orch(&["down", "-v"]).ok();
+    start_beside("host2");
+    manager.exec("db", "echo uploads >/anonymous/f");
+
+    let undone = manager.orch(&["undo", "shop_data"]).ok();
+    undone.says(&["service db gets an empty anonymous volume at /anonymous; its present one stays on host1"]);
+    assert_eq!(manager.exec("db", "cat /data/f"), "orders");
+}

@@ -63,7 +63,12 @@ impl State {
     }
 
     /// Anonymous volumes do not follow their service.
-    fn warning_of_move(&self, service: ServiceRef<'_>, revision: &Revision, from: &NodeId) -> Option<String> {
+    pub(super) fn warning_of_move(
+        &self,
+        service: ServiceRef<'_>,
+        revision: &Revision,
+        from: &NodeId,
+    ) -> Option<String> {
         let paths = left_behind::by_service(self, service, &revision.spec);
         if paths.is_empty() {
             return None;

@@ -295,6 +295,9 @@ impl State {
             answer.warnings.extend(self.left_anonymous_volumes(source, &request, &known));
             self.check_has_collected(source, &exchanges, &returns)?;
         }
+        if source.is_of_removed_volumes() {
+            answer.warnings.extend(self.warnings_of_followers(&request.spec.name, &exchanges));
+        }
         if let Some(content) = &content {
             answer.warnings.extend(self.warnings_of_what_goes_back(&restore, content, &records));
             records.rewritten = exchanges.iter().filter_map(store_of).collect();

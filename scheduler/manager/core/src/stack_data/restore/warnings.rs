@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Restore, legacy};
 use crate::log::command::Spared;
 use crate::plan::{Records, are_other_images, changed_keys};
-use crate::state::{SnapshotContent, SnapshotPart, StackSnapshot, State};
+use crate::state::{Exchange, ServiceRef, SnapshotContent, SnapshotPart, StackSnapshot, State};
 
 /// The keys that a warning names for one service. `--dry-run` shows the plan.
 const MAX_NAMED_KEYS: usize = 6;
@@ -60,6 +60,27 @@ fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
 }
 
 impl State {
+    /// A removed volume comes back on its former node, and its services follow it. Their other anonymous volumes stay behind.
+    pub(super) fn warnings_of_followers(&self, stack: &str, exchanges: &[Exchange]) -> Vec<String> {
+        let Some(record) = self.stacks.get(stack) else { return Vec::new() };
+
+        let mut warnings = Vec::new();
+        for (name, _, revision) in self.file_services(record) {
+            let is_own_anonymous =
+                |exchange: &Exchange| exchange.is_anonymous() && exchange.key.starts_with(&format!("{name}."));
+            if exchanges.iter().any(is_own_anonymous) {
+                continue;
+            }
+
+            let mut mounted =
+                exchanges.iter().filter(|it| revision.volumes.values().any(|volume| *volume == it.volume));
+            let former =
+                mounted.find_map(|it| self.volumes.get(&it.volume)?.pinned.as_ref().filter(|home| **home != it.node));
+            warnings.extend(former.and_then(|node| self.warning_of_move(ServiceRef { stack, name }, revision, node)));
+        }
+        warnings
+    }
+
     /// Copies share the names of snapshots with their original, so a name may lead to test data, or to that of a job that runs at the
     /// same time.
     pub(super) fn warning_of_other_copy(&self, restore: &Restore<'_>, is_reset: bool) -> Option<String> {
