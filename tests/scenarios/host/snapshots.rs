@@ -75,7 +75,7 @@ fn restore_gives_back_files_and_stack_after_down_v() {
 }
 
 #[test]
-fn undo_takes_back_an_upgrade_and_five_snapshots_stay() {
+fn undo_takes_back_an_upgrade_and_each_redo_keeps_its_data() {
     let host = Host::with_busybox();
     host.stack(SHOP);
     host.orch(&["up", "-d", "--snapshot"]).ok();
@@ -92,7 +92,7 @@ fn undo_takes_back_an_upgrade_and_five_snapshots_stay() {
     }
     let causes: Vec<String> =
         host.orch(&["snapshot", "ls", "--format", "{{.cause}}"]).ok().lines().into_iter().map(str::to_owned).collect();
-    assert_eq!(causes, ["manual", "restore", "restore", "restore", "restore", "restore"]);
+    assert_eq!(causes, ["manual", "restore", "restore", "restore", "restore", "restore", "restore"]);
     remove_all(host);
 }
 

@@ -188,6 +188,10 @@ fn only_later_restores_push_out_replaced_data() {
     for number in 0..9 {
         restore(&mut fleet, &source, false, &format!("later{number}"));
     }
+    assert!(fleet.state.snapshots["orders"].is_listed(), "the trash would still keep it");
+
+    fleet.pass(8 * 24 * 3_600_000);
+    restore(&mut fleet, &source, false, "last");
     let restores = fleet.state.undo_snapshots("web").into_iter().filter(|it| it.cause == Cause::Restore);
     assert_eq!(restores.count(), 5);
 }
