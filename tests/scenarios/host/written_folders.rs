@@ -143,16 +143,17 @@ fn export_and_sizes_take_a_folder_and_listings_of_volumes_do_not() {
 }
 
 #[test]
-fn no_job_run_or_schedule_takes_the_mount_point_that_a_service_waits_for() {
+fn only_up_takes_the_mount_point_that_a_service_waits_for() {
     let host = Host::with_busybox();
     host.stack(
         "name: shop
 x-snapshots: {schedule: 5s, include: [./pg]}
 services:
-  db: {image: busybox, init: true, command: [sleep, infinity], restart: unless-stopped, volumes: ['./pg:/data']}
+  db: {image: busybox, init: true, command: [sleep, infinity], restart: unless-stopped, environment: [V], volumes: ['./pg:/data']}
   dump: {image: busybox, command: [touch, /data/dump], volumes: ['./pg:/data'], deploy: {mode: replicated-job}, x-schedule: '0 0 29 2 *'}",
     );
     host.up();
+    host.invoke(&["up", "--wait"]).env("V", "2").run().ok();
     host.exec("db", "echo orders >/data/rows");
     host.lose_power();
     host.bash("mv pg disk; mkdir pg").run().ok();
@@ -164,6 +165,9 @@ services:
     until(WAIT_TIMEOUT, "the schedule fails", || {
         host.orch(&["status"]).stdout.contains("the folder is gone; bring it back")
     });
+    for command in [&["scale", "db=2"][..], &["rollback"]] {
+        host.orch(command).fails().says(&["the folder is gone; bring it back"]);
+    }
     assert_eq!(host.bash("ls pg").run().ok().text(), "");
 
     host.bash("rmdir pg; mv disk pg").run().ok();

@@ -117,3 +117,11 @@ impl Hint for DataFault {
         })
     }
 }
+
+impl DataFault {
+    /// A written folder is missing or empty, as on a disk that is not mounted.
+    pub(crate) fn awaited_folder(path: &str) -> Self {
+        let why = "the folder is gone; bring it back, or run `orch up` to start empty".to_owned();
+        Self::Volume { volume: path.to_owned(), why }
+    }
+}

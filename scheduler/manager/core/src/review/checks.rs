@@ -29,6 +29,9 @@ pub(super) fn check(effects: Effects<'_>, origin: Origin, bound: Option<&Bound>)
         protection::check_egress(effects)?;
     }
 
+    if !matches!(origin, Origin::StackFile | Origin::Restore) {
+        data::check_awaited_folders(effects)?;
+    }
     data::check_expiry(effects)?;
     protection::check_runtimes(effects)?;
     data::check_hidden_files(effects)?;

@@ -9,7 +9,7 @@ use crate::consequence::Store;
 use crate::error::DataFault;
 use crate::plan::Records;
 use crate::situation::Situation;
-use crate::state::{State, Volume};
+use crate::state::{Folder, State, Task, Volume, data_binds};
 
 /// No option makes data expire that was meant to stay: a stack with a time to live has only volumes that it has made itself.
 pub(super) fn check_expiry(effects: Effects<'_>) -> Result<(), DataFault> {
@@ -52,6 +52,31 @@ fn left_volumes(effects: Effects<'_>, stack: &str) -> Vec<String> {
         }
     }
     left
+}
+
+/// Refuses new replicas for a service that waits for its written folder. They would begin on the empty mount point, which only `up` may ask for.
+pub(super) fn check_awaited_folders(effects: Effects<'_>) -> Result<(), DataFault> {
+    let state = effects.state;
+    let Some(stack) = effects.records.stack.as_ref().filter(|stack| state.awaits_folders(&stack.name)) else {
+        return Ok(());
+    };
+
+    let replicas = effects.new_tasks().filter(|task| task.is_replica());
+    let started = replicas.map(|task| (&task.service, effects.revision(task.revision)));
+    for (service, revision) in started.chain(effects.changed_services()) {
+        // The disk may be back since the last survey.
+        if revision.spec.deploy.mode.is_job() || state.service_tasks(&stack.name, service).any(Task::has_process) {
+            continue;
+        }
+
+        let mut written = data_binds(&revision.spec).filter(|(_, mount)| !mount.read_only);
+        if let Some((path, _)) =
+            written.find(|(path, _)| state.folder(&stack.name, path).is_some_and(Folder::is_awaited))
+        {
+            return Err(DataFault::awaited_folder(path));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses `driver_opts` for a volume that a node has files of: its containers would not find them.

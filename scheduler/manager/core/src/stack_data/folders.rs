@@ -34,8 +34,7 @@ impl State {
     pub(super) fn check_has_folders(&self, stack: &Stack) -> Result<(), DataFault> {
         for path in self.included(stack).into_values() {
             if self.folder(&stack.name, &path).is_some_and(|folder| folder.is_awaited()) {
-                let why = "the folder is gone; bring it back, or run `orch up` to start empty".to_owned();
-                return Err(DataFault::Volume { volume: path, why });
+                return Err(DataFault::awaited_folder(&path));
             }
         }
         Ok(())
