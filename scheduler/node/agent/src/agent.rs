@@ -226,6 +226,9 @@ impl Agent {
             return;
         }
 
+        // A repair would take the removed bridge for another program's work, and create it again.
+        *self.shared.network.is_released.lock() = true;
+
         self.shared.engine.retire();
         orch_ingress::Proxy::dismiss(&self.shared.config.ingress_dir());
         if let Err(e) = self.shared.netd.teardown() {

@@ -24,6 +24,8 @@ use super::underlays::Underlays;
 pub(crate) struct Networking {
     /// Locked before the agent's state.
     pub(crate) names: Mutex<ServedNames>,
+    /// The agent removes its networks for its exit. Held during a repair, and locked before the agent's state.
+    pub(crate) is_released: Mutex<bool>,
     pub(crate) applying: Applying,
     pub(crate) underlays: Mutex<Underlays>,
     /// Where this host loses probes.

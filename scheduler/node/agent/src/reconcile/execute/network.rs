@@ -144,6 +144,11 @@ pub(super) fn remove_network(shared: &Arc<Shared>, name: &NetworkName) -> bool {
 /// Compares netd's networks with the desired ones, and repairs what other programs have changed. Returns false if it must wait for
 /// operations on networks or containers.
 pub(crate) fn repair_networks(shared: &Arc<Shared>) -> bool {
+    let is_released = shared.network.is_released.lock();
+    if *is_released {
+        return true;
+    }
+
     let desired = {
         let state = shared.lock();
         if !state.assigned || !state.observed.busy_networks.is_empty() {
