@@ -84,7 +84,7 @@ pub use revision::{Revision, RevisionId};
 pub(crate) use rollout::{DEFAULT_MONITOR_MS, DOUBTFUL_MONITOR_MS, PROGRESS_DEADLINE_MS};
 pub use rollout::{PreviousVersion, Rollout, RolloutRules, RolloutState, SlotReplacement};
 pub use security::{Security, SecurityCommand, SecurityFault};
-pub use stack::{MeshPort, Removing, Service, ServiceRef, Stack};
+pub use stack::{CopiedData, MeshPort, Removing, Service, ServiceRef, Stack};
 pub use stack_data::{
     BackupRecord, Exchange, KnownBackup, KnownFolder, LastCopy, PausedSchedule, RestoreKind, RestoreSummary, Restoring,
     ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,

@@ -1,6 +1,6 @@
 //! The snapshots of releases: which command needs one first, and which of them are kept.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use orch_spec::snapshot::Cause;
@@ -12,7 +12,7 @@ use super::surplus::{KEPT_FOR_UNDO, surplus_ids};
 use crate::answer::Answer;
 use crate::log::command::{ApplyStack, Command, Entry};
 use crate::operation::{Operation, Verb};
-use crate::state::{ReleaseOrigin, Releases, Stack, StackData, StackSnapshot, State};
+use crate::state::{CopiedData, Exchange, ReleaseOrigin, Releases, Stack, StackData, StackSnapshot, State};
 
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
@@ -59,16 +59,13 @@ fn unexpired<'s>(spared: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
 }
 
 /// For how long containers may have written to the data that a restore replaces, milliseconds: since an earlier restore has copied it from a
-/// snapshot. `None` = some of it has another origin. `earlier`: the oldest first.
-fn age_of_replaced(snapshot: &StackSnapshot, earlier: &[&StackSnapshot]) -> Option<u64> {
+/// snapshot. `None` = some of it has another origin.
+fn age_of_replaced(snapshot: &StackSnapshot, copied: &BTreeMap<String, CopiedData>) -> Option<u64> {
     let mut age = 0;
-    for part in &snapshot.parts {
-        let mut restores = earlier.iter().filter_map(|other| Some((other.created_at, other.restored.as_ref()?)));
-        let (time, restore) = restores.rfind(|(_, restore)| restore.filled.contains_key(&part.key))?;
-        if restore.has_moved {
-            return None;
-        }
-        age = age.max(snapshot.created_at.saturating_sub(time));
+    for part in snapshot.parts.iter().chain(&snapshot.awaited).chain(&snapshot.left_folders) {
+        let copy = copied.get(&part.key).filter(|copy| copy.id == part.data)?;
+        // A clock that was set back says nothing about the age.
+        age = age.max(snapshot.created_at.checked_sub(copy.at)?);
     }
     Some(age)
 }
@@ -313,7 +310,22 @@ impl State {
         if legacy::guesses_real_data(self) {
             return None;
         }
-        age_of_replaced(snapshot, &self.undo_snapshots(&snapshot.taker()))
+        age_of_replaced(snapshot, &self.stacks.get(&snapshot.taker())?.copied_data)
+    }
+
+    /// Notes where the data of a store comes from that a restore has filled. `id`: that of the data now.
+    pub(crate) fn note_restored_data(&mut self, stack: &str, exchange: &Exchange, id: Option<String>, now_ms: u64) {
+        if legacy::guesses_real_data(self) {
+            return;
+        }
+        let Some(stack) = self.stacks.get_mut(stack) else { return };
+
+        // A removed volume has moved back, so no snapshot has a copy of its data.
+        if exchange.removed.is_some() {
+            stack.copied_data.remove(&exchange.key);
+        } else {
+            stack.copied_data.insert(exchange.key.clone(), CopiedData { id, at: now_ms });
+        }
     }
 
     /// Whether a snapshot has the data that a restore has replaced. One that brings back removed volumes often replaces none.
@@ -413,6 +425,7 @@ mod tests {
     /// The same after restores of one volume in these minutes. That at `moving` brings it back from the trash.
     fn left_after_restores(minutes: &[u64], moving: Option<u64>) -> Vec<u64> {
         let mut listed = Vec::new();
+        let mut copied = BTreeMap::new();
         for (named, minute) in (0..).zip(minutes) {
             let mut snapshot = StackSnapshot {
                 id: named.to_string(),
@@ -422,12 +435,12 @@ mod tests {
                 parts: vec![SnapshotPart { key: "data".to_owned(), ..SnapshotPart::default() }],
                 ..StackSnapshot::default()
             };
-            snapshot.restored = Some(RestoreSummary {
-                filled: [("data".to_owned(), "shop_data".to_owned())].into(),
-                has_moved: moving == Some(named),
-                replaced_age_ms: age_of_replaced(&snapshot, &Vec::from_iter(&listed)),
-                ..RestoreSummary::default()
-            });
+            let replaced_age_ms = age_of_replaced(&snapshot, &copied);
+            snapshot.restored = Some(RestoreSummary { replaced_age_ms, ..RestoreSummary::default() });
+            copied.clear();
+            if moving != Some(named) {
+                copied.insert("data".to_owned(), CopiedData { id: None, at: snapshot.created_at });
+            }
             listed.push(snapshot);
 
             let mut all = Vec::from_iter(&listed);
@@ -448,5 +461,24 @@ mod tests {
 
         let hourly: Vec<u64> = (0..500).map(|hour| hour * 60).collect();
         assert_eq!(left_after_restores(&hourly, None), [495, 496, 497, 498, 499]);
+    }
+
+    #[test]
+    fn age_is_known_only_for_the_very_data_that_a_restore_has_copied() {
+        let copied = BTreeMap::from([("data".to_owned(), CopiedData { id: Some("a-1".to_owned()), at: 1000 })]);
+        let part = |key: &str, id: &str| SnapshotPart {
+            key: key.to_owned(),
+            data: Some(id.to_owned()),
+            ..SnapshotPart::default()
+        };
+        let age = |parts, awaited, created_at| {
+            age_of_replaced(&StackSnapshot { parts, awaited, created_at, ..StackSnapshot::default() }, &copied)
+        };
+
+        assert_eq!(age(vec![part("data", "a-1")], vec![], 5000), Some(4000));
+        assert_eq!(age(vec![], vec![part("data", "a-1")], 5000), Some(4000), "on a node that is down");
+        assert_eq!(age(vec![], vec![part("logs", "b")], 5000), None, "never restored");
+        assert_eq!(age(vec![part("data", "c")], vec![], 5000), None, "imported, pinned or recreated since");
+        assert_eq!(age(vec![part("data", "a-1")], vec![], 500), None, "the clock was set back");
     }
 }

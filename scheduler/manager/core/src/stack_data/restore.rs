@@ -741,7 +741,6 @@ impl State {
         let nodes = nodes.into_iter().chain(replaced.iter().map(|part| part.node.clone())).collect();
         let source_id = source.id.clone();
         let source_name = source.name.clone();
-        let has_moved = source.is_of_removed_volumes();
         let mut kept =
             StackSnapshot { id: id.clone(), phase: SnapshotPhase::Exchanging, parts: replaced, nodes, ..kept };
 
@@ -750,7 +749,7 @@ impl State {
         for SnapshotPart { name, hostname, .. } in &kept.left_folders {
             plan.answer.warnings.push(format!("the former files of folder {name} stay on {hostname}"));
         }
-        kept.restored = self.restore_summary(&kept, &source_id, &plan, has_moved);
+        kept.restored = self.restore_summary(&kept, &source_id, &plan);
         self.snapshots.insert(id.clone(), kept);
 
         let reset_from = if is_reset { Some(source_id.clone()) } else { None };
@@ -772,13 +771,7 @@ impl State {
     }
 
     /// What any leader needs to report on a restore.
-    fn restore_summary(
-        &self,
-        kept: &StackSnapshot,
-        source_id: &str,
-        plan: &RestorePlan,
-        has_moved: bool,
-    ) -> Option<RestoreSummary> {
+    fn restore_summary(&self, kept: &StackSnapshot, source_id: &str, plan: &RestorePlan) -> Option<RestoreSummary> {
         if legacy::records_no_summary(self) {
             return None;
         }
@@ -787,7 +780,6 @@ impl State {
             source: source_id.to_owned(),
             filled: plan.exchanges.iter().map(|exchange| (exchange.key.clone(), exchange.volume.clone())).collect(),
             warnings: plan.answer.warnings.clone(),
-            has_moved,
             replaced_age_ms: self.age_of_replaced_data(kept),
         })
     }
@@ -826,6 +818,9 @@ impl State {
         for exchange in exchanges.iter().filter(|exchange| exchange.is_pinned()) {
             self.record_new_data(moment, exchange);
         }
+        for exchange in &exchanges {
+            self.note_restored_data(&stack, exchange, self.id_of_restored(&stack, exchange), moment.now_ms);
+        }
         self.untie_tasks(&stack);
 
         self.begin_collecting(id, &exchanges, kept);
@@ -852,6 +847,15 @@ impl State {
         }
         volume.data = Some(Expected::new(id, Claim::Chosen));
         volume.changed = self.index;
+    }
+
+    /// The ID of the data that an exchange has put into a volume or folder.
+    fn id_of_restored(&self, stack: &str, exchange: &Exchange) -> Option<String> {
+        let volume = self.volumes.get(&exchange.volume).filter(|volume| volume.pinned.as_ref() == Some(&exchange.node));
+        match volume.and_then(|volume| volume.data.as_ref()) {
+            Some(data) => Some(data.id.clone()),
+            None => self.part_of(stack, exchange.key.clone(), &exchange.volume, &exchange.node).data,
+        }
     }
 
     /// Frees the placed tasks that a restore has tied to the nodes of their data. A task of a global service stays bound to its node.

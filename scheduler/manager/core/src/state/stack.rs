@@ -47,6 +47,9 @@ pub struct Stack {
     /// Its settings beyond its services.
     #[serde(default, skip_serializing_if = "StackData::is_default")]
     pub data: StackData,
+    /// The stores whose data a restore has copied from a snapshot, by their key there. It goes with the stack: any data may come after a `down`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub copied_data: BTreeMap<String, CopiedData>,
     /// No stack file has made the stack, so it goes with its last service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_implicit: bool,
@@ -54,6 +57,15 @@ pub struct Stack {
     pub created_at: u64,
     /// Index of the last entry that changed its services or files.
     pub changed: u64,
+}
+
+/// Data that a restore has copied from a snapshot. Only what containers have written since then exists nowhere else.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiedData {
+    /// The ID that the restore has given the data; an anonymous volume has none.
+    pub id: Option<String>,
+    /// Milliseconds since the epoch.
+    pub at: u64,
 }
 
 /// How a stack is removed.

@@ -218,9 +218,6 @@ pub struct RestoreSummary {
     pub filled: BTreeMap<String, String>,
     /// The warnings of its plan.
     pub warnings: Vec<String>,
-    /// It has moved removed volumes back, so no snapshot has a copy of their data.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_moved: bool,
     /// For how long containers may have written to the data that it has replaced, milliseconds; `None` = unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_age_ms: Option<u64>,

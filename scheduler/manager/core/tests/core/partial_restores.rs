@@ -197,6 +197,30 @@ fn only_later_restores_push_out_replaced_data() {
 }
 
 #[test]
+fn replaced_data_is_young_only_if_the_last_restore_has_copied_it() {
+    const HOUR_MS: u64 = 3_600_000;
+    let file = "{services: {db: {image: db, volumes: ['data:/d']}}, volumes: {data: {}}}";
+    let mut fleet = Fleet::single_host();
+    up(&mut fleet, file);
+    let source = take(&mut fleet, "good");
+    let age_at_restore = |fleet: &mut Fleet, id: &str| {
+        fleet.pass(HOUR_MS);
+        restore(fleet, &source, false, id);
+        let summary = fleet.state.snapshots[id].restored.as_ref().expect("it is of a restore");
+        summary.replaced_age_ms.map(|age| age / HOUR_MS)
+    };
+
+    assert_eq!(age_at_restore(&mut fleet, "first"), None);
+    assert_eq!(age_at_restore(&mut fleet, "second"), Some(1));
+
+    // Any data may come into the volume of a stack that is down.
+    down(&mut fleet, false);
+    up(&mut fleet, file);
+    assert_eq!(age_at_restore(&mut fleet, "third"), None);
+    assert_eq!(age_at_restore(&mut fleet, "fourth"), Some(1));
+}
+
+#[test]
 fn pull_records_host_names_only_once_all_managers_know_them() {
     for (rules, count) in [(28, 0), (orch_core::rules::NEWEST, 1)] {
         let mut fleet = Fleet::with_rules(2, rules);
