@@ -171,7 +171,7 @@ impl<'c> Command<'c> {
                     failure = failure.hint("it ran out of memory");
                 } else if self.lacks_ids(id) {
                     failure = failure.hint(
-                        "orch has no subordinate ids here, so a step cannot change an owner or its user; `COPY --chown` and `USER` work, \
+                        "orch has no subordinate ids here, so a step cannot change its user; `USER` works, \
                          and `orch system doctor` says how to get more ids",
                     );
                 }
@@ -182,7 +182,7 @@ impl<'c> Command<'c> {
         }
     }
 
-    /// Whether a command has ended with the kernel's error for an id that does not exist.
+    /// Whether a command has ended with the kernel's error for an id that does not exist, or for setting groups.
     fn lacks_ids(&self, id: &ContainerId) -> bool {
         if !Privilege::current().has_one_id() {
             return false;
@@ -191,7 +191,8 @@ impl<'c> Command<'c> {
         log.into_iter()
             .flatten()
             .map_while(Result::ok)
-            .any(|line| line.text.to_lowercase().contains("invalid argument"))
+            .map(|line| line.text.to_lowercase())
+            .any(|line| line.contains("invalid argument") || line.contains("groups") && line.contains("not permitted"))
     }
 
     /// Reports the output, also that of a command which then is silent.

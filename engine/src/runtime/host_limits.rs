@@ -99,13 +99,16 @@ pub(super) fn adapt_process(
             process.filter = Some(seccomp::default_filter_with_user_switch(process.capabilities)?);
         }
     }
+    if privilege.has_one_id() && config.layers.is_some() && process.uid == 0 {
+        process.user_switch = Some(seccomp::owner_filter());
+    }
     match privilege.missing_id(process.uid, &process.groups) {
         Some(problem) => Err(PrepareError::invalid("user", problem)),
         None => Ok(()),
     }
 }
 
-/// A custom profile may refuse the switch. A step of a build would lose the owners that it sets, and so make a wrong image.
+/// A custom profile may refuse the switch. In a step of a build, the new user's files would be root's, and so make a wrong image.
 fn may_switch_user(process: &ProcessPlan, config: &ContainerConfig) -> bool {
     let is_root = (process.uid, process.gid) == (0, 0);
     let is_capable = capability_bit("SETUID").is_some_and(|bit| process.capabilities & bit != 0);

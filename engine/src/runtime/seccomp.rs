@@ -58,6 +58,11 @@ pub(crate) fn default_filter_with_user_switch(capabilities: u64) -> Result<Vec<u
     compiled(Source::DefaultWithUserSwitch, capabilities)
 }
 
+/// The second filter of a step of a build that has only one id.
+pub(crate) fn owner_filter() -> Vec<u8> {
+    assemble::assemble(&profile::owner_policy())
+}
+
 /// The second filter of a container that has only one id: see [`crate::runtime::user_switch`].
 pub(crate) fn user_switch_filter() -> Vec<u8> {
     assemble::assemble(&profile::user_switch_policy())

@@ -7,6 +7,10 @@
 //!
 //! A filter ([`seccomp::user_switch_filter`](crate::runtime::seccomp)) sends the calls that set ids to this process, which ends with the last
 //! process that has the filter. The switch separates nothing: the new user owns all files, as root did.
+//!
+//! The steps of a build send it their calls of chown(2) instead: see [`owner`].
+
+mod owner;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -65,7 +69,10 @@ pub fn main() -> ExitCode {
             Err(_) => return ExitCode::FAILURE,
         };
         // The kernel refuses an id that does not exist, so a switch that cannot begin is an error of the caller.
-        let answer = switches.handle(&call).unwrap_or(Answer::Continue);
+        let answer = match owner::Chown::of(&call) {
+            Some(chown) => chown.answer(),
+            None => switches.handle(&call).unwrap_or(Answer::Continue),
+        };
         // It fails for a call that was interrupted. That call comes again.
         let _ = intercept::answer(listener.as_fd(), &call, answer);
     }

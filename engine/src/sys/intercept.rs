@@ -31,6 +31,8 @@ pub(crate) struct Notification {
 pub(crate) enum Answer {
     /// It returns 0 and does nothing.
     Succeed,
+    /// It returns this error.
+    Fail(Errno),
     /// The kernel runs it.
     Continue,
 }
@@ -52,7 +54,8 @@ pub(crate) fn receive(listener: BorrowedFd<'_>) -> Sys<Notification> {
 /// Ends the wait of a call.
 pub(crate) fn answer(listener: BorrowedFd<'_>, call: &Notification, answer: Answer) -> Sys<()> {
     let flags = if answer == Answer::Continue { NOTIFICATION_CONTINUE } else { 0 };
-    let mut response = libc::seccomp_notif_resp { id: call.id, val: 0, error: 0, flags };
+    let error = if let Answer::Fail(errno) = answer { -(errno as i32) } else { 0 };
+    let mut response = libc::seccomp_notif_resp { id: call.id, val: 0, error, flags };
     // SAFETY: this request reads one `struct seccomp_notif_resp`, and `response` is a live one.
     Errno::result(unsafe { libc::ioctl(listener.as_raw_fd(), NOTIFICATION_SEND, &raw mut response) }).map(drop)
 }

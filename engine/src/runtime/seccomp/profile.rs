@@ -53,6 +53,16 @@ pub(super) fn with_user_switch(mut policy: Policy) -> Policy {
     policy
 }
 
+/// Reports the calls that set the owner of a file.
+pub(super) fn owner_policy() -> Policy {
+    let numbers = ["chown", "fchown", "lchown", "fchownat"].into_iter().filter_map(|name| find(name)?.number(NATIVE));
+    let calls = numbers.map(|number| (number, vec![Rule { tests: Vec::new(), verdict: verdict::NOTIFY }]));
+
+    let mut abis = vec![(NATIVE, calls.collect())];
+    abis.extend(COMPATIBLE.iter().map(|abi| (*abi, Calls::new())));
+    Policy { default: verdict::ALLOW, unknown_is_missing: false, abis }
+}
+
 /// Reports the calls that set a process's ids. Those that set its groups, or give a file to another id, succeed without an effect.
 pub(super) fn user_switch_policy() -> Policy {
     let always = |verdict| Rule { tests: Vec::new(), verdict };
