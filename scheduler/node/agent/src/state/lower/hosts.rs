@@ -13,9 +13,15 @@ fn addresses(task: &TaskAssignment) -> Vec<IpAddr> {
     }
 }
 
-/// The first lines of each container's /etc/hosts.
-const LOOPBACK_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\nff00::\tip6-mcastprefix\n\
-     ff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
+/// The first lines of a container's /etc/hosts. Without IPv6 on its networks, `localhost` is only 127.0.0.1: musl prefers ::1, so a
+/// health check with Alpine's `wget` would miss a server on 0.0.0.0.
+fn loopback_hosts(has_ipv6: bool) -> String {
+    let localhost = if has_ipv6 { "localhost " } else { "" };
+    format!(
+        "127.0.0.1\tlocalhost\n::1\t{localhost}ip6-localhost ip6-loopback\nfe00::\tip6-localnet\nff00::\tip6-mcastprefix\n\
+         ff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n"
+    )
+}
 
 /// The content of /etc/hosts as Docker writes it: loopback, the container's own addresses, then `extra_hosts`. On the host's network, the
 /// host's file replaces the first two; a container that joins another one's network also gets that one's addresses and hosts.
@@ -31,7 +37,8 @@ pub(crate) fn etc_hosts(
     let network = owner.unwrap_or(task);
     let mut text = match (&network.network, of_host) {
         (TaskNetwork::Host, hosts) if !hosts.is_empty() => hosts.trim_end_matches('\n').to_owned() + "\n",
-        _ => LOOPBACK_HOSTS.to_owned(),
+        (TaskNetwork::Host, _) => loopback_hosts(true),
+        _ => loopback_hosts(addresses(network).iter().any(IpAddr::is_ipv6)),
     };
 
     let names = match task.spec.domainname.as_ref().or(network.spec.domainname.as_ref()) {
