@@ -306,6 +306,19 @@ impl Netd {
         host.run(|| self.prober.lock().run(&self.sandboxes, targets, round))?
     }
 
+    /// The published TCP ports that clients outside reach, although the host's firewall refuses them to programs of the host. Published
+    /// ports are forwarded, so they pass no rule for input.
+    ///
+    /// # Errors
+    /// When the rules or the addresses of the host cannot be read.
+    pub fn ports_past_firewall(&self) -> Result<std::collections::BTreeSet<u16>, NetdError> {
+        let host = &self.sandboxes.host;
+        if host.outside.is_some() {
+            return Ok(Default::default());
+        }
+        host.run(|| self.prober.lock().ports_past_firewall(&self.sandboxes))?
+    }
+
     /// From now on, restores forwarding, settings, routes, routing rules and tunnels as soon as another program undoes them. For damaged
     /// bridges and endpoints it calls `request_sync`, after which the caller runs [`Netd::sync`].
     ///

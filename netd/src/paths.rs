@@ -58,6 +58,8 @@ const MAX_TRACE_EVENTS: usize = 20_000;
 const RESTRICTION_LIFETIME: Duration = Duration::from_secs(300);
 /// The ports for which a turn reads the firewall's rules. A rule that breaks published ports applies to all of them.
 const MAX_ENTRANCES_PER_HOP: usize = 16;
+/// The published ports for which the rules are read on request. A command waits for that.
+const MAX_LISTED_PORTS: usize = 256;
 /// `NFNLGRP_NFTRACE`.
 const TRACE_GROUP: u32 = 9;
 
@@ -240,6 +242,27 @@ impl Prober {
         flows
     }
 
+    /// See [`crate::Netd::ports_past_firewall`]. The calling thread is in the host's namespace.
+    pub(crate) fn ports_past_firewall(&mut self, all: &Sandboxes) -> Result<BTreeSet<u16>, NetdError> {
+        let mut open = BTreeSet::new();
+        if crate::host::foreign::closed_input_chains()?.is_empty() {
+            return Ok(open);
+        }
+        let Some(uplink) = clients::uplink(&all.host) else { return Ok(open) };
+
+        let passive = all.state().sandboxes.keys().cloned().collect();
+        let plan = plan(all, &all.fabric.desired(), &ProbeTargets { passive, ..ProbeTargets::default() })?;
+        let bridges = containers(all);
+        for entrance in plan.entrances().iter().take(MAX_LISTED_PORTS) {
+            let bridge = entrance.container.and_then(|container| bridges.get(container.ip()).copied());
+            let bypasses = clients::bypasses_firewall(&all.host, &mut self.firewall, entrance, (&uplink, bridge));
+            if bypasses.map_err(NetdError::link("read the rules of a firewall"))? {
+                open.insert(entrance.port);
+            }
+        }
+        Ok(open)
+    }
+
     /// Repeats the failed probes, side by side because each may wait for its timeout. Returns the last attempt of each.
     fn repeat(&mut self, host: &Host) -> Vec<(Probe, Tag, Outcome)> {
         let mut repeated = Vec::new();
@@ -409,12 +432,18 @@ fn plan(all: &Sandboxes, cluster: &DesiredCluster, targets: &ProbeTargets) -> Re
     let addresses = addresses.into_iter().map(|(_, prefix)| prefix.address).collect();
     let containers = containers(all).into_keys().collect();
     let networks = all.networks().into_iter().map(|(id, network)| (id, network.record.config)).collect();
-    let sandboxes = {
+    let [sandboxes, passive] = [&targets.sandboxes, &targets.passive].map(|ids| {
         let state = all.state();
-        Vec::from_iter(targets.sandboxes.iter().filter_map(|id| Some(state.sandboxes.get(id)?.record.clone())))
+        Vec::from_iter(ids.iter().filter_map(|id| Some(state.sandboxes.get(id)?.record.clone())))
+    });
+    let node = Node {
+        networks: &networks,
+        sandboxes: &sandboxes,
+        passive: &passive,
+        containers: &containers,
+        addresses: &addresses,
+        cluster,
     };
-    let node =
-        Node { networks: &networks, sandboxes: &sandboxes, containers: &containers, addresses: &addresses, cluster };
     Ok(Plan::new(&node, targets))
 }
 

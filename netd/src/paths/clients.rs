@@ -152,6 +152,20 @@ pub(super) fn access(
     Ok(Access::Broken(cause))
 }
 
+/// Whether clients outside reach a published port that the host's firewall would refuse to a program of the host.
+pub(super) fn bypasses_firewall(
+    host: &Host,
+    firewall: &mut Firewall,
+    entrance: &Entrance,
+    (uplink, bridge): (&Link, Option<u32>),
+) -> Result<bool, NetlinkError> {
+    let of_host = Entrance { hop: Hop::Ingress, container: None, ..*entrance };
+    if matches!(access(host, firewall, &of_host, (uplink, None))?, Access::Open) {
+        return Ok(false);
+    }
+    Ok(matches!(access(host, firewall, entrance, (uplink, bridge))?, Access::Open))
+}
+
 /// The rule or policy that drops a packet from outside, whatever its source.
 fn certain_drop(host: &Host, firewall: &mut Firewall, syn: &Syn) -> Result<Option<Cause>, NetlinkError> {
     firewall.refresh(host.table().socket())?;

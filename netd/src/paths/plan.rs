@@ -21,6 +21,8 @@ const OUTSIDE_PORT: u16 = 443;
 pub struct ProbeTargets {
     /// The sandboxes of running containers that never sleep and cannot change their network. Probes start there.
     pub sandboxes: BTreeSet<SandboxId>,
+    /// Further sandboxes, which neither send nor get probes. The rules of the host still say whether clients reach their ports.
+    pub passive: BTreeSet<SandboxId>,
     /// The containers, also on other nodes, that are known never to sleep. Only they get a SYN.
     pub awake: BTreeSet<Ipv4Addr>,
     /// The ports on which the proxy of every node listens.
@@ -75,6 +77,8 @@ pub(super) struct Node<'a> {
     pub(super) networks: &'a BTreeMap<NetworkId, NetworkConfig>,
     /// Those of [`ProbeTargets::sandboxes`].
     pub(super) sandboxes: &'a [SandboxRecord],
+    /// Those of [`ProbeTargets::passive`].
+    pub(super) passive: &'a [SandboxRecord],
     /// The addresses of all its sandboxes on bridges.
     pub(super) containers: &'a BTreeSet<Ipv4Addr>,
     /// The present addresses of the host.
@@ -109,6 +113,7 @@ impl Plan {
         }
         plan.add_own_ports(node);
         plan.add_mesh_ports(node, targets);
+        plan.add_passive_ports(node, targets);
         plan.add_routes(node, targets);
         plan
     }
@@ -172,6 +177,32 @@ impl Plan {
 
     fn add_entrance(&mut self, port: u16, container: SocketAddrV4) {
         self.entrances.push(Entrance { hop: Hop::Port, port, container: Some(container) });
+    }
+
+    fn add_passive_ports(&mut self, node: &Node<'_>, targets: &ProbeTargets) {
+        let of_cluster = node.cluster.mesh.iter().flat_map(|mesh| &mesh.ports);
+        let of_cluster = Vec::from_iter(of_cluster.filter(|port| {
+            port.protocol == Protocol::Tcp && port.host_ip.is_none() && !targets.internal_ports.contains(&port.port)
+        }));
+
+        for sandbox in node.passive {
+            let Some(address) = routed_address(sandbox, node) else { continue };
+            for port in sandbox.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
+                if port.host_ip.is_none_or(|host_ip| host_ip == Ipv4Addr::UNSPECIFIED) {
+                    self.add_entrance(port.host_port, SocketAddrV4::new(address, port.target));
+                }
+            }
+            for port in &of_cluster {
+                let mut backends = port.backends.iter();
+                if let Some(own) = backends.find(|backend| sandbox.addresses().any(|own| own == backend.address)) {
+                    self.add_entrance(port.port, SocketAddrV4::new(own.address, own.target));
+                }
+            }
+        }
+    }
+
+    pub(super) fn entrances(&self) -> &[Entrance] {
+        &self.entrances
     }
 
     /// The ports that no other node probes from outside.
@@ -363,6 +394,7 @@ mod tests {
         let sandbox = SandboxRecord { config, endpoints: vec![endpoint], ports: Vec::new(), complete: true };
         let network = NetworkConfig::new("a", "10.1.0.0/24".parse().unwrap(), [10, 1, 0, 1].into());
         let node = Node {
+            passive: &[],
             networks: &[("a".into(), network)].into(),
             sandboxes: &[sandbox],
             containers: &[container(own)].into(),

@@ -40,7 +40,9 @@ fn plain_tasks(state: &State) -> Vec<&TaskAssignment> {
 fn targets(state: &State) -> ProbeTargets {
     let tasks = plain_tasks(state);
     let sandboxes = tasks.iter().map(|task| SandboxId(task.id.to_string())).collect();
-    let mut targets = ProbeTargets { sandboxes, ..ProbeTargets::default() };
+    let may_sleep = state.desired().into_iter().filter(|task| task.idle_ms.is_some());
+    let passive = may_sleep.map(|task| SandboxId(task.id.to_string())).collect();
+    let mut targets = ProbeTargets { sandboxes, passive, ..ProbeTargets::default() };
 
     // A node knows the settings only of those services that have a replica on it.
     let replicas = tasks.iter().filter(|task| task.slot > 0);
