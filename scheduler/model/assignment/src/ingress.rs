@@ -72,6 +72,9 @@ pub struct RouteRelease {
     pub version: u64,
     /// It brings an earlier version back.
     pub is_way_back: bool,
+    /// The release before it was not good, so it is compared with the last one that was.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub follows_bad: bool,
     /// It is being deployed, and another service has no ready container. So errors say nothing about the release.
     pub is_incomplete: bool,
     /// While it is being deployed: the last start of another service's container, seconds since the epoch.

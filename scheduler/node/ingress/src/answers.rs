@@ -87,6 +87,10 @@ fn is_server_error(status: u16) -> bool {
 }
 
 impl Answers {
+    pub(crate) fn is_of_stack(&self, stack: &str) -> bool {
+        self.stack == stack
+    }
+
     /// Takes note of the route's release.
     pub(crate) fn follow(&mut self, route: &RouteAssignment, now: Duration) {
         self.stack.clone_from(&route.stack);
@@ -102,11 +106,12 @@ impl Answers {
         self.calm_from = self.calm_from.max(Duration::from_secs(release.others_started_at) + GRACE);
     }
 
-    /// Makes the present release the former one. If it is taken back, what it has broken must not excuse the next one.
+    /// Makes the present release the former one. If it has failed or is taken back, what it has broken must not excuse the next one.
     fn begin_release(&mut self, release: RouteRelease, now: Duration) {
         for (kind, tally) in std::mem::take(&mut self.present) {
             let is_broken = self.former.get(&kind).is_some_and(|former| tally.is_worse_than(former));
-            if !(release.is_way_back && is_broken) {
+            let was_bad = release.is_way_back || release.follows_bad;
+            if !(was_bad && is_broken) {
                 *entry(&mut self.former, kind) = tally;
             }
         }

@@ -68,6 +68,10 @@ pub(crate) async fn answer(
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
     }
+    // A maintenance page says when to come back (RFC 9110, 15.6.4). It proves nothing about a release.
+    if status == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(hyper::header::RETRY_AFTER) {
+        exchange.record.visit = None;
+    }
     (exchange.record.status, exchange.open.is_answered) = (status.as_u16(), true);
     exchange.open.set_sending(!is_http1);
     response.map(|()| exchange)

@@ -82,7 +82,34 @@ impl Pool {
     }
 }
 
+fn counter_name(route: &RouteAssignment) -> String {
+    format!("{}_{}", route.stack, route.service)
+}
+
 impl Table {
+    /// The counter of a route in the next table. A renamed service inherits the answers of its host: the visitors are the same.
+    fn counter_for(
+        &self,
+        key: &(String, String),
+        route: &RouteAssignment,
+        all: &[Arc<RouteAssignment>],
+    ) -> Arc<Counter> {
+        if let Some(known) = self.counters.get(key) {
+            return Arc::clone(known);
+        }
+
+        let counter = Arc::new(Counter::default());
+        for ((host, service), former) in self.counters.iter().filter(|((host, _), _)| *host == key.0) {
+            let stays = all.iter().any(|other| other.route.host == *host && *service == counter_name(other));
+            let mut answers = former.answers.lock();
+            if !stays && answers.is_of_stack(&route.stack) {
+                *counter.answers.lock() = std::mem::take(&mut *answers);
+                break;
+            }
+        }
+        counter
+    }
+
     pub(crate) fn new(
         assigned: &IngressAssignment,
         former: &Self,
@@ -107,8 +134,8 @@ impl Table {
         };
         let mut hosts: HashMap<&String, Host> = HashMap::new();
         for (position, it) in assigned.routes.iter().enumerate() {
-            let counter = table.counters.entry((it.route.host.clone(), format!("{}_{}", it.stack, it.service)));
-            let counter = counter.or_insert_with_key(|key| former.counters.get(key).cloned().unwrap_or_default());
+            let counter = table.counters.entry((it.route.host.clone(), counter_name(it)));
+            let counter = counter.or_insert_with_key(|key| former.counter_for(key, it, &assigned.routes));
             counter.answers.lock().follow(it, history::now());
             let users = table.users.entry(it.users.clone().unwrap_or_default());
             let users = users.or_insert_with_key(|secret| {
