@@ -65,13 +65,13 @@ export const stacksView = {
 
 const RESULT_TONES = { deploying: 'busy', ready: 'good', failed: 'bad', superseded: 'idle' };
 
-// Managers of an older version have none.
-const readReleases = stack => get(url`/v1/stacks/${stack}/releases`).then(({ releases }) => releases, () => []);
+// Managers of an older version have none. No release has the code of a working copy, so its releases say nothing.
+const readReleases = stack => get(url`/v1/stacks/${stack}/releases`).then(({ releases, working_copies = [] }) => working_copies.length > 0 ? [] : releases, () => []);
 
 const releasesCard = (stack, releases) => card('Releases', table('releases', ['Release', 'When', 'By', 'Result', 'Source', 'Changes', 'Action'],
   releases.map(({ number, created_at, initiator, result, error, source, origin, returns_to, changes, consequences = [] }, place) => [
-    number, String(number), time(created_at), initiator, badge({ tone: RESULT_TONES[result], text: error ? `${result}: ${error}` : result }),
-    source ?? '', [...returns_to ? [`${origin} to ${returns_to}`] : [], ...changes, ...consequences.map(({ message }) => message)].join('; '),
+    number, String(number), time(created_at), initiator, badge({ tone: RESULT_TONES[result], text: result }), source ?? '',
+    [[...returns_to ? [`${origin} to ${returns_to}`] : [], ...changes, ...consequences.map(({ message }) => message)].join('; '), error && h('div.failure', error)],
     place > 0 && result === 'ready' && rollbackButton(stack, number),
   ]), 'No releases.'));
 
