@@ -134,6 +134,11 @@ fn sequences_draw_every_command_and_route_that_changes_something() {
 }
 
 #[test]
+fn every_warning_and_note_comes_from_the_table() {
+    check("messages have one table", orch_tests::tidy::notice::outside_of_table(&tree()));
+}
+
+#[test]
 fn command_sends_one_change() {
     check("a command states what its user means in one request", request::several_changes(&tree(), request::SEVERAL));
 }

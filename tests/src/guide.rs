@@ -15,7 +15,7 @@ use crate::output::Output;
 use crate::tidy::{File, repository};
 
 /// The command by which a page shows that the one before it fails.
-const SHOW_EXIT_CODE: &str = "echo $?";
+pub(crate) const SHOW_EXIT_CODE: &str = "echo $?";
 /// Wide enough that no table is cut.
 const TERMINAL_COLUMNS: u16 = 200;
 
@@ -60,7 +60,7 @@ pub fn check(host: &Host, guide: &File) -> Result<(), String> {
 }
 
 /// The reader's shell. Each command has its own process, so the folder, the variables and the last exit code are carried over.
-struct Shell<'a> {
+pub(crate) struct Shell<'a> {
     host: &'a Host,
     /// Holds the link `orch` and the shell's state.
     state: tempfile::TempDir,
@@ -68,7 +68,7 @@ struct Shell<'a> {
 }
 
 impl<'a> Shell<'a> {
-    fn new(host: &'a Host) -> Self {
+    pub(crate) fn new(host: &'a Host) -> Self {
         let state = tempfile::tempdir().expect("a temporary folder can be created");
         // The host's user may be an ordinary one.
         fs::set_permissions(state.path(), Permissions::from_mode(0o777)).expect("the folder is this test's");
@@ -76,11 +76,11 @@ impl<'a> Shell<'a> {
         Self { host, state, code: 0 }
     }
 
-    fn folder(&self) -> PathBuf {
+    pub(crate) fn folder(&self) -> PathBuf {
         fs::read_to_string(self.state.path().join("folder")).map_or_else(|_| self.host.folder(), PathBuf::from)
     }
 
-    fn run(&mut self, command: &str) -> Output {
+    pub(crate) fn run(&mut self, command: &str) -> Output {
         let (state, code) = (self.state.path().display(), self.code);
         // With job control, a command with `&` outlives its terminal.
         let script = format!(

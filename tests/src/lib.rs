@@ -15,6 +15,7 @@ pub mod browser;
 pub mod capture;
 pub mod client;
 pub mod cluster;
+pub mod day;
 pub mod docker_client;
 pub mod guide;
 pub mod guide_page;

@@ -9,6 +9,7 @@ pub mod generator;
 pub mod guide;
 pub mod legacy;
 pub mod manifest;
+pub mod notice;
 pub mod page;
 pub mod program;
 pub mod promise;

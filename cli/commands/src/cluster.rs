@@ -28,6 +28,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::role::Role;
 use orch_stack::client::{each, legacy, versions};
 
@@ -121,9 +122,7 @@ async fn join(settings: &Settings, args: ClusterJoin) -> Result<()> {
     };
     let client = connect(settings)?;
     let joined = client.call(&routes::JOIN_CLUSTER, [], &request).await?;
-    for warning in &joined.warnings {
-        printer::message(&format!("warning: {warning}"));
-    }
+    printer::warnings(&joined.warnings);
     let is_there = |view: &ClusterView| {
         view.id == joined.cluster && view.connected && (joined.role == NodeRole::Worker || !view.leader.is_empty())
     };
@@ -189,10 +188,10 @@ async fn leave(settings: &Settings, force: bool) -> Result<()> {
 /// The settings in snapshots go with the state of the cluster. The host keeps only the files of their volumes.
 fn warn_of_lost_settings(snapshots: &[SnapshotView]) {
     for SnapshotView { stack, name, .. } in snapshots.iter().filter(|it| it.volumes.is_empty()) {
-        printer::message(&format!("warning: snapshot {stack}/{name} is gone with the cluster: it had only settings"));
+        printer::say(notice::snapshot_gone_with_cluster(&stack, &name));
     }
     if snapshots.iter().any(|it| !it.volumes.is_empty()) {
-        printer::message("warning: snapshots keep the data of their volumes, but lose the settings of their stacks");
+        printer::say(notice::snapshots_lose_settings());
     }
 }
 
@@ -313,7 +312,9 @@ async fn clients(settings: &Settings, command: ClientCommand) -> Result<Exit> {
             // A schedule stops when the client that has chosen its repository is gone.
             let mut new = backup_problems(&client).await;
             new.retain(|it| !before.iter().any(|known| known.stack == it.stack && known.hint == it.hint));
-            printer::warnings(&Vec::from_iter(new.into_iter().map(|it| it.message)));
+            printer::warnings(&Vec::from_iter(
+                new.into_iter().map(|problem| notice::backups_in_trouble(&problem.message)),
+            ));
             return exit;
         }
     }

@@ -7,6 +7,7 @@ use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_stack::client::each::Failures;
 use serde::Serialize;
 
@@ -52,7 +53,7 @@ pub(crate) fn run(global: &Global, dialect: Dialect, command: ContextCommand) ->
             known.write()?;
             printer::line(&name);
             if let Some(variable) = ["ORCH_HOST", "ORCH_CONTEXT"].into_iter().find(|name| is_set(name)) {
-                printer::message(&format!("warning: {variable} is set and overrides this context"));
+                printer::say(notice::context_overridden(&variable));
             }
         }
         ContextCommand::Rm { force, names } => {

@@ -17,6 +17,7 @@ use orch_console::settings::{Reach, Settings};
 use orch_console::{grammar, printer, unsupported};
 use orch_docker_command::docker;
 use orch_launch::Daemon;
+use orch_notice as notice;
 use orch_stack::compose::compose_project;
 use orch_stack::deploy::{self, plan};
 use orch_stack::image::transfer::{lock, outdated, pull, push};
@@ -203,8 +204,7 @@ fn run_async(command: Command, settings: &Settings, daemon: Daemon) -> Result<Ex
 
 fn note_stale_state(settings: &Settings) {
     if let Some(index) = settings.stale_index.get() {
-        let text = "note: the leader of the cluster is unreachable; this is the last state known to the manager";
-        printer::message(&format!("{text} (index {index}) and may be outdated"));
+        printer::say(notice::leader_unreachable(&index));
     }
 }
 
@@ -219,11 +219,7 @@ async fn renew_outdated_certificate(settings: &Settings) {
         && let Some(endpoint) = used
         && let Err(error) = authority::renew_certificate(folder, endpoint).await
     {
-        printer::message(&format!(
-            "warning: the cluster replaces its CA, and the certificate in {} cannot be renewed: {error:#}; \
-             ask an administrator for a new one (`orch cluster client create`)",
-            folder.display()
-        ));
+        printer::say(notice::client_certificate_not_renewed(&folder.display(), &error));
     }
 }
 
@@ -235,13 +231,13 @@ fn warn_of_idle_options(cli: &Cli) {
             Command::Watch(_) | Command::Up(Up { watch: true, .. }) | Command::System(SystemCommand::Df { .. })
         )
     {
-        printer::message("warning: --verbose has no effect: only `watch` and `system df` have more to say");
+        printer::say(notice::verbose_without_effect());
     }
     if cli.global.compatibility {
-        printer::message("note: --compatibility has no effect: container names are always joined by `-`");
+        printer::say(notice::compatibility_without_effect());
     }
     if cli.global.parallel.is_some() {
-        printer::message("note: --parallel has no effect: each node runs at most 16 operations at once");
+        printer::say(notice::parallel_without_effect());
     }
 }
 
@@ -287,9 +283,7 @@ async fn select_copy(command: &Command, settings: &Settings) -> Result<Option<Se
             | Command::Cluster(_)
     );
     if is_of_host && settings.copy.as_ref().is_some_and(|copy| !copy.is_empty()) {
-        printer::message(
-            "warning: --copy has no effect: this command takes the full names of objects, whichever stack has them",
-        );
+        printer::say(notice::copy_without_effect());
     }
     let starts = matches!(command, Command::Up(_) | Command::Create(_) | Command::Run(_) | Command::Ci(_));
     let reads_file = matches!(

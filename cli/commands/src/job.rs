@@ -173,9 +173,7 @@ async fn start(settings: &Settings, client: &Client, args: JobRun) -> Result<Exi
     let deadline = args.wait_timeout.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let job = Job::find(client, &args.job).await?;
     let done = client.call(&routes::RUN_JOB, [&job.id], &()).await?;
-    for warning in &done.warnings {
-        printer::message(&format!("warning: {warning}"));
-    }
+    printer::warnings(&done.warnings);
     let run = job.read_run(client, &done.id).await?;
     let number = run.run.number;
     if args.detach {

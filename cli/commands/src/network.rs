@@ -46,9 +46,7 @@ pub(crate) async fn run(settings: &Settings, command: NetworkCommand) -> Result<
                 label.push(orch_docker_socket::ATTACHABLE_LABEL.to_owned());
             }
             let warnings = orch_spec::network_option::warnings(&driver, &orch_console::notation::labels(&opt));
-            for warning in &warnings {
-                printer::message(&format!("warning: {warning}"));
-            }
+            printer::warnings(&warnings);
             let (subnet6, subnet4): (Vec<String>, Vec<String>) =
                 subnet.into_iter().partition(|text| text.contains(':'));
             let gateways4 = gateway.iter().filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });

@@ -17,6 +17,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_stack::client::{each, versions};
 use serde::Serialize;
 
@@ -68,9 +69,7 @@ pub(crate) async fn run(settings: &Settings, command: NodeCommand) -> Result<Exi
                 let given_up = if force { volumes_in_use(&client, name).await } else { Vec::new() };
                 client.call(&routes::REMOVE_NODE, [name], &ForceQuery { force }).await?;
                 for volume in given_up {
-                    printer::message(&format!(
-                        "warning: volume {volume} was on {name}: its services start with an empty one, or wait if another node has a copy"
-                    ));
+                    printer::say(notice::volume_lost_with_node(&volume, &name));
                 }
                 printer::line(name);
                 Ok(())
@@ -159,23 +158,17 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
 fn warn_of_problems(rows: &[Row]) {
     let outdated = versions::outdated(rows.iter().map(|row| (row.hostname.as_str(), row.rules)));
     if !outdated.is_empty() {
-        printer::message(&format!(
-            "warning: nodes with an older orch than others: {}; `orch cluster info` shows what waits for their upgrade",
-            outdated.join(", ")
-        ));
+        printer::say(notice::nodes_outdated(&outdated.join(", ")));
     }
     for row in rows {
         for (to, why) in &row.underlay {
-            printer::message(&format!("warning: overlay traffic from {} to {to}: {why}", row.hostname));
+            printer::say(notice::overlay_fault(&row.hostname, &to, &why));
         }
         for why in &row.unpublished {
-            printer::message(&format!("warning: {} does not publish a port of the cluster: {why}", row.hostname));
+            printer::say(notice::port_not_published_on_node(&row.hostname, &why));
         }
         for service in &row.faulty {
-            printer::message(&format!(
-                "warning: tasks of {service} keep failing on {}; other nodes are preferred",
-                row.hostname
-            ));
+            printer::say(notice::tasks_fail_on_node(&service, &row.hostname));
         }
     }
 }

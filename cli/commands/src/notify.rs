@@ -13,6 +13,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_stack::client::each;
 use orch_stack::client::legacy::needs_newer_agent;
 
@@ -75,7 +76,7 @@ async fn add(settings: &Settings, client: &Client, args: NotifyAdd) -> Result<()
     printer::line(&request.name);
     let stacks = client.call(&routes::STACKS, [], &()).await?;
     for unknown in request.stacks.iter().filter(|name| stacks.iter().all(|stack| stack.name != **name)) {
-        printer::message(&format!("warning: there is no stack {unknown} yet"));
+        printer::say(notice::notification_for_unknown_stack(&unknown));
     }
     if !settings.quiet {
         printer::message(&format!("`orch notify test {}` sends a test message", request.name));

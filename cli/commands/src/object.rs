@@ -16,6 +16,7 @@ use orch_console::notation::labels;
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 use orch_console::units::size;
+use orch_notice as notice;
 use orch_spec::model::ContentBytes;
 use orch_stack::client::each;
 
@@ -107,7 +108,7 @@ pub(crate) async fn run(settings: &Settings, kind: &str, command: ObjectCommand)
                 let down_stacks = client.call(&show, [name], &()).await.unwrap_or_default().down_stacks;
                 client.call(&remove, [name], &()).await?;
                 for stack in down_stacks {
-                    printer::message(&format!("warning: stack {stack} is down, and its next `up` needs {kind} {name}"));
+                    printer::say(notice::object_needed_by_down_stack(&stack, &kind, &name));
                 }
                 printer::line(name);
                 Ok(())

@@ -6,6 +6,7 @@ use orch_api::node::{PruneRequest, Pruned};
 use orch_api::routes;
 use orch_console::printer;
 use orch_console::units::size;
+use orch_notice as notice;
 use orch_spec::Holder;
 
 /// Removes unused objects and prints them.
@@ -24,7 +25,7 @@ pub(crate) fn report(pruned: &Pruned) {
         if let [holder @ (Holder::Node(_) | Holder::SilentNode(_) | Holder::Pull | Holder::Export), ..] =
             holders.as_slice()
         {
-            printer::message(&format!("note: {name} is kept for {holder}"));
+            printer::say(notice::kept_by_prune(&name, &holder));
         }
     }
     if let Some(bytes) = pruned.former_logs {

@@ -15,6 +15,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_stack::client::each;
 use orch_stack::follow::{Follow, change, follow};
 use orch_stack::image::transfer::provision::Images;
@@ -171,9 +172,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str) -> Result<()> {
         status::warn(status::problems(client).await.iter().filter(|problem| !problem.services.is_empty()));
     }
     for id in stopped {
-        printer::message(&format!(
-            "hint: service {id} has exited with code 0 and has no restart policy; `restart: always` restarts it, as Swarm does"
-        ));
+        printer::say(notice::exit_without_restart_policy(&id));
     }
     Ok(())
 }
@@ -327,7 +326,7 @@ async fn rollback(settings: &Settings, client: &Client, wait: ServiceWait, servi
     if let Ok(after) = get(client, id).await
         && after.history > 0
     {
-        printer::message(&format!("note: another `orch service rollback {id}` goes on to {}", version(after.rollback)));
+        printer::say(notice::further_service_rollback(&id, &version(after.rollback)));
     }
     wait_for_update(settings, client, wait, &found.stack, BTreeSet::from([found.name]), done).await
 }

@@ -30,6 +30,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use serde::Deserialize;
 use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
@@ -89,7 +90,7 @@ pub(crate) async fn run(settings: &Settings, args: Ui) -> Result<Exit> {
     let mut terminate = signal(SignalKind::terminate())?;
     let url = format!("http://{}/#token={}", listener.local_addr()?, server.token);
     printer::line(&url);
-    let warn = |error: &std::io::Error| printer::message(&format!("note: cannot open a browser by {OPENER}: {error}"));
+    let warn = |error: &std::io::Error| printer::say(notice::no_browser(&OPENER, &error));
     let _redirect = if args.no_open { None } else { open_browser(&url).inspect_err(warn).ok() };
     let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
     tokio::select! {

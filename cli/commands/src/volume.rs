@@ -24,6 +24,7 @@ use orch_console::notation::labels;
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 use orch_console::terminal::confirmed;
+use orch_notice as notice;
 use orch_stack::client::each;
 use orch_stack::trash::{Trash, note_volumes};
 
@@ -112,7 +113,7 @@ async fn ls(settings: &Settings, client: &Client, format: &str, node: Option<&st
     // Workers have no records.
     let records = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
     for record in records.iter().filter(|record| !record.problem.is_empty()) {
-        printer::message(&format!("warning: {}", record.problem));
+        printer::say(notice::volume_unusable(&record.problem));
     }
     let mut volumes: Vec<VolumeView> = copies.found.into_iter().map(|copy| copy.volume).collect();
     if settings.quiet {
@@ -257,7 +258,7 @@ async fn remove(client: &Client, name: &str, what: &VolumeRemoval) -> Result<Vec
     let removed = client.remove_volume(name, what).await?;
     if !removed.pending.is_empty() {
         let hosts = removed.pending.join(", ");
-        printer::message(&format!("note: {hosts} may have volume {name} and will remove it on return"));
+        printer::say(notice::removal_awaits_nodes(&hosts, &name));
     }
     Ok(removed.nodes)
 }

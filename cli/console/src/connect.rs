@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use orch_api::client::Client;
 use orch_launch::{LOCKED_LINE, READY_LINE, data_lock, folders};
+use orch_notice::Notice;
 
 use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
@@ -194,7 +195,7 @@ fn launch(settings: &Settings) -> Result<Launch> {
         let _ = stdout.read_to_string(&mut output);
     }
     if let Some(warnings) = output.strip_prefix(READY_LINE) {
-        crate::printer::warnings(&warnings.lines().map(str::to_owned).collect::<Vec<_>>());
+        crate::printer::warnings(&Vec::from_iter(warnings.lines().map(Notice::relayed)));
         return Ok(Launch::Ready);
     }
     // An agent that was asked to exit is being replaced by the service, which is ready soon.

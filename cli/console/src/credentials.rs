@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use orch_api::error::chain;
 use orch_api::registry::RegistryLogin;
+use orch_notice::{self as notice, Notice};
 
 use crate::printer;
 use file::LoginFile;
@@ -46,7 +47,7 @@ pub async fn for_servers(repositories: Vec<Server>) -> Vec<RegistryLogin> {
         return Vec::new();
     }
     let found = Found::at(&LoginSources::of_process(), repositories).await;
-    found.warnings.iter().for_each(|warning| printer::message(&format!("warning: {warning}")));
+    printer::warnings(&found.warnings);
     found.logins.into_iter().map(|found| found.login).collect()
 }
 
@@ -61,7 +62,7 @@ struct FoundLogin {
 #[derive(Debug, Default)]
 struct Found {
     logins: Vec<FoundLogin>,
-    warnings: BTreeSet<String>,
+    warnings: BTreeSet<Notice>,
 }
 
 impl Found {
@@ -77,7 +78,7 @@ impl Found {
         {
             match read {
                 Ok(file) => files.extend(file.map(|file| (file, context))),
-                Err(fault) => drop(found.warnings.insert(format!("{fault}: its logins are ignored"))),
+                Err(fault) => drop(found.warnings.insert(notice::logins_ignored(&fault))),
             }
         }
         let mut hosts: BTreeMap<String, BTreeSet<Server>> = BTreeMap::new();
@@ -120,10 +121,7 @@ impl Found {
                 }
                 Err(fault) => {
                     let place = file.place();
-                    found.warnings.insert(format!(
-                        "no login for {registry}: {}; the helper is configured in {place}",
-                        chain(&fault)
-                    ));
+                    found.warnings.insert(notice::credential_helper_failed(&registry, &chain(&fault), &place));
                 }
             }
         }
@@ -141,7 +139,7 @@ impl Found {
             }
             Ok(None) => false,
             Err(fault) => {
-                self.warnings.insert(fault.to_string());
+                self.warnings.insert(notice::login_unreadable(&fault));
                 false
             }
         }

@@ -5,6 +5,8 @@
 
 use std::io::IsTerminal;
 
+use orch_notice as notice;
+
 use crate::exit::{Exit, Failure};
 use crate::printer;
 use crate::settings::Settings;
@@ -35,7 +37,7 @@ pub fn confirm(settings: &Settings, confirmation: impl FnOnce() -> Option<Confir
     let question = match confirmation() {
         None => return Ok(()),
         Some(Confirmation::Own) => {
-            printer::message(&format!("note: this command acts on {target}"));
+            printer::say(notice::deletion_target(&target));
             return Ok(());
         }
         Some(Confirmation::Question(question)) => question,

@@ -7,6 +7,8 @@
 pub mod cursor;
 mod guesses;
 pub mod help;
+#[cfg(test)]
+mod messages;
 pub mod overview;
 #[cfg(test)]
 mod reference;
@@ -22,6 +24,7 @@ use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Subcomma
 use crate::args::{Cli, ContainerCommand, EgressCommand, Global, ReleaseCommand, STACK_OPTIONS, SnapshotCommand};
 use crate::flag_values;
 
+pub(crate) use self::shared_options::takes_option;
 pub use guesses::guess;
 pub use shared_options::check_dry_run;
 

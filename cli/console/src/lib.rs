@@ -16,6 +16,7 @@ pub mod exit;
 mod flag_values;
 pub mod grammar;
 pub mod mac_ports;
+pub mod next_step;
 pub mod notation;
 pub mod output_file;
 pub mod printer;

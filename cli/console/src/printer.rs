@@ -5,11 +5,13 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
+use orch_notice::{Level, Notice};
 use orch_template::{self as template, Form, Template};
 use serde::Serialize;
 
 use crate::dialect::Dialect;
 use crate::exit::{Exit, Failure};
+use crate::next_step;
 use orch_api::client::ClientError;
 use orch_api::error::{ErrorCode, chain};
 
@@ -265,9 +267,37 @@ pub fn listing<T: Serialize>(
     }
 }
 
-/// Prints each text as a warning.
-pub fn warnings(texts: &[String]) {
-    texts.iter().for_each(|text| message(&format!("warning: {text}")));
+/// Whether notes are left out, as `-q` requests. A static for the same reason as the other settings of messages.
+static IS_QUIET: AtomicBool = AtomicBool::new(false);
+
+/// Leaves all further notes out.
+pub(crate) fn silence_notes() {
+    IS_QUIET.store(true, Ordering::Relaxed);
+}
+
+/// Prints a warning or a note.
+pub fn say(notice: Notice) {
+    print_notice(notice.kind().level, &notice);
+}
+
+/// Prints the warnings of an answer.
+pub fn warnings<'n>(warnings: impl IntoIterator<Item = &'n Notice>) {
+    for warning in warnings {
+        print_notice(warning.kind().level, warning);
+    }
+}
+
+/// Prints the notes of an answer. The API has no levels: it tells notes from warnings by their field.
+pub fn notes(notes: &[Notice]) {
+    for note in notes {
+        print_notice(Level::Note, note);
+    }
+}
+
+fn print_notice(level: Level, notice: &Notice) {
+    if level != Level::Note || !IS_QUIET.load(Ordering::Relaxed) {
+        message(&next_step::in_sentence(&notice.line_as(level)));
+    }
 }
 
 /// Whether this process runs in a job of GitHub Actions.
@@ -397,7 +427,7 @@ pub fn failure(error: &anyhow::Error, color: bool, dialect: Dialect) -> Exit {
     }
     details.iter().for_each(|detail| message(&format!("  {detail}")));
     if !hint.is_empty() {
-        formatted_message(&format!("\n{}: {}", paint("36", "hint"), inert_lines(&hint)));
+        formatted_message(&format!("\n{}: {}", paint("36", "hint"), inert_lines(&next_step::in_sentence(&hint))));
     }
     exit
 }

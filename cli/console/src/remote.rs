@@ -16,6 +16,7 @@ use orch_api::client::{Connection, Connector, Endpoint, handshake};
 use orch_api::cluster::ClusterView;
 use orch_api::control::NodeRole;
 use orch_api::routes;
+use orch_notice as notice;
 use tokio::sync::Mutex;
 
 use crate::contexts::{Context, Contexts};
@@ -133,7 +134,7 @@ impl Remote {
         let (Some((name, before)), Some(view)) = (&self.context, &found.view) else { return found };
         let (first, url) = (&self.hosts[0].0, &self.hosts[found.place].0);
         if url != first {
-            printer::message(&format!("note: {first} does not answer for context {name}; using the manager {url}"));
+            printer::say(notice::other_manager_used(&first, &name, &url));
         }
         let learned = |context: &Context| context.with_managers(view, url);
         if learned(before) != *before {

@@ -155,6 +155,10 @@ impl Settings {
         if yes("COMPOSE_STATUS_STDOUT") {
             printer::print_messages_to_stdout();
         }
+        crate::next_step::remember(global, crate::grammar::takes_option);
+        if global.quiet {
+            printer::silence_notes();
+        }
         if progress == Progress::Json {
             printer::print_messages_as_json();
         }

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use orch_launch::{AgentOptions, LOCKED_LINE, READY_LINE, data_lock};
+use orch_notice::Notice;
 use orch_scheduler::Control;
 use orch_scheduler::peer::{entry, restore};
 use tokio::signal::unix::{SignalKind, signal};
@@ -114,7 +115,7 @@ enum End {
     Restart,
 }
 
-async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut warnings: Vec<String>) -> Result<End> {
+async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut warnings: Vec<Notice>) -> Result<End> {
     let has_left = entry::has_left(&args.data_dir);
     if has_left {
         entry::finish_leaving(&args.data_dir).context("remove the state of the previous cluster")?;

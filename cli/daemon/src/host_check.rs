@@ -18,12 +18,13 @@ use orch_engine::probe::Probe;
 use orch_engine::storage::{StorageKind, overlay_obstacle};
 use orch_launch::Finding;
 use orch_netd::wireguard::Implementation;
+use orch_notice::{self as notice, Notice};
 
 use crate::rootless::{self, ways_to_more_ids};
 
 /// The limits of a single id.
 const ONE_ID: &str = "this user has no subordinate ids, so all users of a container share one: each of them owns all files, \
-                                 and builds cannot change owners";
+                                 and a step of a build cannot change its user";
 /// Root who may not change the network.
 pub(crate) const FOREIGN_NETWORK: &str = "orch may not change this network: root of a user namespace needs a network of its own; an ordinary user needs none";
 
@@ -36,11 +37,8 @@ fn masked_procfs() -> String {
 }
 
 /// The limits of an ordinary user whose kernel lacks something of nftables.
-pub(crate) fn unfiltered(missing: &str) -> String {
-    format!(
-        "this kernel lacks {missing}: containers reach each other and serve published ports, but reach neither the host nor the \
-         internet, and do not see the addresses of clients"
-    )
+pub(crate) fn unfiltered(missing: &str) -> Notice {
+    notice::kernel_lacks_filter(&missing)
 }
 
 /// See [`has_locked_noexec`].
@@ -258,8 +256,10 @@ fn host_network() -> Vec<Finding> {
         list.push(failed("routes", found, "`orch down` and `orch up` give the network a free subnet"));
     }
     if let Some(chain) = orch_netd::foreign::closed_input_chains().unwrap_or_default().first() {
-        let found =
-            format!("{chain} drops by default; unlike published ports, the ingress needs TCP 80 and 443 opened there");
+        let found = format!(
+            "{chain} drops by default. Published ports bypass it; the ingress needs TCP 80 and 443 opened there, and so does a port \
+             that containers call as host.docker.internal"
+        );
         list.push(passed("input firewall", found));
     }
     let wireguard = match orch_netd::wireguard::implementation() {

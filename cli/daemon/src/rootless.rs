@@ -20,6 +20,7 @@ use orch_engine::confinement::Confinement;
 use orch_engine::probe::{Probe, UNEXPLAINED};
 use orch_engine::runtime::{LaunchError, user_namespace_with_maps};
 use orch_netd::rootless::network_exists;
+use orch_notice::{self as notice, Notice};
 use rustix::thread::CapabilitySet;
 
 use id_map::{IdMaps, holds};
@@ -46,7 +47,7 @@ pub(crate) fn is_rootless(run_dir: &Path) -> bool {
 }
 
 /// Enters the namespaces of this agent. The process must have one thread and hold the lock of the data directory. Returns warnings.
-pub(crate) fn enter(data_dir: &Path, run_dir: &Path, instance: &str) -> Result<Vec<String>> {
+pub(crate) fn enter(data_dir: &Path, run_dir: &Path, instance: &str) -> Result<Vec<Notice>> {
     if !lacks_privileges() {
         return Ok(Vec::new());
     }
@@ -84,7 +85,7 @@ fn join_former(mark: &Path, run_dir: &Path) -> Result<bool> {
 }
 
 /// Creates the namespaces with the ids of the data directory. Returns warnings.
-fn create_for(data_dir: &Path) -> Result<Vec<String>> {
+fn create_for(data_dir: &Path) -> Result<Vec<Notice>> {
     let (maps, warning) = create_as_recorded(data_dir)?;
     if let Some(obstacle) = Probe::current().obstacle() {
         anyhow::bail!("{obstacle}");
@@ -97,7 +98,7 @@ fn create_for(data_dir: &Path) -> Result<Vec<String>> {
 }
 
 /// Returns the maps, and why they have a single id although more were allowed.
-fn create_as_recorded(data_dir: &Path) -> Result<(IdMaps, Option<String>)> {
+fn create_as_recorded(data_dir: &Path) -> Result<(IdMaps, Option<Notice>)> {
     let allowed = IdMaps::allowed();
     let folder = data_dir.display();
     let Some(recorded) = IdMaps::read(&data_dir.join(RECORD_FILE))? else {
@@ -114,11 +115,7 @@ fn create_as_recorded(data_dir: &Path) -> Result<(IdMaps, Option<String>)> {
         "the files in {folder} belong to ids that this user can no longer use ({recorded}); restore them in /etc/subuid and /etc/subgid, \
          with newuidmap installed, or set ORCH_DATA_DIR to an empty folder"
     );
-    let unused = (recorded.has_one_id() && !allowed.has_one_id()).then(|| {
-        format!(
-            "{folder} was created without subordinate ids and keeps its single id; an empty data directory gets them"
-        )
-    });
+    let unused = (recorded.has_one_id() && !allowed.has_one_id()).then(|| notice::single_id_kept(&folder));
     create(recorded, false).map(|(maps, _)| (maps, unused))
 }
 
@@ -136,11 +133,11 @@ pub(crate) async fn network_is_lost(run_dir: &Path) {
 /// Enters new namespaces as an agent would, for `doctor`. Returns a warning.
 pub(crate) fn enter_for_checks(data_dir: &Path) -> Result<Option<String>> {
     scope::enter(&format!("doctor-{}", std::process::id()));
-    create_as_recorded(data_dir).map(|(_, warning)| warning)
+    create_as_recorded(data_dir).map(|(_, warning)| warning.map(String::from))
 }
 
 /// Creates the namespaces. Returns their maps, and why they have a single id although more were allowed.
-fn create(maps: IdMaps, may_fall_back: bool) -> Result<(IdMaps, Option<String>)> {
+fn create(maps: IdMaps, may_fall_back: bool) -> Result<(IdMaps, Option<Notice>)> {
     if nix::unistd::geteuid().is_root() {
         return create_as_root(&maps).map(|()| (maps, None));
     }
@@ -149,7 +146,7 @@ fn create(maps: IdMaps, may_fall_back: bool) -> Result<(IdMaps, Option<String>)>
     unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS).map_err(refusal)?;
     let warning = match helpers.map(id_map::Helpers::finish) {
         Some(Ok(())) => return check_capabilities().map(|()| (maps, None)),
-        Some(Err(error)) if may_fall_back => Some(format!("subordinate ids are not used: {error}")),
+        Some(Err(error)) if may_fall_back => Some(notice::subordinate_ids_unused(&error)),
         Some(Err(error)) => return Err(error),
         None => None,
     };

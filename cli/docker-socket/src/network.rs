@@ -14,6 +14,7 @@ use orch_api::control::{NetworkConnect, NetworkCreate, NetworkView, NodeRole};
 use orch_api::node::ContainerView;
 use orch_api::query::{ContainerListQuery, TaskQuery};
 use orch_api::routes;
+use orch_notice as notice;
 use orch_spec::swarm;
 use orch_spec::task::DesiredTask;
 use serde::Deserialize;
@@ -310,10 +311,9 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
     if docker.networks().await?.iter().any(|network| network.name == name) {
         return Err(Refusal::conflict(format!("network with name {name} already exists")));
     }
-    let mut warnings = orch_spec::network_option::warnings(&driver, &options);
-    warnings.extend(
-        ipam_options.keys().map(|key| format!("the IPAM option {key} has no effect: orch chooses addresses itself")),
-    );
+    let mut warnings: Vec<String> =
+        orch_spec::network_option::warnings(&driver, &options).into_iter().map(String::from).collect();
+    warnings.extend(ipam_options.keys().map(|key| notice::ipam_option_without_effect(&key).into()));
     warnings.extend(support::unknown(&unknown));
     let mut wanted = NetworkCreate {
         name: name.clone(),
@@ -338,10 +338,7 @@ pub(crate) async fn create(State(docker): State<Arc<Docker>>, body: body::Json<V
         });
         let gateway = gateway.transpose()?;
         if pool.subnet.contains(':') {
-            warnings.extend(
-                text(pool.ip_range)
-                    .map(|range| format!("the IPv6 range {range} has no effect: orch uses the whole subnet")),
-            );
+            warnings.extend(text(pool.ip_range).map(|range| notice::ipv6_range_without_effect(&range).into()));
             wanted.subnet6 = text(pool.subnet);
             wanted.enable_ipv6 = true;
             wanted.gateway6 =

@@ -13,6 +13,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::node::VolumeView;
 use orch_api::placement::VolumeRemoval;
 use orch_api::routes;
+use orch_notice as notice;
 use orch_spec::Holder;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -127,7 +128,7 @@ impl Docker {
         if !is_in_cluster || volume.hostname.is_empty() || volume.removing {
             return None;
         }
-        Some(format!("the data of volume {name} stays on {}; `orch volume rm {name}` removes it", volume.hostname))
+        Some(notice::data_stays_on_node(&name, &volume.hostname).into())
     }
 }
 

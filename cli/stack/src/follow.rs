@@ -1,6 +1,6 @@
 //! Shows the progress of a request, and turns its result into the outcome of the command.
 
-mod causes;
+pub(crate) mod causes;
 pub mod change;
 pub(crate) mod exits;
 pub(crate) mod hidden_files;
@@ -22,6 +22,7 @@ use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::request::{Fault, Goal, RequestResult, Services};
 use orch_spec::task::{Health, StatusReason, TaskState};
 use tokio::time::Instant;
@@ -106,7 +107,7 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
             () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() && observed.is_known() => {
                 progress.finish();
                 HiddenFilesWarnings::default().print(&applied.plan, observed.tasks.values());
-                return Err(with_way_back(client, what, timed_out(what, &observed)).await.into());
+                return Err(explained(client, what, timed_out(what, &observed)).await.into());
             }
         };
         let change = match line {
@@ -154,7 +155,7 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
     if lacks_port {
         return Err(failure.hint("free the port, or publish another one; then repeat the command").into());
     }
-    Err(with_way_back(client, what, failure).await.into())
+    Err(explained(client, what, failure).await.into())
 }
 
 /// Prints the output of the tasks that have faults, after that of the unhealthy tasks that they may wait for.
@@ -174,9 +175,17 @@ pub(crate) async fn print_failed_tasks(client: &Client, observed: &ObservedStack
     }
 }
 
-/// Adds the way back to the failure of a start.
-async fn with_way_back(client: &Client, what: &Follow, failure: Failure) -> Failure {
+/// Adds to the failure of a start the causes that its faults do not show, and the way back if that can help.
+async fn explained(client: &Client, what: &Follow, mut failure: Failure) -> Failure {
     if !matches!(what.expected.goal, Goal::Started | Goal::Ready) {
+        return failure;
+    }
+
+    let mut causes = causes::of_stack(client, &what.expected.stack).await;
+    causes.retain(|cause| what.includes(&cause.service));
+    failure.details.extend(causes.iter().filter(|cause| cause.is_hidden).map(|cause| cause.text.clone()));
+
+    if !causes.is_empty() && causes.iter().all(|cause| cause.is_beyond_release) {
         return failure;
     }
     match way_back::hint(client, &what.expected.stack, what.expected.applied.index, &failure).await {
@@ -263,14 +272,14 @@ pub(crate) fn failure_in(observed: &ObservedStack, faults: Vec<Fault>, dialect: 
 async fn report_routes(client: &Client, what: &Follow, reachability: Reachability) -> Result<(), Failure> {
     let Reachability { behind, unpublished, outdated_proxies, mut routes, is_unserved } = reachability;
     for hostname in behind {
-        printer::message(&format!("warning: node {hostname} has not applied the new service routes yet"));
+        printer::say(notice::routes_not_applied(&hostname));
     }
     for hostname in outdated_proxies {
-        printer::message(&format!(
-            "warning: node {hostname} does not answer; if its host runs, it serves routes without their new restrictions until its agent is back"
-        ));
+        printer::say(notice::proxy_outdated(&hostname));
     }
-    printer::warnings(&unpublished);
+    for why in &unpublished {
+        printer::say(notice::port_not_published(why));
+    }
     routes.retain(|route| what.includes(&route.service));
     if is_unserved && !routes.is_empty() {
         let hint = "the containers run; `orch ingress update --http-port 8080 --https-port 8443` chooses other ports";
@@ -317,7 +326,7 @@ async fn print_output(client: &Client, task: &TaskView, shows_logs: bool) {
         let diagnosis = client.call(&routes::CONTAINER_DIAGNOSIS, [&task.status.container], &()).await;
         let hint = diagnosis.unwrap_or_default().last_exit.unwrap_or_default().hint;
         if !hint.is_empty() {
-            printer::message(&format!("note: {}", printer::inert_line(&hint)));
+            printer::say(notice::exit_explained(&printer::inert_line(&hint)));
         }
     }
 }

@@ -20,6 +20,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
 use orch_console::units::size;
+use orch_notice as notice;
 
 use crate::follow::{Follow, follow, way_back};
 use crate::image::build::StackBuilds;
@@ -74,10 +75,7 @@ impl Selected<'_> {
             }
             return Ok(result?);
         }
-        printer::warnings(&[format!(
-            "the backup's {} is lost; the present sources stand in for it",
-            rebuilt.join(", ")
-        )]);
+        printer::say(notice::image_of_backup_rebuilt(&rebuilt.join(", ")));
         Ok(run(rebuilt).await??)
     }
 
@@ -204,9 +202,9 @@ async fn pull_backup(settings: &Settings, options: &RepositoryOptions, name: &st
         Ok(result) => result?,
         // A snapshot that is here needs no repository and no passphrase.
         Err(error) => {
-            let warning = format!("the snapshot here is not compared with a backup: {error}");
+            let warning = notice::snapshot_not_compared(&error);
             let snapshot = selected.find(name).await.ok().filter(|found| !found.out_of_reach).ok_or(error)?;
-            printer::warnings(&[warning]);
+            printer::say(warning);
             WorkResult { snapshots: vec![snapshot], is_unchanged: true, ..WorkResult::default() }
         }
     };
@@ -252,8 +250,8 @@ pub async fn undo(settings: &Settings, args: &Undo) -> Result<Exit> {
     }
 
     let step = way_back::releases(&selected.client, &selected.stack).await.undo;
-    for line in step.iter().map(way_back::describe).collect::<String>().lines() {
-        printer::message(line);
+    if let Some(step) = &step {
+        way_back::announce(step);
     }
     match selected.until_interrupted("restore", restore_selected(&selected, None, false, &args.wait)).await {
         Err(refusal) if step.is_none() && refusal.is::<ClientError>() => {

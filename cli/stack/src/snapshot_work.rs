@@ -12,6 +12,7 @@ use orch_api::snapshot::{SnapshotAction, SnapshotRequest, SnapshotView, WorkResu
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_console::units::size;
+use orch_notice as notice;
 
 use crate::progress::{ProgressWriter, Step};
 
@@ -171,16 +172,20 @@ pub(crate) fn show_created(settings: &Settings, snapshot: &SnapshotView) {
     warn_of_skipped(snapshot);
 }
 
-/// Names the mounts that a snapshot lacks, and that may have data.
+/// The mounts that a snapshot lacks although they may have data, and although the stack file has not asked for that.
+pub(crate) fn lacking(snapshot: &SnapshotView) -> impl Iterator<Item = &orch_api::snapshot::SkippedMount> {
+    snapshot.skipped.iter().filter(|skipped| !skipped.is_unwritten && !skipped.is_excluded())
+}
+
+/// Names them.
 pub(crate) fn warn_of_skipped(snapshot: &SnapshotView) {
-    for skipped in snapshot.skipped.iter().filter(|skipped| !skipped.is_unwritten) {
+    for skipped in lacking(snapshot) {
         let why = match skipped.reason.as_str() {
             "bind" => "bind mount",
             "file_system" => "volume with driver_opts",
-            "excluded" => "x-snapshot: false",
             "lost_source" => "it shares the network, namespaces or volumes of a removed service",
             other => other,
         };
-        printer::message(&format!("warning: not in the snapshot: {} ({why})", skipped.source));
+        printer::say(notice::not_in_snapshot(&skipped.source, &why));
     }
 }

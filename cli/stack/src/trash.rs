@@ -12,6 +12,7 @@ use orch_api::trash::{StackTrash, TrashScope, TrashState, TrashedVolume};
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 pub(crate) use self::note::note_stack;
 pub use self::note::note_volumes;
@@ -134,9 +135,7 @@ pub(crate) async fn erase_stack(settings: &Settings, client: &Client, stack: &st
     }
     if !erased.kept_snapshots.is_empty() {
         let names = erased.kept_snapshots.join(" ");
-        printer::message(&format!(
-            "note: snapshots still have data; `orch -p {stack} snapshot rm {names}` removes them"
-        ));
+        printer::say(notice::snapshots_still_have_data(&stack, &names));
     }
     Ok(!erased.volumes.is_empty() || !erased.snapshots.is_empty())
 }

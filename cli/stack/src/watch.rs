@@ -33,6 +33,7 @@ use orch_console::args::Watch;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
+use orch_notice as notice;
 use orch_spec::model::{HookSpec, WatchAction};
 use orch_spec::request::{ActOptions, Action, Change, Effect, Services};
 use orch_spec::task::{DesiredTask, TaskState};
@@ -237,7 +238,7 @@ impl<'a> Watcher<'a> {
                         self.mounts.insert(container.clone(), mounts);
                     }
                     Err(error) if may_succeed_later(&error) => {}
-                    Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
+                    Err(error) => printer::say(notice::file_not_synced(&task.container_name, &error)),
                 }
             }
             if let Some(mounts) = self.mounts.get(container) {
@@ -265,7 +266,7 @@ impl<'a> Watcher<'a> {
                     continue;
                 }
                 // The other files have arrived.
-                Err(error) => printer::message(&format!("warning: {}: {error}", task.container_name)),
+                Err(error) => printer::say(notice::file_not_synced(&task.container_name, &error)),
             }
             if taken.restart && !restart_follows && task.status.state == TaskState::Running {
                 restart(self.client, &self.loaded.spec.name, Services::Tasks([task.id.clone()].into())).await;
@@ -333,7 +334,7 @@ impl Acts<'_> {
         if !replaced.is_empty()
             && let Err(error) = self.recreate(&replaced).await
         {
-            printer::message(&format!("warning: {error:#}"));
+            printer::say(notice::watch_recreation_failed(&error));
         }
         if !restarted.is_empty() {
             restart(self.client, &self.loaded.spec.name, Services::of(&restarted)).await;
@@ -406,7 +407,7 @@ impl Acts<'_> {
                 let ended = if code == 0 { "done".to_owned() } else { format!("exited with {code}") };
                 printer::message(&format!("{name}  `{command}` {ended}"));
             }
-            Err(error) => printer::message(&format!("warning: {name}: cannot run `{command}`: {error:#}")),
+            Err(error) => printer::say(notice::watch_command_failed(&name, &command, &error)),
         }
     }
 }
@@ -415,7 +416,7 @@ async fn restart(client: &Client, stack: &str, selected: Services) {
     let change = Change::new(selected.into(), Effect::Act(Action::Restart, ActOptions::default()));
     // The next change of a file must not wait for the restart.
     if let Err(error) = client.change(stack, &ChangeRequest { change, goal: None }).await {
-        printer::message(&format!("warning: cannot restart a container: {error}"));
+        printer::say(notice::watch_restart_failed(&error));
     }
 }
 
@@ -437,8 +438,7 @@ fn rules_of(loaded: &Loaded, services: &[String]) -> Result<Vec<Rule>, Failure> 
         let ignore = service.build_spec().and_then(|spec| build::ignore_file(&spec));
         for mut rule in service.watch_rules() {
             if let Some(target) = rules::mounted(service, &rule) {
-                let text = format!("warning: service {name}: {} is mounted at {target}: it is not copied", rule.path);
-                printer::message(&text);
+                printer::say(notice::mounted_path_not_synced(&name, &rule.path, &target));
                 continue;
             }
             if rule.action == WatchAction::Rebuild && service.build.is_none() {

@@ -20,6 +20,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
+use orch_notice::{self as notice, Notice};
 
 use crate::address::Zone;
 use crate::endpoint::{Endpoint, Purpose, Scheme};
@@ -46,7 +47,7 @@ pub(crate) struct Configuration {
     certificates: BTreeMap<String, Trust>,
     options: BTreeMap<String, HostOptions>,
     damaged: Vec<Damaged>,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Notice>,
     pub(crate) proxies: ProxySettings,
 }
 
@@ -113,7 +114,7 @@ impl Configuration {
         for root in &files.certificates {
             certificates::read(root, &mut this.certificates, &mut this.warnings);
         }
-        this.warnings.extend(this.damaged.iter().map(|damaged| damaged.message.clone()));
+        this.warnings.extend(this.damaged.iter().map(|damaged| notice::registry_settings_damaged(&damaged.message)));
         this
     }
 

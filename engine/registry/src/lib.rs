@@ -69,6 +69,7 @@ pub use wait::with_notes;
 use configuration::{Configuration, Files};
 use endpoint::{Endpoint, Purpose, Scheme};
 use names::Names;
+use orch_notice::Notice;
 use parking_lot::Mutex;
 use proxy::ProxySettings;
 use session::Shared;
@@ -124,7 +125,7 @@ impl Registries {
     }
 
     /// The mistakes in the configuration files, each with file and line.
-    pub async fn warnings(&self) -> Vec<String> {
+    pub async fn warnings(&self) -> Vec<Notice> {
         self.configuration().await.warnings.clone()
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use orch_notice::{self as notice, Notice};
 use orch_oci::{Descriptor, Digest, Manifest, Platform, Reference};
 use reqwest::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Method, Response, StatusCode};
@@ -44,7 +45,7 @@ pub struct RemoteImage {
     /// The registry or mirror that answered.
     pub from: String,
     /// Warnings.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Notice>,
     source: Arc<Source>,
 }
 
@@ -245,7 +246,7 @@ fn no_image(wanted: &Platform, available: Vec<String>) -> Failure {
 }
 
 /// A warning for an image of another CPU: an emulator may run it, or its configuration may be wrong. Another system is refused.
-fn check_platform(config: &[u8], wanted: &Platform) -> Result<Option<String>, Failure> {
+fn check_platform(config: &[u8], wanted: &Platform) -> Result<Option<Notice>, Failure> {
     let Ok(ConfigView { platform: own }) = serde_json::from_slice(config) else { return Ok(None) };
     if platform::runs_on(&own, wanted) {
         return Ok(None);
@@ -254,7 +255,7 @@ fn check_platform(config: &[u8], wanted: &Platform) -> Result<Option<String>, Fa
     if !own.os.is_empty() && !own.os.eq_ignore_ascii_case(&wanted.os) {
         return Err(no_image(wanted, vec![shown]));
     }
-    Ok(Some(format!("the image says that it is for {shown}, not {wanted}; it may need an emulator")))
+    Ok(Some(notice::other_platform(&shown, &wanted)))
 }
 
 impl Source {

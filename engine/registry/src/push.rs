@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use orch_notice::Notice;
 use orch_oci::{Descriptor, Digest, Index, Packed, Reference, media};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
@@ -43,7 +44,7 @@ pub struct Pushed {
     /// The digest of its manifest.
     pub digest: Digest,
     /// Warnings.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Notice>,
 }
 
 impl Registries {

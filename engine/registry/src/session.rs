@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_notice::{self as notice, Notice};
 use orch_oci::Digest;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, WARNING, WWW_AUTHENTICATE};
@@ -57,7 +58,7 @@ pub(crate) struct Session {
 
 #[derive(Default)]
 struct Notes {
-    warnings: Vec<String>,
+    warnings: Vec<Notice>,
     /// The login was refused, so public images are requested without it.
     anonymous: bool,
     /// Why the token server did not get the login.
@@ -162,11 +163,11 @@ impl Session {
     }
 
     /// Warnings.
-    pub(crate) fn take_warnings(&self) -> Vec<String> {
+    pub(crate) fn take_warnings(&self) -> Vec<Notice> {
         std::mem::take(&mut self.notes.lock().warnings)
     }
 
-    fn warn(&self, warning: String) {
+    fn warn(&self, warning: Notice) {
         let mut notes = self.notes.lock();
         if !notes.warnings.contains(&warning) {
             notes.warnings.push(warning);
@@ -332,7 +333,7 @@ impl Session {
     fn go_on_without_login(&self) {
         self.notes.lock().anonymous = true;
         let (host, user) = (&self.endpoint.host, self.user().unwrap_or_default());
-        self.warn(format!("{host} refuses {user}; continuing without a login"));
+        self.warn(notice::login_refused(&host, &user));
     }
 
     fn is_anonymous(&self) -> bool {
@@ -357,7 +358,7 @@ impl Session {
         let (server, obstacle) = self.token_server(&grant.realm).await?;
         let mut login = self.login.as_ref();
         if let (Some(obstacle), Some(_)) = (obstacle, login) {
-            self.warn(format!("the login for {} was not used: {obstacle}", self.endpoint.host));
+            self.warn(notice::login_not_used(&self.endpoint.host, &obstacle));
             self.notes.lock().obstacle = Some(obstacle);
             login = None;
         }
@@ -441,7 +442,7 @@ impl Session {
             let text = String::from_utf8_lossy(value.as_bytes());
             if let Some(text) = text.strip_prefix("299 ").and_then(|rest| rest.split_once('"')) {
                 let text = text.1.rsplit_once('"').map_or(text.1, |(text, _)| text);
-                self.warn(format!("{} says: {}", self.endpoint.host, printable(text)));
+                self.warn(notice::registry_warns(&self.endpoint.host, &printable(text)));
             }
         }
     }

@@ -256,7 +256,9 @@ async fn stacks(Inject(server): Injected) -> Json<Vec<StackSummary>> {
 }
 
 async fn stack(Inject(server): Injected, Path(name): Path<String>) -> Reply<StackView> {
-    server.control.read(|state| view::stack(state, &name)).map(Json).ok_or_else(|| not_found("stack", &name))
+    let now = server.control.now();
+    let view = server.control.read(|state| view::stack_with_causes(state, &name, now));
+    view.map(Json).ok_or_else(|| not_found("stack", &name))
 }
 
 async fn reachable(Inject(server): Injected, Path(name): Path<String>) -> Reply<Reachability> {

@@ -15,7 +15,10 @@ fn is_guide(file: &File) -> bool {
 fn is_run(files: &[File], path: &str) -> bool {
     let scenarios = files.iter().filter(|file| file.path.starts_with("tests/scenarios/"));
     let mut lines = scenarios.flat_map(|file| file.text.lines());
-    lines.any(|line| line.trim_start().starts_with("guide::run(") && line.contains(&format!("\"{path}\"")))
+    lines.any(|line| {
+        ["guide::run(", "day::run("].iter().any(|call| line.trim_start().starts_with(call))
+            && line.contains(&format!("\"{path}\""))
+    })
 }
 
 /// Blocks of guides that no test would run, and guides that no test runs.

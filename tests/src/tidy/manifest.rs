@@ -9,6 +9,7 @@ use serde_json::Value;
 
 /// Our crates and the ones of ours that each may name in its manifest, as any kind of dependency. Everything else is forbidden.
 pub const ARROWS: &[(&str, &[&str])] = &[
+    (NOTICE, &[]),
     ("orch-holder", &[]),
     ("orch-desktop", &[]),
     ("orch-shared-set", &[]),
@@ -164,11 +165,15 @@ const FOLDERS: &[(&str, &[&str])] = &[
     ("tests", &["cli", "scheduler", "engine", "netd"]),
 ];
 
+/// The table of messages, which every crate may use.
+const NOTICE: &str = "orch-notice";
+
 /// The crate that the tests of every crate may use.
 const TEST_NEEDS: &str = "orch-test-needs";
 
 /// The crates that must be pure: text and values in, values out.
 pub const PURE: &[&str] = &[
+    NOTICE,
     "orch-spec",
     "orch-assignment",
     "orch-core",
@@ -305,7 +310,10 @@ pub fn forbidden_arrows(packages: &[Package]) -> Vec<String> {
             continue;
         };
         for dependency in package.dependencies.iter().filter(|d| ours.contains(d.as_str())) {
-            if !allowed.contains(&dependency.as_str()) && *dependency != package.name && dependency != TEST_NEEDS {
+            if !allowed.contains(&dependency.as_str())
+                && *dependency != package.name
+                && ![TEST_NEEDS, NOTICE].contains(&dependency.as_str())
+            {
                 findings.push(format!("{} → {dependency}: a forbidden arrow", package.name));
             }
         }
@@ -455,6 +463,7 @@ mod tests {
             node("orch-core", &[]),
             node("orch-dockerfile", &[]),
             node("orch-oci", &[]),
+            node(NOTICE, &[]),
             node("orch-holder", &[]),
             node("orch-shared-set", &[]),
             node("orch-stamp", &[]),

@@ -19,6 +19,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{output_file, printer, terminal};
 use orch_launch::Daemon;
+use orch_notice as notice;
 
 use super::{parse_duration, wait_for_membership};
 
@@ -215,7 +216,7 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore, daemon: 
     let stacks = tokio::time::timeout(STACKS_TIMEOUT, client.call(&routes::STACKS, [], &())).await;
     let stacks: Vec<String> = stacks.into_iter().flatten().flatten().map(|stack| stack.name).collect();
     for effect in super::forecast::effects(&backup, &present, &stacks, &volumes) {
-        if settings.dry_run { printer::line(&effect) } else { printer::message(&format!("note: {effect}")) }
+        if settings.dry_run { printer::line(&effect) } else { printer::say(notice::effect_of_restore(&effect)) }
     }
     if settings.dry_run {
         if !args.force && (present.open || !stacks.is_empty()) {
@@ -238,7 +239,7 @@ pub(super) async fn restore(settings: &Settings, args: &ClusterRestore, daemon: 
         return Err(Failure::new(Exit::Failed, message).hint("check the agent's log").into());
     }
     if let Err(error) = release_addresses_of_lost_containers(&client, &backup, &restored).await {
-        printer::warnings(&[format!("containers that are gone may still hold addresses: {error}")]);
+        printer::say(notice::addresses_maybe_held(&error));
     }
     report(&restored);
     Ok(())
@@ -301,21 +302,18 @@ fn decrypt(args: &ClusterRestore, daemon: Daemon) -> Result<(Vec<u8>, Summary)> 
 fn report(restored: &Restored) {
     let changed = timestamp(Some(restored.changed_at));
     printer::message(&format!("restored cluster {} as it was at {changed}", restored.cluster));
-    printer::warnings(&restored.held_schedules);
+    for why in &restored.held_schedules {
+        printer::say(notice::work_held_after_restore(why));
+    }
     for stack in &restored.lasting {
-        printer::message(&format!(
-            "warning: stack {stack} no longer has a time to live; `orch -p {stack} down -v` removes it"
-        ));
+        printer::say(notice::restored_stack_does_not_expire(&stack));
     }
     if restored.address.is_empty() {
         for name in &restored.empty {
-            printer::message(&format!("warning: volume {name} starts empty"));
+            printer::say(notice::restored_volume_empty(&name));
         }
         for volume in &restored.waiting {
-            printer::message(&format!(
-                "warning: this host has no data of volume {}: `orch volume ls` names the ways out",
-                volume.name
-            ));
+            printer::say(notice::restored_volume_without_data(&volume.name));
         }
         return;
     }

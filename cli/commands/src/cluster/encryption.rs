@@ -13,6 +13,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::network_option::ENCRYPTION_PORT;
 
 /// Time without progress after which the command stops waiting: the managers give a test up long before, and notice a lost node.
@@ -80,10 +81,7 @@ async fn carry_out(client: &Client, change: EncryptionChange) -> Result<Encrypti
         return Err(failure.hint("`orch cluster encryption` shows all nodes").into());
     }
     for node in view.nodes.iter().filter(|node| node.down) {
-        printer::message(&format!(
-            "warning: node {} is down, and follows when it is back; containers that still run there are cut off until then",
-            node.node
-        ));
+        printer::say(notice::encryption_awaits_node(&node.node));
     }
     Ok(view)
 }
@@ -93,10 +91,7 @@ pub(super) fn describe_new(view: &ClusterView, is_default: bool) {
     if view.encrypted == Some(true) {
         printer::message(&format!("containers' traffic between nodes is encrypted, on UDP port {ENCRYPTION_PORT}"));
     } else if is_default && view.address.parse::<SocketAddr>().is_ok_and(|address| is_public(address.ip())) {
-        printer::message(
-            "warning: this address is public, and containers' traffic between nodes is not encrypted: the kernel has no WireGuard; \
-             `orch cluster encryption on` encrypts it in user space",
-        );
+        printer::say(notice::public_traffic_unencrypted());
     }
 }
 

@@ -16,6 +16,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{mac_ports, notation, printer};
+use orch_notice as notice;
 use orch_spec::model::{HealthTest, Healthcheck, LinkSpec, MountSource, NamespaceMode, NetworkMode, ServiceSpec};
 use orch_stack::image::transfer::provision::Images;
 use orch_stack::process::one_off;
@@ -64,7 +65,7 @@ async fn make(settings: &Settings, mut args: ContainerRun, start: bool) -> Resul
     if settings.dialect.is_docker() {
         check_bind_sources(&client, &spec).await?;
         if let Some(name) = args.name.as_ref().filter(|name| name.len() == 1) {
-            printer::message(&format!("note: orch accepts the name {name}; Docker needs at least two characters"));
+            printer::say(notice::short_container_name(&name));
         }
     }
     if !args.link.is_empty() && spec.network_mode == NetworkMode::Bridge && settings.dialect.is_docker() {

@@ -12,6 +12,7 @@ use orch_console::credentials::{LoginStore, Server, StoreError, Stored};
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{printer, terminal};
+use orch_notice as notice;
 use orch_stack::client::each::Failures;
 
 /// Tokens have some kilobytes; longer input is not a password.
@@ -25,7 +26,7 @@ pub(crate) async fn login(settings: &Settings, args: Login) -> Result<Exit> {
     store.check().map_err(failure)?;
     let client = connect(settings)?;
     if args.password.is_some() {
-        printer::message("warning: -p shows the password in the process list; use --password-stdin");
+        printer::say(notice::password_in_process_list());
     }
     // Without options, a stored login that still works is enough: scripts log in "if necessary" in this way.
     if args.username.is_none()
@@ -60,7 +61,7 @@ pub(crate) async fn login(settings: &Settings, args: Login) -> Result<Exit> {
     if let Some((used, place)) = store.used(&server).await
         && used.secret != login.secret
     {
-        printer::message(&format!("warning: {place} has another login for {server}, which takes precedence"));
+        printer::say(notice::other_login_wins(&place, &server));
     }
     Ok(Exit::Done)
 }
@@ -150,7 +151,7 @@ async fn remove(settings: &Settings, store: &LoginStore, server: &Server) -> Res
         printer::message(&if known { format!("logged out of {server}") } else { format!("not logged in to {server}") });
     }
     if let Some((_, place)) = store.used(server).await {
-        printer::message(&format!("note: {place} still has a login for {server}"));
+        printer::say(notice::other_login_stays(&place, &server));
     }
     Ok(())
 }

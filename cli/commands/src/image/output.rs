@@ -7,6 +7,7 @@ use orch_api::client::Client;
 use orch_api::query::{ImageQuery, ImagesQuery};
 use orch_api::routes;
 use orch_console::exit::Failure;
+use orch_notice as notice;
 
 use crate::download::write_archive;
 
@@ -61,7 +62,7 @@ fn parse_one(text: &str, outputs: &mut Outputs) -> Result<(), Failure> {
             }
             ("push-by-digest", "true") => return Err(invalid("orch pushes an image only by its name")),
             ("push", _) => return Err(invalid("`push` is true or false")),
-            (key, _) => orch_console::printer::message(&format!("warning: `{key}` of --output has no effect")),
+            (key, _) => orch_console::printer::say(notice::output_key_without_effect(&key)),
         }
     }
     let target = target.filter(|path| path.as_os_str() != "-");

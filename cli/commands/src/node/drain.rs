@@ -13,6 +13,7 @@ use orch_api::service::NodeUpdate;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_stack::client::each;
 
 use super::{NODE_POLL_INTERVAL, get, post};
@@ -77,7 +78,7 @@ pub(super) async fn run(
         let tasks = plan(client, name).await.unwrap_or_default();
         warn_of_anonymous_volumes(client, name, &tasks).await;
         for task in tasks.iter().filter(|task| task.outcome == "waits") {
-            printer::message(&format!("warning: {} {}", task.container_name, effect(name, task)));
+            printer::say(notice::drain_leaves_container(&task.container_name, &effect(name, task)));
         }
     }
     // All at once, so that tasks of one node do not move to the next one to be drained.

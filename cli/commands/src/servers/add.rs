@@ -19,6 +19,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::{Reach, Settings};
 use orch_console::ssh::Ssh;
+use orch_notice as notice;
 use orch_spec::role::Role;
 
 use super::executable::{Executable, Executables, check_versions};
@@ -199,10 +200,7 @@ impl Cluster {
             self.set_up(&server, executable.as_deref()).await?;
         }
         if !server.has("systemd") {
-            printer::message(&format!(
-                "warning: {} has no systemd, so a boot does not start `orch agent`; add it to its init system",
-                host.host()
-            ));
+            printer::say(notice::no_systemd(&host.host()));
         }
         let client = server.client();
         let mut view = client.call(&routes::CLUSTER, [], &()).await?;
@@ -217,10 +215,7 @@ impl Cluster {
             None => {
                 view = self.init(args, &server, &client, &view).await?;
                 if own.public.is_some() && args.advertise_addr.is_none() {
-                    printer::message(&format!(
-                        "note: {} is behind NAT; the cluster uses private addresses until a host from outside its network joins",
-                        own.host
-                    ));
+                    printer::say(notice::node_behind_nat(&own.host));
                 }
             }
             Some(manager) => {
@@ -324,9 +319,7 @@ impl Cluster {
         self.remember(server, &view.node)?;
         let view = client.call(&routes::INIT_CLUSTER, [], &request).await?;
         if view.encrypted == Some(false) {
-            printer::message(
-                "note: this kernel has no WireGuard, so traffic between containers is not encrypted; see `orch cluster encryption`",
-            );
+            printer::say(notice::no_wireguard());
         }
         self.manager = Some(client.clone());
         self.id = view.id.clone();
@@ -375,10 +368,7 @@ impl Cluster {
         let nodes = manager.call(&routes::NODES, [], &()).await?;
         let is_replaced = |old: &&NodeView| nodes.iter().any(|node| node.hostname == old.hostname && node.id != old.id);
         for old in nodes.iter().filter(|node| node.state.as_str() == "down").filter(is_replaced) {
-            printer::message(&format!(
-                "note: a former {} is still listed; `orch node rm {}` removes it",
-                old.hostname, old.id
-            ));
+            printer::say(notice::former_node_listed(&old.hostname, &old.id));
         }
         let is_ready = |id: &str| nodes.iter().any(|node| node.id == id && node.state.as_str() == "ready");
         let mut closed = Vec::new();
@@ -386,7 +376,7 @@ impl Cluster {
         for (name, client) in self.added_managers.iter().skip(1) {
             for other in view.members.iter().filter(|member| is_ready(&member.node)) {
                 if !reaches(client, &other.node).await {
-                    closed.push(format!("{name} cannot reach TCP port {}", port_of(&other.address)));
+                    closed.push(notice::cluster_port_closed(&name, &port_of(&other.address)));
                 }
             }
         }

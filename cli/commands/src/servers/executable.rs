@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use orch_console::args::ReleaseSource;
 use orch_console::exit::{Exit, Failure};
+use orch_notice as notice;
 use orch_oci::Digest;
 
 const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -147,7 +148,7 @@ async fn checksums(place: &str, key: Option<&Path>) -> Result<String> {
         let is_signed = orch_signature::is_of_key(&pem, &sums, &fetch(place, "SHA256SUMS.sig").await?);
         ensure!(is_signed, "SHA256SUMS of {place} is not signed with {}; nothing was installed", key.display());
     } else {
-        orch_console::printer::message("note: without --key, the signature of the release is not checked");
+        orch_console::printer::say(notice::signature_not_checked());
     }
     Ok(String::from_utf8_lossy(&sums).into_owned())
 }

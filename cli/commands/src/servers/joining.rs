@@ -14,6 +14,7 @@ use orch_console::contexts::Contexts;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::ssh::Ssh;
+use orch_notice as notice;
 use orch_spec::role::Role;
 use tokio::time::Instant;
 
@@ -88,9 +89,7 @@ impl Nodes<'_> {
                 return Err(Failure::new(Exit::Failed, text).hint(FIREWALL_HINT).into());
             }
         };
-        printer::message(
-            "note: a host is outside the cluster's private network, so the nodes move to their public addresses",
-        );
+        printer::say(notice::public_addresses_used());
         self.carry_out(&moves).await?;
         restarted(client, |view| view.id == joined.cluster).await
     }
@@ -211,16 +210,11 @@ fn other_managers(managers: &[PeerView], node: &str) -> Vec<String> {
 /// The value of `--advertise-addr` for a node that listens already.
 fn given_address(given: &str, present: SocketAddr) -> Option<SocketAddr> {
     let Some((address, port)) = parse_address(given) else {
-        printer::message(&format!(
-            "warning: the node stays at {present}: only a new cluster takes an interface as its address"
-        ));
+        printer::say(notice::node_keeps_address(&present));
         return None;
     };
     if port.is_some_and(|port| port != present.port()) {
-        printer::message(&format!(
-            "warning: the node keeps its port {}: only a new node takes another",
-            present.port()
-        ));
+        printer::say(notice::node_keeps_port(&present.port()));
     }
     Some(SocketAddr::new(address, present.port()))
 }

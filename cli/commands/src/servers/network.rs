@@ -8,6 +8,7 @@ use orch_api::control::NodeView;
 use orch_api::error::Reason;
 use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
+use orch_notice::{self as notice, Notice};
 use tokio::time::{Instant, sleep};
 
 pub(super) const FIREWALL_HINT: &str =
@@ -50,7 +51,7 @@ pub(super) async fn check_reach(manager: &Client, node: &ClusterView) -> Result<
 }
 
 /// Has each of these nodes probe its tunnels to the others, until they work or have had their time. Returns a sentence for each that fails.
-pub(super) async fn broken_tunnels(manager: &Client, nodes: &[&NodeView]) -> Vec<String> {
+pub(super) async fn broken_tunnels(manager: &Client, nodes: &[&NodeView]) -> Vec<Notice> {
     let pairs = nodes.iter().flat_map(|from| nodes.iter().filter(|to| to.id != from.id).map(move |to| (*from, *to)));
     let mut open = Vec::from_iter(pairs);
     let mut broken = Vec::new();
@@ -68,7 +69,7 @@ pub(super) async fn broken_tunnels(manager: &Client, nodes: &[&NodeView]) -> Vec
                     continue;
                 }
             };
-            broken.push(format!("containers of {} do not reach {}: {why}", from.hostname, to.hostname));
+            broken.push(notice::tunnel_closed(&from.hostname, &to.hostname, &why));
         }
         if !open.is_empty() {
             sleep(POLL_INTERVAL).await;

@@ -13,6 +13,7 @@ use orch_console::exit::Exit;
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_console::units::size;
+use orch_notice as notice;
 use serde::Serialize;
 
 /// By host name. A node that does not answer has the reason.
@@ -43,7 +44,7 @@ pub(super) async fn show(settings: &Settings, each_volume: bool, as_json: bool) 
         printer::line(&format!("\n{} of {} are free on the disk", size(disk.free), size(disk.total)));
     }
     for (name, why) in nodes.iter().filter_map(|(name, usage)| Some((name, usage.as_ref().err()?))) {
-        printer::message(&format!("warning: node {name} does not answer: {why}"));
+        printer::say(notice::node_does_not_answer(&name, &why));
     }
     let all = Vec::from_iter(nodes.values().flatten());
     let advice = if nodes.is_empty() { advice(&[&own], "") } else { advice(&all, " --all-nodes") };

@@ -14,6 +14,7 @@ use orch_console::dialect::Dialect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::units::size;
+use orch_notice as notice;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -153,11 +154,10 @@ pub(crate) async fn import(
     for volume in &volumes {
         let is_anonymous = volume.labels.as_ref().is_some_and(|labels| labels.contains_key(ANONYMOUS));
         if is_anonymous && let Some((container, mount)) = mounted(&volume.name) {
-            printer::message(&format!(
-                "warning: {} of {} is an anonymous volume: a new container starts with an empty one, unless the stack file mounts {} there",
-                mount.destination,
-                container.names.concat().trim_start_matches('/'),
-                volume.name
+            printer::say(notice::anonymous_volume_imported(
+                &mount.destination,
+                &container.names.concat().trim_start_matches('/'),
+                &volume.name,
             ));
         }
         report.add(format!("volume {}", volume.name), copy(client, volume, &containers).await);

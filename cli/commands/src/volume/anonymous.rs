@@ -7,6 +7,7 @@ use orch_api::client::Client;
 use orch_api::placement::TaskMoveView;
 use orch_api::routes;
 use orch_console::printer;
+use orch_notice as notice;
 use orch_spec::Holder;
 
 /// A node that takes longer is about to be seen as down.
@@ -30,7 +31,7 @@ pub(crate) async fn warn(client: &Client, node: &str, containers: &BTreeSet<Stri
     }
     let listing = tokio::time::timeout(ANSWER_TIMEOUT, client.send(routes::NODE_VOLUMES.with([], &()).on_node(node)));
     let Ok(Ok(volumes)) = listing.await else {
-        return printer::message("warning: the present node does not answer; anonymous volumes stay there");
+        return printer::say(notice::anonymous_volumes_unknown());
     };
     for volume in volumes.iter().filter(|volume| volume.anonymous) {
         let coming = volume.held_by.iter().filter_map(|holder| match holder {
@@ -39,10 +40,7 @@ pub(crate) async fn warn(client: &Client, node: &str, containers: &BTreeSet<Stri
         });
         if let Some(user) = volume.used_by.iter().chain(coming).find(|user| containers.contains(*user)) {
             let name = &volume.name;
-            printer::message(&format!(
-                "warning: the anonymous volume {name} of {user} does not move: the new container gets an empty one; \
-                 `orch volume export {name}` saves it, and a named volume would move"
-            ));
+            printer::say(notice::anonymous_volume_does_not_move(&name, &user));
         }
     }
 }

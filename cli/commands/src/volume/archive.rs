@@ -11,6 +11,7 @@ use orch_api::query::VolumeImportQuery;
 use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
+use orch_notice as notice;
 use orch_stack::client::chunks::chunks;
 
 use super::copies::{Copies, Copy};
@@ -75,9 +76,7 @@ pub(super) async fn export(client: &Client, name: &str, node: Option<&str>, outp
         return Err(Failure::new(Exit::Failed, record.problem).into());
     }
     if let Some(user) = copy.volume.used_by.first() {
-        printer::message(&format!(
-            "note: container {user} uses volume {name}: files that it changes meanwhile may be inconsistent"
-        ));
+        printer::say(notice::export_of_used_volume(&user, &name));
     }
     let export = routes::EXPORT_VOLUME.with([name], &()).on_node(&copy.node);
     write_archive(client.send(export).await?, output).await?;

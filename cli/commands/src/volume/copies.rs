@@ -11,6 +11,7 @@ use orch_api::node::VolumeView;
 use orch_api::routes;
 use orch_console::cells::timestamp;
 use orch_console::printer;
+use orch_notice as notice;
 
 /// How long a node may take to list its volumes: five seconds to connect, and as long again for a busy disk.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,9 +58,7 @@ impl Copies {
             },
             None => {
                 if is_member {
-                    printer::message(
-                        "note: this host is a worker: only its own volumes are known here; managers know all",
-                    );
+                    printer::say(notice::worker_lists_own_volumes());
                 }
                 let volumes = client.call(&routes::NODE_VOLUMES, [], &()).await?;
                 let here = |volume| Copy { node: String::new(), volume };
@@ -102,7 +101,7 @@ impl Copies {
     /// Names the nodes that did not answer.
     pub(crate) fn warn(&self) {
         for (host, why) in &self.silent {
-            printer::message(&format!("warning: the volumes of {host} are missing here: {why}"));
+            printer::say(notice::volumes_of_node_missing(&host, &why));
         }
     }
 
@@ -152,10 +151,7 @@ pub(crate) async fn print_unused(client: &Client, containers: &[&str]) -> Result
         for copy in copies.of(&volume.name).filter(is_other) {
             let name = &volume.name;
             let node = &copy.volume.node;
-            printer::message(&format!(
-                "note: {node} has another volume {name}, created at {}: `orch volume pin {name} {node}` gives it to the service",
-                copy.volume.created_at
-            ));
+            printer::say(notice::second_volume_on_node(&node, &name, &copy.volume.created_at));
         }
     }
     Ok(())

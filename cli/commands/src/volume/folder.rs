@@ -11,6 +11,7 @@ use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::units::size;
+use orch_notice as notice;
 use orch_stack::client::legacy::needs_newer_agent;
 
 use crate::download::write_archive;
@@ -77,11 +78,9 @@ pub(super) async fn mv(client: &Client, path: &str, node: &str, timeout: Option<
         return Ok(Exit::Done);
     }
     printer::message(&format!("{path}: {} files, {}: both copies are equal", moved.files, size(moved.bytes)));
-    for warning in &moved.warnings {
-        printer::message(&format!("warning: {warning}"));
-    }
+    printer::warnings(&moved.warnings);
     if !moved.former.is_empty() {
-        printer::message(&format!("note: {} keeps its copy as {}", moved.from, moved.former));
+        printer::say(notice::former_folder_kept(&moved.from, &moved.former));
     }
     printer::line(path);
     Ok(Exit::Done)

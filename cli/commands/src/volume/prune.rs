@@ -12,6 +12,7 @@ use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::units::size;
+use orch_notice as notice;
 use orch_spec::Holder;
 
 use super::remove;
@@ -28,7 +29,7 @@ pub(crate) async fn print_named(client: &Client, all_nodes: bool) -> Result<()> 
     for answer in join_all(nodes.iter().map(|node| unneeded_names(client, node))).await {
         match answer {
             Ok(found) => names.extend(found),
-            Err(error) => printer::message(&format!("warning: the volumes of a node cannot be listed: {error}")),
+            Err(error) => printer::say(notice::volumes_not_listed(&error)),
         }
     }
     if !names.is_empty() {
@@ -63,7 +64,7 @@ pub(crate) async fn here(client: &Client, request: &PruneRequest) -> Result<()> 
 
 fn warn_of_older_agent(request: &PruneRequest, pruned: &Pruned, host: &str) {
     if request.all_that_matches && !pruned.is_limited {
-        printer::message(&format!("warning: {host} runs an older orch, which removes only images by a filter"));
+        printer::say(notice::filter_ignored_by_old_agent(&host));
     }
 }
 

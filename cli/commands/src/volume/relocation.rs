@@ -16,6 +16,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_console::units::size;
+use orch_notice as notice;
 use orch_spec::task::DesiredTask;
 use orch_stack::follow::{Follow, follow};
 
@@ -91,9 +92,7 @@ pub(super) async fn mv(
             return Err(error);
         }
         Err(error) => {
-            printer::message(&format!(
-                "note: the managers continue the move; `orch volume inspect {name}` shows where it is"
-            ));
+            printer::say(notice::move_continues(&name));
             return Err(error);
         }
     };
@@ -176,23 +175,21 @@ async fn finish(settings: &Settings, client: &Client, volume: &ControlVolume, ti
         node(client, from).await.map_or(from.clone(), |node| node.hostname)
     };
     if let Err(error) = wait_for_services(settings, client, volume, timeout).await {
-        printer::message(&format!("note: {from} keeps its copy of {name} until the containers run"));
+        printer::say(notice::copy_kept_until_start(&from, &name));
         return Err(error);
     }
     let begun = tokio::time::Instant::now();
     for name in together(volume) {
         while !get(client, name).await?.moved_from.is_empty() {
             if begun.elapsed() > REMOVAL_TIMEOUT {
-                printer::message(&format!("note: {from} does not answer; its copy of {name} is removed when it does"));
+                printer::say(notice::copy_removed_later(&from, &name));
                 return Ok(());
             }
             tokio::time::sleep(MOVE_POLL_INTERVAL).await;
         }
         let former = routes::NODE_VOLUME.with([name], &()).on_node(&from);
         if !from.is_empty() && client.send(former).await.is_ok_and(|copy| copy.stamp.is_some()) {
-            printer::message(&format!(
-                "note: the copy on {from} stays; `orch volume rm --node {from} {name}` removes it"
-            ));
+            printer::say(notice::former_copy_stays(&from, &name));
         }
     }
     Ok(())
@@ -253,9 +250,7 @@ pub(super) async fn pin(
     wait_for_services(settings, client, &placed, timeout).await?;
     if !volume.node.is_empty() && volume.node != target.id && volume.problem.is_empty() {
         let other = node(client, &volume.node).await.map_or(volume.node, |node| node.hostname);
-        printer::message(&format!(
-            "note: the copy on {other} stays; `orch volume rm --node {other} {name}` removes it"
-        ));
+        printer::say(notice::former_copy_stays(&other, &name));
     }
     printer::line(name);
     Ok(Exit::Done)
@@ -277,7 +272,7 @@ async fn check_copies(client: &Client, volume: &ControlVolume, target: &NodeView
             continue;
         }
         if empty {
-            printer::message(&format!("warning: volume {name} starts empty on {host}"));
+            printer::say(notice::volume_pinned_empty(&name, &host));
         } else if copy.is_none() || !record.node.is_empty() && stamps(target) {
             let message =
                 format!("node {host} has no {} {name}", if copy.is_none() { "volume" } else { "data of volume" });

@@ -4,6 +4,7 @@ use orch_api::control::{FailoverView, ReplicaView, VolumeView as Record};
 use orch_api::node::VolumeView;
 use orch_console::cells::{ago, milliseconds};
 use orch_console::printer;
+use orch_notice as notice;
 use serde::Serialize;
 
 /// A node's copy of a volume, with what the control plane knows of its replica.
@@ -37,12 +38,10 @@ impl Row {
 
 /// States what a failover has lost, and why a further one is not possible.
 pub(super) fn warn_of_failover(record: &Record) {
-    printer::warnings(record.replica_problem.as_slice());
+    printer::warnings(&record.replica_problem.as_ref().map(|why| notice::replica_in_trouble(why)));
     if let Some(FailoverView { from, to, at, lost_seconds }) = &record.last_failover {
         let name = &record.name;
         let from = if from.is_empty() { "a removed node" } else { from };
-        printer::message(&format!(
-            "warning: {name} moved from {from} to {to} at {at}; up to {lost_seconds} s of writes are lost"
-        ));
+        printer::say(notice::failover_lost_writes(&name, &from, &to, &at, &lost_seconds));
     }
 }

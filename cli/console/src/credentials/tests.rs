@@ -61,7 +61,7 @@ impl Home {
             let RegistryLogin { server, username, secret, identity_token, .. } = &found.login;
             format!("{server} {username}:{secret}{}", if *identity_token { " (token)" } else { "" })
         };
-        (found.logins.iter().map(line).collect(), found.warnings.into_iter().collect())
+        (found.logins.iter().map(line).collect(), found.warnings.into_iter().map(String::from).collect())
     }
 }
 

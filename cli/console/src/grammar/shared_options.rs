@@ -68,6 +68,14 @@ pub(super) fn shown(option: &str, command: &str, is_list: bool) -> Shown {
     if applies { Shown::Yes } else { Shown::No }
 }
 
+/// Whether the global option with this long name applies to a command line, which may go on with arguments.
+pub(crate) fn takes_option(option: &str, line: &str) -> bool {
+    let group = line.split(' ').next().unwrap_or_default();
+    // Only `config` has both a meaning of its own and commands.
+    let command = if group == "config" { line } else { group };
+    shown(option, command, false) == Shown::Yes
+}
+
 /// Checks a command that has got `--dry-run`.
 ///
 /// # Errors

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use orch_notice as notice;
 
 use crate::printer;
 use Verdict::{Default, NoEffect, Refused, Same};
@@ -171,7 +172,7 @@ pub fn without_option(arguments: &[OsString], error: &clap::Error) -> Option<Vec
         }
         Default => {}
         Same(spelling) => instead.push(spelling.into()),
-        NoEffect(reason) => printer::message(&format!("warning: {option} has no effect: {reason}")),
+        NoEffect(reason) => printer::say(notice::option_without_effect(&option, &reason)),
     }
     let end = at + 1 + usize::from(has_value && typed[at] == *option);
     Some([&arguments[..at], &instead, arguments.get(end..)?].concat())

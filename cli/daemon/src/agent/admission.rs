@@ -16,6 +16,7 @@ use orch_engine::engine::Engine;
 use orch_engine::probe::Probe;
 use orch_engine::storage::StorageKind;
 use orch_launch::{AgentOptions, DEFAULT_REGISTRIES, folders};
+use orch_notice::{self as notice, Notice};
 
 use crate::host_check::{
     FOREIGN_NETWORK, NO_MODES, NOEXEC, OTHER_FILE_SYSTEM, has_locked_noexec, ignores_modes, unfiltered,
@@ -73,19 +74,16 @@ pub(super) fn check_host(is_rootless: bool) -> Result<()> {
 }
 
 /// The warnings about this host that concern every stack. `system doctor` has the other limits, and a command names those that it meets.
-pub(super) fn warnings(engine: &Engine, data_dir: &Path) -> Vec<String> {
+pub(super) fn warnings(engine: &Engine, data_dir: &Path) -> Vec<Notice> {
     let folder = data_dir.display();
     let mut warnings = Vec::new();
     match (engine.storage().kind, engine.overlay_obstacle()) {
-        (StorageKind::Copy, Some(why)) => warnings.push(format!(
-            "each container gets a copy of its image, which takes time and space, because of the file system of {folder}: {why}; a volume \
-             or a disk for that folder avoids it"
-        )),
-        (StorageKind::Overlay, Some(why)) => warnings.push(format!("no container can be created: {folder} has overlay storage, and {why}")),
+        (StorageKind::Copy, Some(why)) => warnings.push(notice::storage_by_copy(&folder, &why)),
+        (StorageKind::Overlay, Some(why)) => warnings.push(notice::overlay_unusable(&folder, &why)),
         (_, None) => {}
     }
     if engine.storage().kind == StorageKind::Copy && has_locked_noexec(data_dir) {
-        warnings.push(format!("no container can run: {folder} {NOEXEC}"));
+        warnings.push(notice::data_directory_noexec(&folder, &NOEXEC));
     }
     if orch_netd::unfiltered::is_on() {
         warnings.push(unfiltered("nftables, or a part of it"));

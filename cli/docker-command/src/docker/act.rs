@@ -8,6 +8,7 @@ use orch_console::dialect::Dialect;
 use orch_console::exit::Exit;
 use orch_console::printer;
 use orch_console::terminal::confirmed;
+use orch_notice::Notice;
 
 use super::listing::size;
 use super::{Engine, filters, is_missing, report};
@@ -78,7 +79,7 @@ async fn remove_volumes(engine: &Engine, force: bool, names: &[String]) -> Resul
         let path = format!("/volumes/{}", escape(name));
         match engine.call(Method::DELETE, &path).await {
             Err(error) if force && is_missing(&error) => {
-                printer::warnings(engine.0.volume_elsewhere(name).await.as_slice())
+                printer::warnings(&engine.0.volume_elsewhere(name).await.map(Notice::relayed))
             }
             result => drop(result?),
         }
@@ -167,7 +168,7 @@ async fn prune_kind(engine: &Engine, args: DockerPrune) -> Result<Option<u64>> {
     }
     // orch adds this field to say what Docker would have removed.
     for warning in answer["Warnings"].as_array().into_iter().flatten().filter_map(serde_json::Value::as_str) {
-        printer::message(&format!("warning: {warning}"));
+        printer::say(Notice::relayed(warning));
     }
     Ok(answer["SpaceReclaimed"].as_u64())
 }

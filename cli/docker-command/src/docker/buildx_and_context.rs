@@ -3,6 +3,7 @@
 
 use orch_console::exit::Exit;
 use orch_console::printer;
+use orch_notice as notice;
 use serde_json::{Value, json};
 
 /// The version of buildx whose options `build` takes.
@@ -44,9 +45,7 @@ pub(super) fn answer(words: &[String]) -> Option<Exit> {
             ));
         }
         ["buildx" | "builder", verb @ ("create" | "use" | "stop" | "rm"), ..] => {
-            printer::message(&format!(
-                "warning: `buildx {verb}` has no effect: orch has one builder, which every name stands for"
-            ));
+            printer::say(notice::buildx_without_effect(&verb));
             if verb == "create" {
                 printer::line(option_value(&words, "--name").unwrap_or("default"));
             }

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use orch_console::args::DockerList;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
+use orch_notice as notice;
 use orch_template::{Form, Template};
 use serde_json::{Map, Value};
 
@@ -46,7 +47,7 @@ impl Listing {
         let (format, has_headings) = match format {
             "table" if options.quiet => (self.quiet, false),
             _ if options.quiet && self.quiet_wins => {
-                printer::message("warning: --format has no effect with --quiet");
+                printer::say(notice::format_with_quiet());
                 (self.quiet, false)
             }
             "table" => (self.table, true),

@@ -1,5 +1,7 @@
 //! `--cache-from` and `--cache-to` of a client, in the words of orch's builder.
 
+use orch_notice as notice;
+
 use super::grpc::Status;
 use super::message::{Cache, Caches, Texts};
 use super::request::{Wanted, ignored, invalid, truth};
@@ -27,7 +29,7 @@ fn location(cache: &Cache, option: &str, warnings: &mut Vec<String>) -> Result<O
     if !matches!(kind.as_str(), "registry" | "inline") {
         // A folder is on the client's host, where the builder would take it for one of its own.
         let instead = if kind == "local" { "type=registry, or `orch image build`" } else { "type=registry" };
-        warnings.push(format!("{option} type={kind} has no effect in orch: use {instead}"));
+        warnings.push(notice::cache_type_without_effect(&option, &kind, &instead).into());
         return Ok(None);
     }
     let mut location = format!("type={kind}");

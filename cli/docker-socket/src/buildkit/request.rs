@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_api::build::BuildRequest;
+use orch_notice as notice;
 use orch_spec::model::Ulimit;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -76,7 +77,7 @@ pub(super) fn invalid(name: &str, value: &str) -> Status {
 
 /// The warning about an option that is not carried out. It has no value, which could be a secret.
 pub(super) fn ignored(option: &str) -> String {
-    format!("the option {option} has no effect in orch")
+    notice::build_option_without_effect(&option).into()
 }
 
 /// A truth value as Go reads it. An option without a value is on.

@@ -11,6 +11,7 @@ use orch_api::error::ErrorDetail;
 use orch_api::routes;
 use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::evaluate::NamedContext;
+use orch_notice as notice;
 use serde_json::json;
 
 use super::cache::add_caches;
@@ -73,7 +74,7 @@ pub(super) async fn build(
         return Err(Status::unsupported("policies for the sources of a build", "build without the policy"));
     }
     if has_policy_session {
-        wanted.warnings.push("if this build has a policy for its sources, orch does not apply it".into());
+        wanted.warnings.push(notice::source_policy_ignored().into());
     }
     add_exporters(&mut wanted, solve)?;
     if let Some(caches) = &solve.caches {

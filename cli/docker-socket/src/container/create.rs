@@ -99,7 +99,9 @@ pub(crate) async fn create(
     };
     let mut warnings: Vec<String> =
         warnings.into_iter().map(|it| it.text).chain(support::unknown(&unknown)).chain(absent).collect();
-    warnings.extend(unenforced::warnings(&docker.orch, unenforced::limits_of(&wanted.spec)).await);
+    warnings.extend(
+        unenforced::warnings(&docker.orch, unenforced::limits_of(&wanted.spec)).await.into_iter().map(String::from),
+    );
     Ok((StatusCode::CREATED, Json(json!({ "Id": created.id, "Warnings": warnings }))).into_response())
 }
 

@@ -394,7 +394,9 @@ pub(crate) async fn update(
     };
     docker.act(&view, routes::UPDATE_CONTAINER.with([&view.id], &update)).await?;
     docker.records.forget(&view.id);
-    warnings.extend(unenforced::warnings(&docker.orch, unenforced::limits_of_update(&update)).await);
+    warnings.extend(
+        unenforced::warnings(&docker.orch, unenforced::limits_of_update(&update)).await.into_iter().map(String::from),
+    );
     Ok(Json(json!({ "Warnings": warnings })).into_response())
 }
 

@@ -3,6 +3,8 @@
 //! The patterns here have no `..`, so a field that is added to the request does not compile until it is judged. Fields that the request
 //! does not know at all get a warning from [`unknown`].
 
+use orch_notice as notice;
+
 use super::request::{
     BindOptions, CreateRequest, DeviceRequest, DriverConfig, EndpointSettings, HostConfig, ImageOptions, LogConfig,
     Mount, TmpfsOptions, VolumeOptions,
@@ -50,7 +52,7 @@ impl Warning {
 /// A sentence for each field that the request does not know.
 pub(crate) fn unknown(fields: &[String]) -> impl Iterator<Item = String> {
     let fields = fields.iter().filter(|name| !ENDPOINT_OUTPUT.iter().any(|known| known.eq_ignore_ascii_case(name)));
-    fields.map(|name| format!("{name} has no effect: orch does not know this field"))
+    fields.map(|name| notice::unknown_field(&name).into())
 }
 
 /// Refuses what orch cannot do, and returns what has no effect.
@@ -218,12 +220,11 @@ fn of_host(host: &HostConfig) -> Answer<Vec<Warning>> {
 pub(crate) fn of_log(LogConfig { kind, config }: &LogConfig) -> Answer<Vec<Warning>> {
     let logging = orch_spec::model::LoggingSpec { driver: Some(kind.clone()), options: config.clone() };
     if let Some(driver) = logging.log_driver().map_err(|error| Refusal::invalid(error.to_string()))? {
-        let warning = |(option, why)| Warning::new(format!("the log option {option} has no effect: {why}"));
+        let warning = |(option, why)| Warning::new(notice::log_option_without_effect(&option, &why).into());
         return Ok(driver.unused.into_iter().map(warning).collect());
     }
     if MISSING_LOG_DRIVERS.contains(&kind.as_str()) {
-        let text =
-            format!("the log driver {kind} has no effect: orch keeps the output itself, and `orch logs` reads it");
+        let text = notice::log_driver_without_effect(&kind).into();
         return Ok(vec![Warning { discards: Some("LogConfig"), text }]);
     }
     if !matches!(kind.as_str(), "" | "json-file" | "local" | "none") {
@@ -231,9 +232,7 @@ pub(crate) fn of_log(LogConfig { kind, config }: &LogConfig) -> Answer<Vec<Warni
     }
     let driver = if kind.is_empty() { "json-file" } else { kind };
     let warning = |option: &String| match UNUSED_LOG_OPTIONS.contains(&option.as_str()) {
-        true => Ok(Warning::new(format!(
-            "the log option {option} has no effect: orch has `max-size`, `max-file`, `env` and `labels`"
-        ))),
+        true => Ok(Warning::new(notice::unknown_log_option(&option).into())),
         false => Err(Refusal::invalid(format!("unknown log opt '{option}' for {driver} log driver"))),
     };
     config
@@ -297,5 +296,5 @@ pub(crate) fn of_endpoint(endpoint: &EndpointSettings) -> impl Iterator<Item = S
     let EndpointSettings { driver_opts, ipam_config: _, links: _, aliases: _, mac_address: _, gw_priority: _ } =
         endpoint;
     let unknown = driver_opts.keys().filter(|key| ![INTERFACE_NAME, INTERFACE_SYSCTLS].contains(&key.as_str()));
-    unknown.map(|key| format!("the endpoint option {key} has no effect: orch does not know it"))
+    unknown.map(|key| notice::unknown_endpoint_option(&key).into())
 }

@@ -228,7 +228,7 @@ impl Docker {
             Ok(applied) => {
                 let local =
                     not_pulled.map(|it| format!("the cluster's own {} is used: {}", put.spec.image, it.message));
-                Ok(local.into_iter().chain(applied.warnings).collect())
+                Ok(local.into_iter().chain(applied.warnings.into_iter().map(String::from)).collect())
             }
             Err(orch_api::client::ClientError::Refused(detail))
                 if detail.code == orch_api::error::ErrorCode::ImageMissing =>

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice as notice;
 use orch_spec::model::{
     ByteSize, Constraint, DEFAULT_STOP_TIMEOUT, Data, DeployMode, DeployRestartPolicy, Duration, EndpointMode,
     FailureAction, GrantSpec, NanoCpus, NetworkAttachment, NetworkMode, PortRange, PortSpec, SeccompProfile,
@@ -160,7 +161,7 @@ impl Translation {
             oom_score_adj,
         } = container;
         if isolation != "default" {
-            self.warnings.push("Isolation has no effect: it is for Windows".to_owned());
+            self.warnings.push(notice::isolation_without_effect().into());
             "default".clone_into(isolation);
         }
         labels.remove(swarm::LABEL);
@@ -209,9 +210,7 @@ impl Translation {
         }
         let variables = self.spec.environment.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_ref()?)));
         for (name, _) in variables.chain([("Hostname", &*hostname)]).filter(|(_, it)| placeholder::has_unknown(it)) {
-            self.warnings.push(format!(
-                "the template in {name} stays as it is: orch fills in only placeholders such as {{{{.Task.Slot}}}}"
-            ));
+            self.warnings.push(notice::template_not_filled(&name).into());
         }
         privileges.iter_mut().try_for_each(|it| self.privileges(it))?;
         self.mounts(mounts, place)
@@ -235,11 +234,11 @@ impl Translation {
     fn privileges(&mut self, privileges: &mut Privileges) -> Answer<()> {
         let Privileges { credential_spec, selinux_context, seccomp, app_armor, no_new_privileges } = privileges;
         if is_set(&std::mem::take(credential_spec)) {
-            self.warnings.push("CredentialSpec has no effect: it is for Windows".to_owned());
+            self.warnings.push(notice::credential_spec_without_effect().into());
         }
         // What `Disable` turns off is not there.
         if selinux_context.as_object().is_some_and(|it| it.iter().any(|(name, it)| name != "Disable" && is_set(it))) {
-            self.warnings.push("SELinuxContext has no effect: orch sets no SELinux labels".to_owned());
+            self.warnings.push(notice::selinux_context_without_effect().into());
             *selinux_context = Value::Null;
         }
         let options = &mut self.spec.security_opt;

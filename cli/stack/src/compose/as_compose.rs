@@ -11,6 +11,7 @@ use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::model::{MountSource, MountSpec, StackSpec};
 use orch_spec::task::{DesiredTask, TaskState};
 
@@ -75,9 +76,7 @@ pub(crate) async fn fill_volumes(client: &Client, file: &StackSpec, plan: &PlanV
         let root = PathQuery { path: "/".to_owned(), follow: false };
         if let Err(error) = client.call(&routes::STAT_PATH, [&task.status.container], &root).await {
             let name = &task.container_name;
-            printer::message(&format!(
-                "note: the volumes of {name} get the image's files at its first start, not now as with Compose: {error}"
-            ));
+            printer::say(notice::volumes_filled_at_start(&name, &error));
         }
     }
 }
@@ -102,9 +101,7 @@ pub(crate) async fn check_exits(client: &Client, stack: &str, services: &BTreeSe
         let may_complete = view.services.iter().any(|it| it.name == task.service && (it.one_shot || it.job.is_some()));
         match task.status.exit_code {
             _ if may_complete || task.status.sleeping => {}
-            Some(0) => printer::message(&format!(
-                "warning: container {name} exited (0); orch's --wait accepts that, Compose's fails"
-            )),
+            Some(0) => printer::say(notice::wait_accepts_exit(&name)),
             Some(code) => return Err(Failure::new(Exit::Failed, format!("container {name} exited ({code})")).into()),
             None => {}
         }

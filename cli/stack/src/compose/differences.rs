@@ -20,6 +20,7 @@ use orch_console::args::{Run, Up};
 use orch_console::settings::Settings;
 use orch_console::{printer, proxies};
 use orch_docker_command::docker;
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::{DependencyCondition, HealthTest, StackSpec};
 use orch_spec::request::{Action, Change, Effect, Orphans, Services};
 
@@ -57,9 +58,9 @@ async fn view(client: &Client, stack: &str) -> StackView {
     client.call(&routes::STACK, [stack], &()).await.unwrap_or_default()
 }
 
-fn print(notes: impl IntoIterator<Item = String>) {
+fn print(notes: impl IntoIterator<Item = Notice>) {
     for note in notes {
-        printer::message(&format!("note: {note}"));
+        printer::say(note);
     }
 }
 
@@ -98,7 +99,7 @@ impl Comparison<Applying> {
         }
         for (kind, name) in deployment::idle_objects(&scene, options) {
             if docker::get(client, &format!("/{kind}s/{}", escape(name))).await.is_err() {
-                print([format!("{kind} {name} is not created before a container needs it; Compose creates it now")]);
+                print([notice::object_created_later(&kind, &name)]);
             }
         }
     }
@@ -116,7 +117,7 @@ impl Comparison<Changing> {
         };
         let file = match stack_file::read_model(settings, &named) {
             Some(Err(error)) => {
-                print([format!("the command goes on despite an error in the stack file: {error}")]);
+                print([notice::invalid_file_ignored(&error)]);
                 None
             }
             file => file.and_then(Result::ok),
@@ -156,7 +157,7 @@ pub(crate) async fn note_run(settings: &Settings, client: &Client, file: &StackS
         return;
     }
     if args.detach && service.healthcheck.as_ref().is_some_and(|check| check.test != HealthTest::Disabled) {
-        print([format!("a container of `run` has no health check; Compose gives it that of service {name}")]);
+        print([notice::run_without_health_check(&name)]);
     }
     if args.no_deps || service.pre_start.is_empty() {
         return;
@@ -164,7 +165,7 @@ pub(crate) async fn note_run(settings: &Settings, client: &Client, file: &StackS
     let tasks = view(client, &file.name).await.tasks;
     let has_replica = tasks.iter().any(|task| task.service == name && !task.one_off && has_process(task));
     if !has_replica || service.pre_start.iter().any(|step| step.per_replica) {
-        print([format!("`run` runs the pre_start steps of service {name}; Compose skips them")]);
+        print([notice::run_runs_steps(&name)]);
     }
 }
 
@@ -187,6 +188,6 @@ pub(crate) fn note_abort(settings: &Settings, file: &StackSpec, started: &BTreeS
     }
     if !awaited.is_empty() {
         let awaited = Vec::from_iter(awaited).join(", ");
-        print([format!("the stack keeps running when {awaited} completes; Compose stops it at the first exit")]);
+        print([notice::completion_does_not_abort(&awaited)]);
     }
 }

@@ -11,6 +11,7 @@ use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::model::{DependencyCondition, ServiceSpec};
 use orch_spec::task::{ConditionState, TaskState};
 
@@ -73,11 +74,11 @@ impl StartOrder {
                 if !is_awaited || replicas(view, needed).next().is_some() {
                     continue;
                 }
-                let text = format!("{name} is missing dependency {needed}");
+                let text = notice::dependency_missing(&name, &needed);
                 if dependency.required {
                     return Err(Failure::new(Exit::Failed, text).hint(format!("`orch up -d {name}` creates it")));
                 }
-                printer::message(&format!("warning: {text}"));
+                printer::say(text);
             }
         }
         Ok(())

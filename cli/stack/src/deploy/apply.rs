@@ -19,6 +19,7 @@ use crate::compose::differences::{Anonymous, Comparison};
 use crate::follow::{Follow, follow};
 use crate::image::build::StackBuilds;
 use crate::image::transfer::provision::Images;
+use crate::project::git;
 use crate::project::stack_file::Loaded;
 
 /// The request's options from those of the command line.
@@ -40,15 +41,15 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
         timeout: common.timeout,
         share_binds: common.share_binds,
         ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
-        source: source_commit(loaded),
+        source: project_folder(loaded).and_then(git::commit),
+        repository: project_folder(loaded).and_then(git::repository),
         ..UpOptions::default()
     })
 }
 
-/// The git commit of the folder that has the first stack file.
-fn source_commit(loaded: &Loaded) -> Option<String> {
-    let folder = Path::new(loaded.files.first()?).parent()?;
-    if folder.is_absolute() { crate::project::git::commit(folder) } else { None }
+/// The folder that has the first stack file.
+fn project_folder(loaded: &Loaded) -> Option<&Path> {
+    Path::new(loaded.files.first()?).parent().filter(|folder| folder.is_absolute())
 }
 
 /// Values of `--scale`.

@@ -13,6 +13,7 @@ use orch_console::args::UpData;
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_console::units::size;
+use orch_notice as notice;
 use orch_spec::model::{MountSource, StackSpec};
 use orch_spec::snapshot::NOW;
 
@@ -126,11 +127,7 @@ fn show_filled(settings: &Settings, from: &str, result: &WorkResult) {
             .filter(|key| !result.filled.contains_key(*key))
             .collect();
         if !others.is_empty() {
-            printer::message(&format!(
-                "note: not filled from {from}: {}; only the volumes that this command creates get data. \
-                 `orch snapshot restore NAME` replaces the data of existing ones",
-                others.join(", ")
-            ));
+            printer::say(notice::volumes_not_filled(&from, &others.join(", ")));
         }
     }
 }
@@ -157,9 +154,7 @@ pub(crate) async fn take_snapshot(
     let stack = &request.spec.name;
     match client.plan_snapshot(request, settings.dry_run).await? {
         SnapshotNeed::NotNeeded => {}
-        SnapshotNeed::StackIsDown => printer::message(&format!(
-            "warning: no snapshot of the volumes is taken: stack {stack} is down, so there is no version to return to"
-        )),
+        SnapshotNeed::StackIsDown => printer::say(notice::no_snapshot_of_down_stack(&stack)),
         SnapshotNeed::Needed => {
             let max_pause_ms = request.spec.snapshot_policy().max_pause_ms;
             let action =
@@ -179,9 +174,7 @@ fn show_snapshots(settings: &Settings, request: &ApplyRequest, snapshots: &[Snap
             let is_named = snapshot.volumes.iter().any(|it| it.name == *name)
                 || snapshot.skipped.iter().any(|it| it.source == *name);
             if !is_named {
-                printer::message(&format!(
-                    "warning: not in the snapshot: {name} (external volume that the stack does not mount yet)"
-                ));
+                printer::say(notice::external_volume_not_in_snapshot(&name));
             }
         }
     }

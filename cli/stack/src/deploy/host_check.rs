@@ -5,14 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use orch_api::client::Client;
+use orch_api::control::PlanView;
 use orch_api::{routes, unenforced};
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{mac_ports, printer};
+use orch_notice::{self as notice, Notice};
 use orch_spec::diagnostic::Diagnostic;
 use orch_spec::lan::lan;
 use orch_spec::model::{MountSource, NamespaceMode, ServiceSpec};
 
+use crate::progress::ObservedStack;
 use crate::project::shown_warnings;
 use crate::project::stack_file::Loaded;
 
@@ -113,14 +116,12 @@ async fn warn_of_subordinate_ids(client: &Client, loaded: &Loaded, services: &[&
     if !info.rootless || info.user_ids == Some(1) {
         return;
     }
-    let warning = |service: &&str| {
-        format!(
-            "service {service} cannot write to your files: without root, your ID in `user` is another one on the host; \
-             add `userns_mode: keep-id`"
-        )
-    };
-    let warnings: Vec<String> = services.iter().map(warning).collect();
-    if shown_warnings::are_new(&format!("users of stack {}", loaded.spec.name), warnings.clone()) {
+    let warning = |service: &&str| notice::user_cannot_write(&service);
+    let warnings: Vec<Notice> = services.iter().map(warning).collect();
+    if shown_warnings::are_new(
+        &format!("users of stack {}", loaded.spec.name),
+        warnings.iter().map(Notice::to_string).collect(),
+    ) {
         printer::warnings(&warnings);
     }
 }
@@ -137,8 +138,30 @@ fn refuse(settings: &Settings, loaded: &Loaded, problems: &[Diagnostic]) -> Resu
 pub(crate) async fn print_host_warnings(client: &Client) {
     // Without permission or with an older agent there are no warnings.
     let Ok(info) = client.call(&routes::INFO, [], &()).await else { return };
-    for warning in info.warnings {
-        printer::message(&format!("warning: {warning}"));
+    printer::warnings(&info.warnings);
+}
+
+/// Names the ports that a plan has opened to the network, although the host's firewall refuses them to its own programs.
+pub(crate) async fn warn_of_open_ports(client: &Client, stack: &str, plan: &PlanView, observed: &ObservedStack) {
+    let tasks = observed.tasks.values().filter(|task| !task.one_off);
+    let published = Vec::from_iter(tasks.flat_map(|task| task.ports.iter().map(move |port| (&task.service, port))));
+    if plan.operations.is_empty() || published.is_empty() {
+        return;
+    }
+    // Without permission or with an older agent there are no warnings.
+    let Ok(open) = client.call(&routes::PORTS_PAST_FIREWALL, [], &()).await else { return };
+
+    let mut warnings = BTreeSet::new();
+    for (service, port) in published.into_iter().filter(|(_, port)| port.host_ip.is_none_or(|ip| ip.is_unspecified())) {
+        let (first, last) = port.host_ports;
+        if let Some(number) = open.iter().find(|number| port.protocol == "tcp" && (first..=last).contains(number)) {
+            warnings.insert(notice::port_passes_firewall(number, service, &port.target));
+        }
+    }
+    if !warnings.is_empty()
+        && shown_warnings::are_new(&format!("ports of stack {stack}"), warnings.iter().map(Notice::to_string).collect())
+    {
+        printer::warnings(&warnings);
     }
 }
 

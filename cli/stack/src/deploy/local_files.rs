@@ -21,6 +21,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_console::units::size;
+use orch_notice as notice;
 use orch_oci::Digest;
 use orch_spec::model::{MountSource, MountSpec, StackSpec};
 
@@ -115,7 +116,7 @@ pub(crate) async fn warn_of_edits(client: &Client, loaded: &Loaded, services: &[
         }
     }
     for path in edited {
-        printer::message(&format!("warning: the containers keep their former {path}; `orch up` sends the present one"));
+        printer::say(notice::sent_file_outdated(&path));
     }
 }
 
@@ -221,7 +222,7 @@ impl Sender<'_> {
             let about = format!("service {}: {}", bind.service, self.loaded.relative_path(&bind.path));
             let decision = decide(&self.loaded.spec, typed, &bind, Path::new(&bind.path).exists());
             match (decision, images.entry(bind.path.clone())) {
-                (Decision::Keep(why), _) => printer::message(&format!("warning: {about} {why}")),
+                (Decision::Keep(why), _) => printer::say(notice::file_not_sent(&about, &why)),
                 (Decision::Refuse, _) => {
                     let text = format!("{about} is missing here, but its containers have it");
                     return Err(Failure::new(Exit::Failed, text).hint("bring it back, or remove the mount").into());
@@ -230,7 +231,7 @@ impl Sender<'_> {
                 (Decision::Send, Entry::Vacant(new)) => match self.send(&bind).await {
                     Ok(image) => sent.push((bind, new.insert(image).clone())),
                     Err(error) if !bind.was_sent && !chosen.is_empty() && !chosen.contains(&bind.service) => {
-                        printer::message(&format!("warning: {error}"));
+                        printer::say(notice::sending_failed(&error));
                     }
                     Err(error) => return Err(error),
                 },
@@ -249,9 +250,7 @@ impl Sender<'_> {
         let mut lacking = match self.client.call(&routes::PLAN_BINDS, [&self.loaded.spec.name], &offered).await {
             Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::UnknownRoute) => {
                 if is_remote {
-                    printer::message(
-                        "warning: the host runs an older orch, to which no files of the project are sent; run `orch cluster upgrade`",
-                    );
+                    printer::say(notice::files_not_sent_to_old_agent());
                 }
                 return Ok(Vec::new());
             }
@@ -267,7 +266,7 @@ impl Sender<'_> {
         let kept = BTreeSet::from_iter(binds.iter().filter(is_kept).map(|bind| &bind.path));
         if is_remote && !self.settings.quiet {
             for path in kept {
-                printer::message(&format!("note: the hosts have their own {path}, so this machine's is not sent"));
+                printer::say(notice::hosts_have_own_file(&path));
             }
         }
         Ok(lacking)
@@ -280,9 +279,7 @@ impl Sender<'_> {
         let (name, packed) = pack(loaded, &bind.path)
             .map_err(|failure| failure.about(&format!("service {}: cannot send {shown} to the hosts", bind.service)))?;
         if Path::new(&bind.path).join(".env").exists() {
-            printer::message(&format!(
-                "warning: {shown} has a file .env, which is sent with it and not stored as a secret"
-            ));
+            printer::say(notice::env_file_sent(&shown));
         }
         let found = client.call(&routes::RESOLVE_IMAGES, [], &ImagesQuery { name: vec![name.clone()] }).await?;
         if found.values().any(Option::is_some) {

@@ -10,6 +10,7 @@ use orch_api::routes;
 use orch_console::exit::Failure;
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::model::StackSpec;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
@@ -55,7 +56,7 @@ async fn warn_of_replicas(client: &Client, spec: &StackSpec) {
     }
     let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
     for volume in volumes.iter().filter(|it| it.stack == spec.name) {
-        printer::warnings(volume.replica_problem.as_slice());
+        printer::warnings(&volume.replica_problem.as_ref().map(|why| notice::replica_in_trouble(why)));
     }
 }
 

@@ -8,6 +8,7 @@ use orch_console::args::{Plan, UpData};
 use orch_console::exit::Exit;
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 use super::apply::{apply_request, images, options};
 use super::{data, host_check, local_files};
@@ -27,9 +28,7 @@ pub(crate) async fn planned(
         Err(error) => {
             let error = error.into();
             let takeover = crate::compose::compose_project::plan(client, request, &error).await?.ok_or(error)?;
-            printer::message(
-                "note: `up` takes the project over from Docker Compose: it replaces its containers and networks",
-            );
+            printer::say(notice::takeover_planned());
             takeover.planned
         }
     };

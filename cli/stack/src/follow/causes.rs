@@ -1,12 +1,19 @@
-//! The faults of a request as lines for people: each cause first and once, then the containers that wait for it. Pure.
+//! The faults of a request as lines for people: each cause first and once, then the containers that wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use orch_api::control::TaskView;
+use orch_api::client::Client;
+use orch_api::control::{CauseView, TaskView};
+use orch_api::routes;
 use orch_console::dialect::Dialect;
 use orch_spec::request::Fault;
 
 use crate::progress::{failed_dependency, short_list};
+
+/// What the managers know about the troubles of a stack; nothing from an agent of an older version.
+pub(crate) async fn of_stack(client: &Client, stack: &str) -> Vec<CauseView> {
+    client.call(&routes::STACK, [stack], &()).await.map(|view| view.causes).unwrap_or_default()
+}
 
 /// `tasks`: those of the stack by ID, as far as they are known.
 pub(crate) fn lines(faults: &[Fault], tasks: &BTreeMap<String, TaskView>, dialect: Dialect) -> Vec<String> {

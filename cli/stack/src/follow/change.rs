@@ -23,9 +23,7 @@ pub async fn send(
         None => client.plan_change(stack, &change).await?,
         goal => client.change(stack, &ChangeRequest { change, goal }).await?,
     };
-    for note in &response.notes {
-        printer::message(&format!("note: {note}"));
-    }
+    printer::notes(&response.notes);
     printer::warnings(&response.applied.warnings);
     Ok(response)
 }

@@ -9,6 +9,7 @@ use orch_api::control::{Event, EventAction};
 use orch_api::history::ExitCause;
 use orch_api::routes;
 use orch_console::printer;
+use orch_notice as notice;
 
 use super::last_lines;
 use crate::client::events;
@@ -26,10 +27,7 @@ pub(super) async fn warn_of_kills(client: &Client, stack: &str, since: u64, is_o
 
     if !services.is_empty() {
         let noun = if services.len() == 1 { "service" } else { "services" };
-        printer::warnings(&[format!(
-            "{noun} {} did not stop in time, and got SIGKILL: raise `stop_grace_period`, or add `init: true` if the program ignores SIGTERM",
-            short_list(services)
-        )]);
+        printer::say(notice::killed_after_grace_period(&noun, &short_list(services)));
     }
 }
 
@@ -55,7 +53,7 @@ pub(crate) async fn warn_of_crashes(client: &Client, stack: &str, since: u64) ->
         let times = if *count == 1 { String::new() } else { format!(" {count} times") };
         let code = last.attributes.get("exit_code").filter(|code| !code.is_empty());
         let code = code.map(|code| format!(", with exit code {code},")).unwrap_or_default();
-        printer::warnings(&[format!("container {name} has crashed{times}{code} while the command ran")]);
+        printer::say(notice::crash_during_command(&name, &times, &code));
     }
     !crashes.is_empty()
 }

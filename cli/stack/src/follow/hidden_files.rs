@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use orch_api::control::{OperationAction, OperationView, PlanView, TaskView};
 use orch_console::printer;
+use orch_notice::{self as notice, Notice};
 use orch_spec::task::{DesiredTask, HiddenFiles, HidingCause};
 
 /// The services and paths that a command has warned of. Replicas share one line.
@@ -20,7 +21,7 @@ impl HiddenFilesWarnings {
 
             for hidden in &task.status.hidden_files {
                 if self.0.insert((task.service.clone(), hidden.target.clone())) {
-                    printer::warnings(&[printer::inert_line(&sentence(&task.service, hidden))]);
+                    printer::say(warning(&task.service, hidden));
                 }
             }
         }
@@ -33,16 +34,13 @@ fn leads_to(operation: &OperationView, task: &TaskView) -> bool {
     if is_update { task.up_to_date } else { operation.task == task.id }
 }
 
-fn sentence(service: &str, HiddenFiles { target, cause, detail }: &HiddenFiles) -> String {
-    let hides = format!("service {service}: the volume at {target} hides newer files of the image");
-    let renewal = format!("`up -V {service}` discards the service's anonymous volumes");
+fn warning(service: &str, HiddenFiles { target, cause, detail }: &HiddenFiles) -> Notice {
+    let (target, detail) = (printer::inert(target), printer::inert(detail));
     match cause {
-        HidingCause::Named => {
-            format!("{hides}; {detail} is a named volume, and only anonymous ones follow their image")
-        }
-        HidingCause::Written => format!("{hides}, because a container has changed {detail}; {renewal}"),
-        HidingCause::Unknown => format!("{hides}, and may have data; {renewal}"),
-        HidingCause::InUse => format!("{hides}, because {detail} uses it; stop that, and restart {service}"),
-        HidingCause::Failed => format!("{hides}: {detail}; the next start tries again"),
+        HidingCause::Named => notice::named_volume_hides_files(&service, &target, &detail),
+        HidingCause::Written => notice::changed_volume_hides_files(&service, &target, &detail),
+        HidingCause::Unknown => notice::unknown_volume_hides_files(&service, &target),
+        HidingCause::InUse => notice::used_volume_hides_files(&service, &target, &detail),
+        HidingCause::Failed => notice::volume_not_refreshed(&service, &target, &detail),
     }
 }

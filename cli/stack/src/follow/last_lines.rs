@@ -150,9 +150,8 @@ impl LastLines {
     async fn removed_failures(&self, observed: &ObservedStack, stack: &str, since: u64) -> Vec<TaskView> {
         let mut failed = Vec::new();
         for mut event in events::since(&self.client, stack, since).await.unwrap_or_default() {
-            // Every ordinary stop ends with one of these.
-            let has_failed =
-                event.attributes.get("exit_code").is_some_and(|code| !matches!(code.as_str(), "0" | "137" | "143"));
+            // The exit code does not tell: npm exits with 1 when it is asked to stop.
+            let has_failed = event.attributes.contains_key("crashed");
             let is_gone = observed.tasks.get(&event.id).is_none_or(|task| task.desired == DesiredTask::Removed);
             if event.action == EventAction::Die && has_failed && is_gone {
                 let node = event.attributes.remove("node").unwrap_or_default();

@@ -6,6 +6,8 @@ use orch_api::release::{ReleaseList, ReleaseOriginView, ReleaseState, ReleaseVie
 use orch_api::routes;
 use orch_console::cells::{ago, milliseconds};
 use orch_console::exit::Failure;
+use orch_console::printer;
+use orch_notice::{self as notice, Notice};
 
 /// The releases of a stack; none if its agent is of an older version.
 pub(crate) async fn releases(client: &Client, stack: &str) -> ReleaseList {
@@ -74,19 +76,19 @@ pub(crate) async fn hint(client: &Client, stack: &str, index: u64, failure: &Fai
 
 /// Names the newest release that `rollback` skips on its way to `target` only because it has no result. Its `up -d` may have succeeded.
 /// `releases`: the present one first.
-pub(crate) fn describe_skipped(releases: &[ReleaseView], target: Option<u64>) -> Option<String> {
+pub(crate) fn describe_skipped(releases: &[ReleaseView], target: Option<u64>) -> Option<Notice> {
     // A way back has left the releases before it on purpose.
     let since_target = releases.iter().take_while(|it| Some(it.number) > target && it.returns_to.is_none());
     let number = since_target.skip(1).find(|it| it.result == ReleaseState::Superseded)?.number;
-    Some(format!("release {number} was superseded before it was ready, so only `orch rollback {number}` returns to it"))
+    Some(notice::superseded_release_skipped(&number))
 }
 
 fn age(undo: &UndoView) -> String {
     ago(milliseconds(&undo.created_at)).to_lowercase()
 }
 
-/// What an `undo` is about to do.
-pub(crate) fn describe(undo: &UndoView) -> String {
+/// Says what an `undo` is about to do, and which other data there is.
+pub(crate) fn announce(undo: &UndoView) {
     let version = undo.release.map_or("the version".to_owned(), |number| format!("release {number}"));
     let redo = if undo.is_redo { "this is a redo: it takes back the last `undo` or restore, and " } else { "`undo` " };
     let said = format!(
@@ -94,15 +96,15 @@ pub(crate) fn describe(undo: &UndoView) -> String {
         undo.snapshot,
         age(undo)
     );
-    let mut lines = vec![said];
+    printer::message(&said);
+
     for (number, name) in &undo.others {
-        lines.push(format!("note: for the data from before release {number}, use `orch snapshot restore {name}`"));
+        printer::say(notice::snapshot_of_earlier_release(&number, &name));
     }
     if let Some(name) = &undo.newer {
-        lines.push(format!("note: for the newest saved data, use `orch snapshot restore {name}`"));
+        printer::say(notice::newer_snapshot(&name));
     }
     if let Some(name) = &undo.older {
-        lines.push(format!("note: for the data of an earlier removal, use `orch snapshot restore {name}`"));
+        printer::say(notice::snapshot_of_earlier_removal(&name));
     }
-    lines.join("\n")
 }

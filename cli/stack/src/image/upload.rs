@@ -15,6 +15,7 @@ use orch_api::routes;
 use orch_console::settings::Settings;
 use orch_console::units::size;
 use orch_console::{connect, printer};
+use orch_notice as notice;
 
 /// Reconnects for one image without a completed blob.
 const RECONNECTS_MAX: u32 = 3;
@@ -36,7 +37,7 @@ pub(crate) async fn send_missing(settings: &Settings, client: &Client, missing: 
             Some(offer) => match push(&local, client, offer).await {
                 // A client that is bound to stacks may still have it pulled.
                 Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::Forbidden => {
-                    printer::message(&format!("note: this machine's image is not sent: {}", refusal.message));
+                    printer::say(notice::image_not_sent(&refusal.message));
                     others.push(reference.clone());
                 }
                 pushed => pushed?,
@@ -124,7 +125,7 @@ async fn push(local: &Client, remote: &Client, offer: ImageOffer) -> Result<(), 
                 }
                 Err(error @ (ClientError::Broken { .. } | ClientError::Connect { .. })) if tries < RECONNECTS_MAX => {
                     tries += 1;
-                    printer::message(&format!("warning: {error}: retrying"));
+                    printer::say(notice::upload_retried(&error));
                     break;
                 }
                 Err(error) => return Err(error),

@@ -11,6 +11,7 @@ use orch_console::connect::connect;
 use orch_console::exit::Exit;
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::copy::{ADDRESS_VARIABLE, VARIABLE};
 use orch_spec::task::DesiredTask;
 
@@ -45,10 +46,7 @@ pub(crate) async fn variables(settings: &Settings, client: &Client, stack: &str)
             service.name.to_ascii_uppercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "_")
         );
         if let Some(first) = owners.insert(prefix.clone(), &service.name) {
-            printer::message(&format!(
-                "warning: the variables {prefix}_* are those of service {first}, not of {}",
-                service.name
-            ));
+            printer::say(notice::variables_of_other_service(&prefix, &first, &service.name));
             continue;
         }
         let own = own_address(task).map(|address| address.to_string());

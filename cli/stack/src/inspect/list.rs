@@ -18,6 +18,7 @@ use orch_console::settings::Settings;
 use orch_console::units::size;
 use orch_docker_command::docker;
 use orch_docker_command::docker_names::{self, PublishedPort};
+use orch_notice as notice;
 use orch_spec::task::{Health, TaskState};
 use serde::Serialize;
 
@@ -215,7 +216,7 @@ pub async fn ps(settings: &Settings, args: Ps) -> Result<Exit> {
     if format == Format::Table && !settings.quiet && (!is_compose || std::io::stderr().is_terminal()) {
         let problems = status::problems(&client).await;
         let is_asked = |service: &String| args.services.contains(service);
-        let of_stack = problems.iter().filter(|problem| problem.stack == stack);
+        let of_stack = problems.iter().filter(|problem| status::concerns(problem, &view));
         status::warn(of_stack.filter(|problem| args.services.is_empty() || problem.services.iter().any(is_asked)));
     }
     if format == Format::Table {
@@ -252,13 +253,13 @@ async fn explain_waits(client: &orch_api::client::Client, view: &StackView, rows
     let volumes = client.call(&routes::VOLUMES, [], &()).await.unwrap_or_default();
     let troubled = || volumes.iter().filter(|volume| !volume.problem.is_empty());
     for volume in troubled().filter(|volume| rows.iter().any(|row| volume.users.contains(&row.name))) {
-        printer::message(&format!("warning: {}", volume.problem));
+        printer::say(notice::volume_unusable(&volume.problem));
     }
     let is_shown = |task: &&TaskView| !task.node.is_empty() && rows.iter().any(|row| row.task == task.id);
     for task in view.tasks.iter().filter(is_shown) {
         let is_explained = troubled().any(|volume| volume.users.contains(&task.container_name));
         if let Some(wait) = task.waiting_on.iter().find(|wait| wait.kind == "node" && !is_explained) {
-            printer::message(&format!("warning: {} waits for {}", task.container_name, wait.text));
+            printer::say(notice::container_waits(&task.container_name, &wait.text));
         }
     }
 }
@@ -416,7 +417,7 @@ pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     // An agent of 0.2.0 has no list of problems.
     for stack in rows.iter().map(|row| &row.stack).filter(|stack| is_for_people && stack.backup.is_none()) {
         if let Some(error) = &stack.snapshot_error {
-            printer::warnings(&[format!("the last scheduled snapshot of {} has failed: {error}", stack.name)]);
+            printer::say(notice::scheduled_snapshot_failed(&stack.name, &error));
         }
     }
     Ok(Exit::Done)

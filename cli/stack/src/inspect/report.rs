@@ -13,6 +13,7 @@ use orch_console::connect::connect;
 use orch_console::exit::Exit;
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use serde_json::Value;
 
 use crate::client::events;
@@ -43,10 +44,7 @@ pub(crate) async fn write(client: &Client, stack: &str, folder: &Path) -> Result
         if let Err(error) =
             write_log(client, task, &logs.join(format!("{}.log", task.container_name.replace('/', "_")))).await
         {
-            printer::message(&format!(
-                "warning: the log of {} is missing in the report: {error:#}",
-                task.container_name
-            ));
+            printer::say(notice::log_missing_in_report(&task.container_name, &error));
         }
     }
     printer::message(&format!("report written to {}", folder.display()));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use orch_api::client::Client;
+use orch_api::control::{StackView, TaskView};
 use orch_api::routes;
 use orch_api::status::{ConfirmRequest, ProblemView};
 use orch_console::args::Status;
@@ -12,12 +13,13 @@ use orch_console::connect::connect_existing;
 use orch_console::exit::Exit;
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice::{self as notice, Notice};
 
 use crate::client::legacy::needs_newer_agent;
 use crate::progress::short_list;
 use crate::project::stack_file;
 
-/// One broken service has two problems at most: its own, and that of its release.
+/// More problems would push the listing off the screen.
 const MAX_WARNINGS: usize = 2;
 
 /// `status`.
@@ -50,14 +52,15 @@ pub(crate) async fn report(
         let receivers = client.call(&routes::NOTIFICATIONS, [], &()).await.unwrap_or_default();
         for receiver in receivers {
             if let Some(error) = receiver.error {
-                warnings.push(format!("notification {} fails: {error}", receiver.name));
+                warnings.push(notice::notification_fails(&receiver.name, &error));
             }
         }
         if let Some(stack) = &stack {
             // A mistyped name must not look healthy.
-            client.call(&routes::STACK, [stack], &()).await?;
-            problems.retain(|problem| problem.stack == *stack);
+            let view = client.call(&routes::STACK, [stack], &()).await?;
+            problems.retain(|problem| concerns(problem, &view));
         }
+        warnings.extend(warnings_of_stacks(&client, stack.as_deref()).await);
         if confirms {
             problems = confirm(settings, &client, problems).await?;
         }
@@ -73,6 +76,24 @@ pub(crate) async fn report(
     }
     printer::warnings(&warnings);
     Ok(if problems.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+/// Whether a problem is one of a stack, or keeps its containers from being reached.
+pub(crate) fn concerns(problem: &ProblemView, stack: &StackView) -> bool {
+    problem.stack == stack.name
+        || problem.kind == "broken-path" && stack.tasks.iter().any(|task| is_on_node(task, &problem.object))
+}
+
+/// The tasks of a single host have no host name.
+pub(crate) fn is_on_node(task: &TaskView, hostname: &str) -> bool {
+    task.hostname == hostname || task.hostname.is_empty() && !task.node.is_empty()
+}
+
+/// What is no problem yet, for one stack or for all.
+pub(crate) async fn warnings_of_stacks(client: &Client, only: Option<&str>) -> Vec<Notice> {
+    let mut stacks = client.call(&routes::STACKS, [], &()).await.unwrap_or_default();
+    stacks.retain(|stack| only.is_none_or(|name| stack.name == name));
+    stacks.into_iter().flat_map(|stack| stack.warnings).collect()
 }
 
 /// Confirms the consequences among the problems, and returns the others.
@@ -93,7 +114,7 @@ async fn confirm(settings: &Settings, client: &Client, problems: Vec<ProblemView
 pub fn print(problem: &ProblemView) {
     let since = problem.since.as_deref().map(|since| format!(" (began {})", ago(milliseconds(since))));
     printer::line(&format!("{}: {}{}", problem.kind, printer::inert(&problem.message), since.unwrap_or_default()));
-    printer::line(&format!("  next: {}", problem.hint));
+    printer::line(&format!("  next: {}", orch_console::next_step::alone(&problem.hint)));
 }
 
 /// The problems; none from an agent of an older version.
@@ -106,7 +127,7 @@ pub fn warn<'p>(problems: impl IntoIterator<Item = &'p ProblemView>) {
     let problems = Vec::from_iter(problems);
     if problems.len() <= MAX_WARNINGS {
         for problem in problems {
-            printer::message(&format!("warning: {}; see `{}`", printer::inert(&problem.message), problem.hint));
+            printer::say(notice::one_problem(&printer::inert(&problem.message), &problem.hint));
         }
         return;
     }
@@ -118,5 +139,5 @@ pub fn warn<'p>(problems: impl IntoIterator<Item = &'p ProblemView>) {
         subjects.extend(problem.services.iter().map(String::as_str));
     }
     let subjects = printer::inert(&short_list(subjects));
-    printer::message(&format!("warning: {} problems, with {subjects}; see `orch status`", problems.len()));
+    printer::say(notice::many_problems(&problems.len(), &subjects));
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join_all;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{ServiceView, StackView, TaskView};
+use orch_api::control::{CauseView, ServiceView, StackView, TaskView};
 use orch_api::history::{Diagnosis, ExitCause, LastExit};
 use orch_api::node::LogQuery;
 use orch_api::routes;
@@ -44,6 +44,8 @@ pub struct Explanation {
     ready: u32,
     desired: u32,
     problems: Vec<ProblemView>,
+    /// Why a container does not do its work at this moment; empty if all do.
+    cause: String,
     containers: Vec<Container>,
     /// The keys of its networks.
     networks: Vec<String>,
@@ -56,6 +58,12 @@ pub struct Explanation {
     /// It is meant to complete, so it has no ready replicas.
     #[serde(skip)]
     completes: bool,
+    /// The whole of `cause`.
+    #[serde(skip)]
+    cause_view: CauseView,
+    /// Its code is mounted from the project.
+    #[serde(skip)]
+    is_working_copy: bool,
     /// Containers that are not well and not explained.
     #[serde(skip)]
     further: usize,
@@ -109,6 +117,7 @@ pub async fn run(settings: &Settings, args: &Why) -> Result<Exit> {
         for line in explanation.lines() {
             printer::line(&line);
         }
+        printer::warnings(&status::warnings_of_stacks(&client, Some(&view.name)).await);
     }
     Ok(Exit::Done)
 }
@@ -131,12 +140,16 @@ pub async fn explain(client: &Client, view: &StackView, service: &ServiceView) -
     let troubled = tasks.iter().filter(|task| !is_well(task)).count();
     tasks.truncate(troubled.clamp(1, MAX_CONTAINERS));
     let containers = join_all(tasks.iter().map(|task| explain_task(client, task))).await;
+    let cause = view.causes.iter().find(|cause| cause.service == service.name).cloned().unwrap_or_default();
     let mut explanation = Explanation {
         stack: service.stack.clone(),
         service: service.name.clone(),
         ready: service.ready,
         desired: service.desired,
         problems,
+        cause: cause.text.clone(),
+        cause_view: cause,
+        is_working_copy: releases.working_copies.contains(&service.name),
         containers,
         networks,
         unreachable,

@@ -14,6 +14,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_console::terminal::confirmed;
+use orch_notice as notice;
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, Selection, Services};
 use orch_spec::task::TaskState;
 
@@ -182,12 +183,11 @@ async fn check_startable(act: &Act<'_>, named: &[String]) -> Result<(), Failure>
         |name: &String| view.services.iter().any(|it| it.name == *name && (it.desired == 0 || it.job.is_some()));
     lacking.retain(|name| !needs_none(name) && replicas().all(|task| task.service != *name));
     for name in lacking {
-        let text = format!("service \"{name}\" has no container to start");
-        let hint = format!("`orch up -d {name}` creates one");
         if is_empty && act.settings.dialect.is_compose() {
-            return Err(Failure::new(Exit::Failed, text).hint(hint));
+            let text = format!("service \"{name}\" has no container to start");
+            return Err(Failure::new(Exit::Failed, text).hint(format!("`orch up -d {name}` creates one")));
         }
-        printer::message(&format!("warning: {text}; {hint}"));
+        printer::say(notice::no_container_to_start(&name));
     }
     Ok(())
 }
@@ -318,7 +318,7 @@ pub async fn wait(settings: &Settings, args: Wait) -> Result<Exit> {
     let tasks = names::resolve(&view, &args.services, Takes::Services)?;
     let has_ended = |task: &&TaskView| !names::has_process(task) && task.status.state != TaskState::Restarting;
     if settings.dialect.is_compose() && tasks.iter().all(has_ended) {
-        printer::message("note: no container of these services runs; orch's `wait` accepts that, Compose's fails");
+        printer::say(notice::nothing_to_wait_for());
     }
     for task in tasks {
         if task.status.container.is_empty() {

@@ -19,6 +19,7 @@ use orch_console::args::{Ci, UpData};
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::request::{Change, DownOptions, Effect, Goal, Orphans, Selection, Services};
 use tokio::process::Child;
 use tokio::signal::unix::{self, SignalKind};
@@ -119,11 +120,16 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
             Some(index) => exits::warn_of_crashes(&client, stack, index).await,
             None => false,
         };
+        if exit.code() != 0 && began_at.is_some() {
+            for cause in crate::follow::causes::of_stack(&client, stack).await.iter().filter(|cause| cause.is_hidden) {
+                printer::say(notice::trouble_during_command(&cause.text));
+            }
+        }
         if (exit.code() != 0 || has_crashed)
             && let Some(folder) = &args.report
             && let Err(error) = report::write(&client, stack, folder).await
         {
-            printer::message(&format!("warning: no report was written: {error:#}"));
+            printer::say(notice::report_not_written(&error));
         }
         renewing.abort();
         remove(settings, &client, (stack, renewal.since), args.common.timeout).await
@@ -133,7 +139,7 @@ pub async fn run(settings: &Settings, mut args: Ci) -> Result<Exit> {
         _ = signals.next() => Err(Failure::new(Exit::Failed, "interrupted").into()),
     };
     if let Err(error) = removed {
-        printer::message(&format!("warning: stack {stack} is left to remove itself: {error:#}"));
+        printer::say(notice::stack_left_behind(&stack, &error));
     }
     Ok(exit)
 }
@@ -282,9 +288,7 @@ async fn remove(
         Err(ClientError::Refused(refusal))
             if refusal.code == ErrorCode::NotFound || refusal.reason == Some(Reason::OtherStack) =>
         {
-            printer::message(&format!(
-                "warning: stack {stack} was removed meanwhile; a later one of that name, and kept volumes, stay"
-            ));
+            printer::say(notice::stack_removed_meanwhile(&stack));
             Ok(())
         }
         answer => Ok(answer.map(drop)?),

@@ -11,6 +11,7 @@ use orch_console::args::Down;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{connect, printer};
+use orch_notice as notice;
 use orch_spec::request::{Change, DownOptions, Effect, Goal, Images, Orphans, Selection, Services};
 
 use crate::client::legacy;
@@ -34,9 +35,7 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         && legacy::has_node_of_0_3(&client).await?
     {
         options.named_volumes = false;
-        printer::message(
-            "warning: named volumes are kept while an agent runs an older orch; `orch volume rm` removes them",
-        );
+        printer::say(notice::volumes_kept_for_old_agent());
     }
     let comparison = Comparison::of_change(settings, &client, &stack, &change).await;
     if settings.dry_run {
@@ -90,7 +89,7 @@ fn change_of(settings: &Settings, args: &Down) -> Result<(String, Change)> {
 }
 
 fn warn_of_nothing(stack: &str) {
-    printer::message(&format!("warning: nothing to remove for stack {stack}"));
+    printer::say(notice::nothing_to_remove(&stack));
 }
 
 /// Refuses `-p` with the full name of a copy, where the environment selects that copy too: the user means the stack that `ls` shows.
@@ -148,6 +147,6 @@ pub(crate) async fn remove_images(client: &Client, images: &[String]) {
 /// Says why an image stays, unless the host does not have it.
 fn warn_of_image(name: &str, tense: &str, error: &ClientError) {
     if !matches!(error, ClientError::Refused(it) if matches!(it.code, ErrorCode::NotFound | ErrorCode::ImageMissing)) {
-        printer::message(&format!("warning: image {name} {tense} removed: {error}"));
+        printer::say(notice::image_not_removed(&name, &tense, &error));
     }
 }

@@ -9,6 +9,7 @@ use orch_api::control::{ApplyRequest, UpOptions};
 use orch_api::routes;
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 use crate::client::lookup::container_view;
 use crate::deploy::local_files;
@@ -49,9 +50,7 @@ pub async fn warn(settings: &Settings, client: &Client, stack: &str, services: &
         if !parts.is_empty() {
             let service = &edits.service;
             let parts = parts.join(", ");
-            printer::message(&format!(
-                "warning: service {service} keeps its former {parts}; `orch up` applies the change"
-            ));
+            printer::say(notice::edit_not_applied(&service, &parts));
         }
     }
 }

@@ -69,10 +69,7 @@ pub async fn rollback(settings: &Settings, args: Rollback) -> Result<Exit> {
     if args.release.is_none()
         && let Some(skipped) = describe_skipped(&list.releases, list.rollback)
     {
-        printer::message(&format!("note: {skipped}"));
-    }
-    if let Some(earlier) = list.releases.iter().find(|it| it.number == number).and_then(|it| it.earlier) {
-        printer::message(&format!("note: to go further back, use `orch rollback {earlier}`"));
+        printer::say(skipped);
     }
     printer::warnings(&applied.warnings);
     if settings.dry_run {

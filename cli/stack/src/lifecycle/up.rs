@@ -14,6 +14,7 @@ use orch_console::args::Up;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
+use orch_notice as notice;
 use orch_spec::model::DependencyCondition;
 use orch_spec::task::{Health, TaskState};
 
@@ -34,7 +35,8 @@ pub async fn run(settings: &Settings, mut args: Up) -> Result<Exit> {
     check_flags(&args)?;
     let settings = &settings.reporting_to_github();
     let (loaded, client) = local_files::load_with_data(settings, &args.services, args.data.from.is_some()).await?;
-    let up = Deployment::new(settings, &client, &loaded, &args)?;
+    let mut up = Deployment::new(settings, &client, &loaded, &args)?;
+    up.request.options.has_former_file = up.has_former_file().await;
 
     up.check_agent().await?;
     up.check_host().await?;
@@ -44,14 +46,10 @@ pub async fn run(settings: &Settings, mut args: Up) -> Result<Exit> {
     up.check_services().await?;
     let attachment = up.prepare_attachment().await?;
     let comparison = Comparison::of_request(settings, &client, &up.request).await;
-    let is_of_other_checkout = up.is_of_other_checkout().await;
 
     // The only step that changes the stack.
     let response = up.apply().await?;
 
-    if is_of_other_checkout {
-        printer::message("hint: `up --copy auto` gives each checkout of a project a stack of its own");
-    }
     comparison.note_deployment(&client, &up.request, &response, Anonymous::Kept).await;
     differences::note_abort(settings, &loaded.spec, &up.started_services(), &args);
     up.report_changes(&response).await;
@@ -119,6 +117,7 @@ impl<'a> Deployment<'a> {
             snapshot: args.data.snapshot,
             rollback: args.rollback,
             refuse_consequences: args.refuse_consequences,
+            is_named_by_file: settings.project_name.is_none() && loaded.spec.copy.is_none(),
             ..apply::options(loaded, &args.common, &args.services)?
         };
         if args.rollback {
@@ -197,17 +196,15 @@ impl<'a> Deployment<'a> {
         self.request.options.scale.get(service).copied().unwrap_or(spec.replicas()) > 0
     }
 
-    /// Whether the stack was last applied from a file of the same name in another folder, which still exists.
-    async fn is_of_other_checkout(&self) -> bool {
-        if self.loaded.spec.copy.is_some() || self.settings.remote.is_some() {
-            return false;
+    /// See [`UpOptions::has_former_file`].
+    async fn has_former_file(&self) -> Option<bool> {
+        if self.settings.remote.is_some() {
+            return None;
         }
-        let stacks = self.client.call(&routes::STACKS, [], &()).await.unwrap_or_default();
-        let former = stacks.iter().find(|stack| stack.name == self.stack()).and_then(|stack| stack.files.first());
-        let (Some(former), Some(own)) = (former.map(Path::new), self.loaded.files.first().map(Path::new)) else {
-            return false;
-        };
-        former != own && former.file_name() == own.file_name() && former.exists()
+
+        let stacks = self.client.call(&routes::STACKS, [], &()).await.ok()?;
+        let former = stacks.iter().find(|stack| stack.name == self.stack())?.files.first()?;
+        Path::new(former).try_exists().ok()
     }
 
     /// Notes which containers run, so that only their new output is printed. `None` = the command does not stay attached.
@@ -258,6 +255,7 @@ impl<'a> Deployment<'a> {
             }
             Err(error) => return Err(error),
         };
+        host_check::warn_of_open_ports(self.client, self.stack(), &what.expected.applied.plan, &observed).await;
         if self.args.wait && self.settings.dialect.is_compose() {
             as_compose::check_exits(self.client, self.stack(), &self.started_services()).await?;
         }
@@ -310,10 +308,10 @@ fn warn_of_optional_dependencies(loaded: &Loaded, services: Option<&BTreeSet<Str
                 _ => continue,
             };
             let container = &task.container_name;
-            warnings.insert(format!("optional dependency \"{name}\" failed to start: container {container} {why}"));
+            warnings.insert(notice::optional_dependency_failed(&name, &container, &why));
         }
     }
     for warning in warnings {
-        printer::message(&format!("warning: {warning}"));
+        printer::say(warning);
     }
 }

@@ -10,6 +10,7 @@ use orch_api::history::FormerLine;
 use orch_api::node::{FollowEnd, HOOK_STREAM, LogLine, LogQuery};
 use orch_api::routes;
 use orch_console::printer;
+use orch_notice as notice;
 use tokio::sync::{mpsc, watch};
 
 use crate::client::reconnect::{AGENT_POLL_INTERVAL, AGENT_RESTART_TIMEOUT};
@@ -119,7 +120,7 @@ impl Collector {
         let finish = self.finish.subscribe();
         tokio::spawn(async move {
             if let Err(e) = log.read(&sender, finish).await {
-                printer::message(&format!("warning: cannot read the log of {name}: {}", chain(&e)));
+                printer::say(notice::log_unreadable(&name, &chain(&e)));
             }
         });
     }
@@ -131,7 +132,7 @@ impl Collector {
         tokio::spawn(async move {
             loop {
                 match former.next().await {
-                    Ok(Some(FormerLine { warning: Some(text), .. })) => printer::warnings(&[text]),
+                    Ok(Some(FormerLine { warning: Some(warning), .. })) => printer::say(warning),
                     Ok(Some(FormerLine { service, slot, time, stream, log, warning: None })) => {
                         if sender.send((container_name(&service, slot), LogLine { time, stream, log })).await.is_err() {
                             return;
@@ -139,10 +140,7 @@ impl Collector {
                     }
                     Ok(None) => return,
                     Err(e) => {
-                        return printer::warnings(&[format!(
-                            "cannot read the logs of removed containers: {}",
-                            chain(&e)
-                        )]);
+                        return printer::say(notice::former_logs_unreadable(&chain(&e)));
                     }
                 }
             }

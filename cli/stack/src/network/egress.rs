@@ -13,6 +13,7 @@ use orch_console::connect::connect;
 use orch_console::exit::Exit;
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use serde::Serialize;
 
 use crate::project::{names, stack_file};
@@ -49,7 +50,7 @@ pub async fn run(settings: &Settings, EgressCommand::Ls { list, services }: Egre
                     } else {
                         error.to_string()
                     };
-                    printer::message(&format!("warning: the list lacks container {}: {error}", task.container_name));
+                    printer::say(notice::egress_list_incomplete(&task.container_name, &error));
                     exit = Exit::Failed;
                 }
                 continue;

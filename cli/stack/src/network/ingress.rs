@@ -18,6 +18,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 /// More than the server accepts, so a longer file need not be read to its end.
 const ROOTS_READ_MAX_BYTES: u64 = 2 << 20;
@@ -39,7 +40,7 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
             let all = client.call(&routes::INGRESS_ROUTES, [], &()).await?;
             let titles = ["HOST", "PATH", "SERVICE", "READY", "CERTIFICATE"];
             printer::listing(&format, settings.quiet, &all, &titles, cells, |route| route.url.clone())?;
-            printer::warnings(&problems(&all));
+            warn_of(&problems(&all));
         }
         IngressCommand::Logs { follow, tail, list, name } => {
             logs(&client, &Format::parse(&list.format)?, name, follow, tail).await?
@@ -77,7 +78,7 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
         }
         IngressCommand::Update(args) => {
             let updated = client.call(&routes::UPDATE_INGRESS, [], &update(args)?).await?;
-            printer::warnings(&updated.problems);
+            warn_of(&updated.problems);
         }
     }
     Ok(Exit::Done)
@@ -146,6 +147,12 @@ pub fn problems(routes: &[RouteView]) -> Vec<String> {
     routes.iter().flat_map(|route| route.problems.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
+fn warn_of(problems: &[String]) {
+    for why in problems {
+        printer::say(notice::route_in_trouble(why));
+    }
+}
+
 /// Says where the routes of a stack answer, and what is wrong with them. `waits`: for the first orders.
 pub async fn report(client: &Client, stack: &str, mut all: Vec<RouteView>, waits: bool) {
     if waits && all.iter().any(|route| route.certificate.state == CertificateState::Pending) {
@@ -155,7 +162,7 @@ pub async fn report(client: &Client, stack: &str, mut all: Vec<RouteView>, waits
     for route in all.iter().filter(|route| route.redirect.is_none()) {
         printer::message(&format!("service {}: {}", route.service, route.url));
     }
-    printer::warnings(&problems(&all));
+    warn_of(&problems(&all));
     all.dedup_by(|one, other| one.host == other.host);
     for RouteView { host, certificate: view, .. } in &all {
         if !view.error.is_empty() || view.state == CertificateState::Pending {
@@ -195,7 +202,7 @@ async fn logs(
                     lines.extend(requests);
                 }
                 Err(error) if silent.insert(node.id.clone()) => {
-                    printer::warnings(&[format!("the requests of {} are missing: {error}", node.hostname)])
+                    printer::say(notice::requests_missing(&node.hostname, &error))
                 }
                 Err(_) => {}
             }

@@ -14,6 +14,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{mac_ports, printer};
+use orch_notice as notice;
 use orch_spec::model::Protocol;
 use orch_spec::task::{Health, TaskState};
 use tokio::net::{TcpListener, TcpStream};
@@ -78,7 +79,7 @@ async fn serve(listener: TcpListener, target: Target, port: u16) -> std::io::Res
         let target = target.clone();
         tokio::spawn(async move {
             if let Err(error) = target.forward(socket, port).await {
-                printer::message(&format!("warning: a connection to port {port} has failed: {error:#}"));
+                printer::say(notice::forwarded_connection_failed(&port, &error));
             }
         });
     }

@@ -15,6 +15,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 mod link;
 
@@ -67,9 +68,7 @@ pub async fn stack(settings: &Settings, args: Cp) -> Result<Exit> {
         (from, Side::Container(service, path)) => {
             let mut to = containers(service).await?;
             if matches!(from, Side::Stream) && to.len() > 1 {
-                printer::message(
-                    "warning: only the first replica gets standard input; `--index N` selects another one",
-                );
+                printer::say(notice::input_for_first_replica());
                 to.truncate(1);
             }
             for container in to {
@@ -199,7 +198,7 @@ fn unpack(reader: impl std::io::Read, destination: &Path, names: &Names) -> Resu
         let Some(target) = target_of(&path, destination, names, Layout { into, is_unnamed, strip })? else { continue };
         let kind = entry.header().entry_type();
         if kind.is_fifo() || kind.is_character_special() || kind.is_block_special() {
-            printer::message(&format!("warning: skipped {}: it is a pipe or a device", path.display()));
+            printer::say(notice::special_file_skipped(&path.display()));
             continue;
         }
         // `unpack_in` follows no link out of the base and refuses `..`. Hard links refer to paths of the archive, so they need new targets
@@ -357,7 +356,7 @@ fn pack(writer: impl std::io::Write, source: &Path, name: &str) -> Result<()> {
         let read = || format!("read {}", path.display());
         let kind = path.symlink_metadata().with_context(read)?.file_type();
         if kind.is_socket() {
-            printer::message(&format!("warning: skipped {}: it is a socket", path.display()));
+            printer::say(notice::socket_skipped(&path.display()));
             continue;
         }
         builder.append_path_with_name(&path, &name).with_context(read)?;

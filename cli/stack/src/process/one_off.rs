@@ -19,6 +19,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{mac_ports, notation, printer};
+use orch_notice as notice;
 use orch_spec::model::ServiceSpec;
 use orch_spec::request::{ActOptions, Action, Goal, Services};
 use orch_spec::task::DesiredTask;
@@ -163,17 +164,17 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     }
     let (name, _) = name_and_command(&args.words);
     let chosen = [name.to_owned()];
-    let as_image = format!("`orch run` takes a service; for an image, use `orch container run {name}`");
+    let as_image = notice::run_takes_service(&name);
     let loaded = crate::deploy::local_files::load(settings, &chosen).await;
     if loaded.is_err() && !stack_file::outline::exists(settings) && !settings.dialect.is_compose() {
-        printer::message(&format!("hint: {as_image}"));
+        printer::say(as_image.clone());
     }
     let (loaded, client) = loaded?;
     let Some(service) = loaded.spec.services.get(name) else {
         return Err(no_such_service(settings, &loaded, name, &as_image).into());
     };
     if args.no_deps && !service.pre_start.is_empty() {
-        printer::message(&format!("note: --no-deps also skips the pre_start steps of {name}"));
+        printer::say(notice::steps_skipped(&name));
     }
     let stack = loaded.spec.name.clone();
     let mounts = crate::deploy::local_files::mounts(settings, &client, &loaded, (name, &args.volume)).await?;
@@ -304,7 +305,7 @@ impl OneOff<'_> {
             && let Err(error) = self.remove().await
         {
             // The exit code of the command takes precedence.
-            printer::message(&format!("warning: container {} may not have been removed: {error}", made.container_name));
+            printer::say(notice::container_left(&made.container_name, &error));
         }
         Ok(ended?.exit())
     }

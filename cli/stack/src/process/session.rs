@@ -11,6 +11,7 @@ use orch_api::stream::{Frame, Kind, read_frame, write_frame};
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::terminal::{self, DetachKeys, RawMode};
+use orch_notice as notice;
 use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
@@ -110,7 +111,7 @@ async fn show_output(
                 if let (Some(started), Ok(made)) = (started.take(), serde_json::from_slice(&frame.payload))
                     && let Err(error) = started(&made)
                 {
-                    printer::message(&format!("warning: {error:#}"));
+                    printer::say(notice::start_not_recorded(&error));
                 }
                 has_started.notify_one();
             }

@@ -15,6 +15,7 @@ use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_console::units::size;
+use orch_notice as notice;
 
 use super::{ProgressWriter, Step};
 use crate::project::diagnostics::dockerfile::{Dockerfile, Severity};
@@ -151,7 +152,7 @@ fn print_event(dialect: Dialect, name: &str, event: &BuildEvent) {
         BuildEvent::Plan { .. } => ("Working", "Building"),
         BuildEvent::Done { .. } => ("Done", "Built"),
         BuildEvent::Failed { .. } => ("Error", "Error"),
-        BuildEvent::Warning(problem) => return printer::warnings(&[format!("{name}: {}", problem.message)]),
+        BuildEvent::Warning(problem) => return printer::say(notice::build_warning(&name, &problem.message)),
         _ => return,
     };
     printer::event(&dialect.progress_event(&format!("image {name}"), status, text));

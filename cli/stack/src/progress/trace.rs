@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
 use orch_console::printer;
+use orch_notice as notice;
 use orch_spec::log_driver::encoded_pairs;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
@@ -69,7 +70,7 @@ pub fn note(kind: &str, name: &str, failed: bool) {
 pub async fn send(failed: bool) {
     let Some(trace) = current().take() else { return };
     if let Err(error) = export(&trace, failed).await {
-        printer::message(&format!("warning: cannot send the trace: {error:#}"));
+        printer::say(notice::trace_not_sent(&error));
     }
 }
 

@@ -10,6 +10,7 @@ use orch_console::dialect::Dialect;
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_console::units::size;
+use orch_notice as notice;
 
 use super::{ProgressWriter, Step};
 
@@ -184,7 +185,7 @@ impl TransferProgress {
             Progress::Json => printer::event(&json(&line.drawn, event, self.progress.dialect)),
         }
         for warning in &event.warnings {
-            self.progress.message(&printer::inert(&format!("warning: {}: {warning}", event.image)));
+            self.progress.message(&printer::inert(&notice::transfer_warning(&event.image, &warning).line()));
         }
     }
 

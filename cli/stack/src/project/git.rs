@@ -1,4 +1,4 @@
-//! What git knows of a project: its commit, and its main checkout.
+//! What git knows of a project: its commit, its repository, and its main checkout.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,6 +14,28 @@ pub(crate) fn commit(folder: &Path) -> Option<String> {
     let mut git = Command::new("git");
     git.args(options).args(["--untracked-files=no", "--no-ahead-behind"]).current_dir(folder).stdin(Stdio::null());
     parse(&String::from_utf8_lossy(&git.output().ok()?.stdout))
+}
+
+/// What all checkouts of a project's folder have in common: the remote `origin`, and the folder's path in the repository.
+pub(crate) fn repository(folder: &Path) -> Option<String> {
+    let root = folder.ancestors().find(|above| above.join(".git").exists())?;
+    let mut git = Command::new("git");
+    git.args(["config", "--get", "remote.origin.url"]).current_dir(folder).stdin(Stdio::null());
+
+    let url = String::from_utf8(git.output().ok()?.stdout).ok()?;
+    Some(format!("{}#{}", host_and_path(url.trim())?, folder.strip_prefix(root).ok()?.display()))
+}
+
+/// The URL of a remote without what differs between CI and a laptop: the protocol, the port and the login, which may have a token.
+fn host_and_path(url: &str) -> Option<String> {
+    let (authority, path) = match url.split_once("://") {
+        Some((_, rest)) => rest.split_once('/')?,
+        None => url.split_once(':').unwrap_or(("", url)),
+    };
+    let host = authority.rsplit('@').next()?.split(':').next()?;
+    let path = path.split(['?', '#']).next()?.trim_matches('/');
+    let path = path.strip_suffix(".git").unwrap_or(path);
+    if path.is_empty() || path.contains('@') { None } else { Some(format!("{host}/{path}").to_lowercase()) }
 }
 
 /// The path that a file of a linked worktree has in the main checkout.
@@ -35,6 +57,20 @@ fn parse(status: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_url_of_a_repository_gives_one_name_without_its_login() {
+        let urls = [
+            "git@git.example:acme/shop.git",
+            "ssh://git@git.example:2222/acme/shop",
+            "https://ci:s3cret@git.example/Acme/shop.git/",
+        ];
+        for url in urls {
+            assert_eq!(host_and_path(url).as_deref(), Some("git.example/acme/shop"), "{url}");
+        }
+        assert_eq!(host_and_path("/srv/git/shop.git").as_deref(), Some("/srv/git/shop"));
+        assert_eq!([host_and_path(""), host_and_path("https://ci:s3/cret@git.example/shop")], [None, None]);
+    }
 
     #[test]
     fn commit_is_short_and_marks_changes() {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use orch_api::control::StackView;
 use orch_console::printer;
+use orch_notice as notice;
 use orch_spec::diagnostic::Diagnostic;
 use orch_spec::span::{Files, Position};
 
@@ -64,7 +65,7 @@ pub(crate) fn summarise(stack: &StackView, failures: &[(String, String)]) {
     }
     let file = std::fs::OpenOptions::new().append(true).create(true).open(&path);
     if let Err(error) = file.and_then(|mut file| file.write_all(text.as_bytes())) {
-        printer::message(&format!("warning: cannot write the summary to {}: {error}", path.display()));
+        printer::say(notice::summary_not_written(&path.display(), &error));
     }
 }
 

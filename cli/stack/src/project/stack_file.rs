@@ -14,6 +14,7 @@ use anyhow::Result;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::copy::CopyOf;
 use orch_spec::diagnostic::Diagnostic;
 use orch_spec::load::{LoadRequest, ReadError, Skip, Source, is_true, load as load_spec};
@@ -524,10 +525,7 @@ fn find_name(settings: &Settings, must_be_certain: bool) -> Result<(String, Opti
     }
     if must_be_certain {
         for variable in &loaded.unset_in_name {
-            printer::message(&format!(
-                "warning: variable {variable} in `name` is not set: acting on stack {}",
-                loaded.name
-            ));
+            printer::say(notice::stack_name_lacks_variable(&variable, &loaded.name));
         }
     }
     Ok((loaded.name, loaded.copy))
@@ -622,7 +620,7 @@ pub fn service(keys: &serde_json::Value) -> Result<ServiceSpec> {
             .fold(text.to_owned(), |text, words| text.replace(words, ""))
     };
     for problem in loaded.problems.iter().filter(|problem| !problem.is_error()) {
-        printer::message(&format!("warning: {}", plain(&problem.message)));
+        printer::say(notice::doubtful_container_option(&plain(&problem.message)));
     }
     let errors: Vec<String> =
         loaded.problems.iter().filter(|problem| problem.is_error()).map(|problem| plain(&problem.message)).collect();

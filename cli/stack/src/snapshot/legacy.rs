@@ -10,6 +10,7 @@ use orch_api::routes;
 use orch_api::snapshot::{SnapshotAction, SnapshotRequest};
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
+use orch_notice as notice;
 use orch_spec::request::{ActOptions, Action, Change, Effect, Goal, Services};
 use orch_spec::task::TaskState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -108,9 +109,7 @@ async fn warn_of_killed(selected: &Selected<'_>, stopped: &BTreeSet<String>) -> 
     for task in view(selected).await?.into_iter().flat_map(|view| view.tasks) {
         if !task.one_off && stopped.contains(&task.service) && task.status.exit_code == Some(KILLED) {
             let name = &task.container_name;
-            printer::warnings(&[format!(
-                "container {name} has not stopped cleanly: it was killed after its `stop_grace_period`"
-            )]);
+            printer::say(notice::killed_before_snapshot(&name));
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ use orch_console::args::Reset;
 use orch_console::exit::Exit;
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 use super::Selected;
 use crate::snapshot_work::{amount, show};
@@ -26,12 +27,12 @@ async fn reset(selected: &Selected<'_>, args: &Reset) -> Result<Exit> {
     let result =
         selected.with_images(false, async |_| selected.run_until(deadline, "reset", action.clone()).await).await?;
     for snapshot in &result.snapshots {
-        let done = if settings.dry_run { "Would be discarded" } else { "Discarded" };
-        let word = format!("{done} for that of snapshot {} ({})", snapshot.name, amount(snapshot));
+        let done = if settings.dry_run { "Would be reset" } else { "Reset" };
+        let word = format!("{done} to snapshot {} ({})", snapshot.name, amount(snapshot));
         show(settings, &format!("data of {}", selected.stack), &word);
-        let kept = Vec::from_iter(snapshot.skipped.iter().map(|it| it.source.as_str()));
+        let kept = Vec::from_iter(crate::snapshot_work::lacking(snapshot).map(|skipped| skipped.source.as_str()));
         if !kept.is_empty() {
-            printer::message(&format!("note: not in the snapshot, and so not reset: {}", kept.join(", ")));
+            printer::say(notice::not_reset(&kept.join(", ")));
         }
     }
     selected.follow_restore(result, "reset", &args.wait).await

@@ -9,6 +9,7 @@ use orch_api::client::Client;
 use orch_api::trash::{TrashScope, TrashState, TrashedVolume};
 use orch_console::cells::span;
 use orch_console::printer;
+use orch_notice as notice;
 
 use super::{Trash, of_stack};
 
@@ -56,7 +57,7 @@ fn say(volumes: &[TrashedVolume], way_back: impl Fn(&[&TrashedVolume]) -> String
     let erased: Vec<&str> = erased.map(|volume| volume.name.as_str()).collect();
     if !erased.is_empty() {
         let names = erased.join(", ");
-        printer::message(&format!("warning: less than a tenth of the disk is free, so the trash has not kept {names}"));
+        printer::say(notice::trash_has_no_room(&names));
     }
 
     let kept: Vec<&TrashedVolume> = volumes.iter().filter(|volume| volume.state == TrashState::Kept).collect();
@@ -64,6 +65,6 @@ fn say(volumes: &[TrashedVolume], way_back: impl Fn(&[&TrashedVolume]) -> String
     if let Some(stay_ms) = shortest
         && is_for_person()
     {
-        printer::message(&format!("note: the trash keeps the data for {}; {}", span(stay_ms / 1000), way_back(&kept)));
+        printer::say(notice::data_in_trash(&span(stay_ms / 1000), &way_back(&kept)));
     }
 }

@@ -14,6 +14,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 use super::{OnNode, Trash, of_stack};
 use crate::project::stack_file;
@@ -37,7 +38,7 @@ pub(crate) async fn last_removal(selected: &Selected<'_>, wait: &RestoreWait) ->
         return erased.first().map_or(Ok(None), |found| Err(was_erased(&found.volume).into()));
     }
     for found in erased {
-        printer::warnings(&[was_erased(&found.volume).to_string()]);
+        printer::say(notice::volume_erased(&found.volume.name));
     }
     note_older_data(selected, &kept).await;
     if !trash.has_no_services {
@@ -68,7 +69,7 @@ async fn note_older_data(selected: &Selected<'_>, newest: &[&StackTrashed]) {
     let left = span(first.ms_left() / 1000);
     let ids: Vec<&str> = oldest.values().map(|volume| volume.id.as_str()).collect();
     let command = format!("`orch undo {}`", ids.join(" "));
-    printer::message(&format!("note: the trash has older data too, for {left}; {command} brings back the oldest"));
+    printer::say(notice::older_data_in_trash(&left, &command));
 }
 
 /// After the restore of the snapshot of a `down -v`: names the volumes that this has left out, and that the trash has.
@@ -81,10 +82,7 @@ pub(crate) async fn note_excluded(selected: &Selected<'_>, snapshot: &SnapshotVi
     let is_kept = |name: &&str| trash.volumes.iter().any(|found| found.volume.exists() && found.volume.name == *name);
     let names: Vec<&str> = snapshot.skipped.iter().map(|mount| mount.source.as_str()).filter(is_kept).collect();
     if !names.is_empty() {
-        printer::message(&format!(
-            "note: `orch undo {}` brings back from the trash what the snapshot lacks",
-            names.join(" ")
-        ));
+        printer::say(notice::rest_in_trash(&names.join(" ")));
     }
 }
 
@@ -105,10 +103,7 @@ pub(crate) async fn after_refusal(selected: &Selected<'_>, refusal: anyhow::Erro
     if !is_gone || newest.values().any(|found| found.replaces.is_some()) {
         let words: Vec<&str> = newest.values().map(|found| super::note::short_name(&found.volume)).collect();
         let when = ago(Some(last));
-        printer::message(&format!(
-            "note: `orch undo {}` brings back the data that was removed {when}",
-            words.join(" ")
-        ));
+        printer::say(notice::earlier_removal_in_trash(&words.join(" "), &when));
         return Err(refusal);
     }
 
@@ -116,7 +111,7 @@ pub(crate) async fn after_refusal(selected: &Selected<'_>, refusal: anyhow::Erro
         bring_back_alone(settings, client, &OnNode { node: found.node.clone(), volume: found.volume.clone() }).await?;
     }
     if !settings.dry_run {
-        printer::message(&format!("note: `orch up` starts stack {stack} with this data"));
+        printer::say(notice::data_awaits_up(&stack));
     }
     Ok(Exit::Done)
 }
@@ -197,8 +192,7 @@ fn find<'t>(trash: &'t Trash, word: &str) -> Result<Vec<&'t OnNode>, Failure> {
 }
 
 fn was_erased(volume: &TrashedVolume) -> Failure {
-    let text = format!("volume {} cannot come back: less than a tenth of the disk was free", volume.name);
-    Failure::new(Exit::Failed, text)
+    Failure::new(Exit::Failed, notice::volume_erased(&volume.name))
 }
 
 /// Makes a removed volume a volume again, without its stack.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
+use orch_notice as notice;
 use tokio::sync::mpsc;
 
 use super::rules::{Changed, Rule};
@@ -207,7 +208,7 @@ impl Folders {
             && !self.has_warned
         {
             self.has_warned = true;
-            orch_console::printer::message(&format!("warning: some folders are not watched: {error}"));
+            orch_console::printer::say(notice::folders_not_watched(&error));
         }
         found
     }

@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use orch_notice::{self as notice, Notice};
+
 use crate::tls::Trust;
 
 /// The certificates in the folders of `root`, by host, and the problems found.
-pub(crate) fn read(root: &Path, hosts: &mut BTreeMap<String, Trust>, warnings: &mut Vec<String>) {
+pub(crate) fn read(root: &Path, hosts: &mut BTreeMap<String, Trust>, warnings: &mut Vec<Notice>) {
     for folder in entries(root) {
         let Some(name) = folder.file_name().and_then(|name| name.to_str()) else { continue };
         let trust = hosts.entry(crate::login::canonical_host(name)).or_default();
@@ -16,10 +18,10 @@ pub(crate) fn read(root: &Path, hosts: &mut BTreeMap<String, Trust>, warnings: &
                 Some("crt") => trust.authorities.push(file),
                 Some("cert") => match file.with_extension("key") {
                     key if key.is_file() => trust.identity = Some((file, key)),
-                    key => warnings.push(format!("{}: there is no {} beside it", file.display(), key.display())),
+                    key => warnings.push(notice::client_key_missing(&file.display(), &key.display())),
                 },
                 Some("key") if !file.with_extension("cert").is_file() => {
-                    warnings.push(format!("{}: there is no certificate (*.cert) beside it", file.display()));
+                    warnings.push(notice::client_certificate_missing(&file.display()));
                 }
                 _ => {}
             }

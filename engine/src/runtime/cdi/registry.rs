@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use orch_notice::{self as notice, Notice};
+
 use super::file::{Device, Edits, Spec};
 use crate::config::hook::{Hook, HookMoment};
 use crate::runtime::{DeviceEdits, EditedMount, EditedNode};
@@ -84,18 +86,16 @@ impl Registry {
     }
 
     /// Problems of the files, and parts that have no effect: for people.
-    pub fn warnings(&self) -> Vec<String> {
-        let unreadable =
-            self.unreadable.iter().map(|(path, why)| format!("the CDI file {} is ignored: {why}", path.display()));
-        let conflicts = self
-            .conflicts
-            .iter()
-            .map(|(name, files)| CdiError::Conflict { name: name.clone(), files: files.clone() }.to_string());
+    pub fn warnings(&self) -> Vec<Notice> {
+        let unreadable = self.unreadable.iter().map(|(path, why)| notice::cdi_file_ignored(&path.display(), &why));
+        let conflicts = self.conflicts.iter().map(|(name, files)| {
+            notice::cdi_conflict(&CdiError::Conflict { name: name.clone(), files: files.clone() })
+        });
         let with_rdt = self.files.iter().filter(|(_, spec)| {
             let devices = spec.devices.iter().map(|device| &device.container_edits);
             devices.chain([&spec.container_edits]).any(|edits| edits.intel_rdt.is_some())
         });
-        let rdt = with_rdt.map(|(path, _)| format!("`intelRdt` of the CDI file {} has no effect", path.display()));
+        let rdt = with_rdt.map(|(path, _)| notice::cdi_rdt_without_effect(&path.display()));
         unreadable.chain(conflicts).chain(rdt).collect()
     }
 

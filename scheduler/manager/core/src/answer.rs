@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use orch_notice::Notice;
 use orch_spec::id::TaskId;
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +17,9 @@ pub struct Answer {
     /// The executed plan.
     pub plan: Plan,
     /// Warnings for the user.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Notice>,
     /// Why something that the user may have meant is left alone.
-    pub notes: Vec<String>,
+    pub notes: Vec<Notice>,
     /// What the command acts on; `None` = nothing that a client could wait for.
     pub targets: Option<Targets>,
     /// The ID of its record, if it has a goal.

@@ -62,6 +62,8 @@ pub enum Consequence {
     OpenPath { stack: String, service: String, host: String, path: String, lifted: Lifted },
     /// A service gets requests without restrictions that no route has had.
     NewRoute { service: String, host: String, path: String },
+    /// A service stays, and no route serves its host name any more.
+    LostHost { service: String, host: String },
     /// A published port leads to what a route guards.
     UnguardedPort { service: String, port: OpenPort, route: String },
     /// A new route leads to what only restricted routes of its service have led to.
@@ -230,6 +232,7 @@ impl Consequence {
             Self::FormerSecret { .. } => "former-secret",
             Self::WiderPort { .. } | Self::NewPort { .. } => "open-port",
             Self::OpenPath { .. } | Self::NewRoute { .. } | Self::UnguardedRoute { .. } => "open-path",
+            Self::LostHost { .. } => "lost-host",
             Self::UnguardedPort { .. } => "unguarded-port",
             Self::UnpublishedPort { .. } => "unpublished-port",
             Self::WayOut { .. } => "way-out",
@@ -255,6 +258,7 @@ impl Consequence {
             | Self::GoneFolder { service, .. }
             | Self::WritablePath { service, .. }
             | Self::NewRoute { service, .. }
+            | Self::LostHost { service, .. }
             | Self::RemovedService { service, .. }
             | Self::SharedData { service, .. }
             | Self::SharedByReplicas { service, .. }

@@ -3,6 +3,7 @@
 //! This is the only judge of health. `status`, `why`, the listings, the web UI, the metrics and the notifications show its result. The judge reads
 //! the state and two clocks, and changes nothing.
 
+mod cause;
 mod consequence;
 mod legacy;
 mod node;
@@ -13,7 +14,12 @@ mod route;
 mod service;
 mod subject;
 
-use crate::state::{Problem, ProblemKind, Stack, State, why};
+use orch_notice as notice;
+
+use crate::state::{Availability, Problem, ProblemKind, Stack, State};
+
+/// How long a drained node explains trouble without a message, milliseconds: enough for an upgrade and a reboot.
+const PLANNED_WORK_MS: u64 = 3_600_000;
 
 /// The present time by both clocks, in milliseconds.
 #[derive(Debug, Clone, Copy)]
@@ -37,13 +43,8 @@ impl State {
         let mut problems = node::problems(self, now);
 
         for stack in self.stacks.values().filter(|stack| stack.removing.is_none()) {
-            let of_services = service::problems(self, stack, now);
-            let of_releases = release::problems(self, stack, &of_services, now);
-            let of_services = of_services.into_iter().map(|problem| (problem, None)).collect();
-
-            problems.extend(release::name_recent(self, stack, of_services));
-            problems.extend(route::problems(self, stack));
-            problems.extend(of_releases);
+            problems.extend(release::problems_with_services(self, stack, now));
+            problems.extend(route::problems(self, stack, now));
             problems.extend(object::problems(self, stack));
             problems.extend(self.backup_problem(stack, now));
             problems.extend(self.hold_problem(stack));
@@ -53,7 +54,20 @@ impl State {
         problems.extend(consequence::problems(self));
         problems.extend(self.problems_of_volume_replicas(now));
         problems.extend(self.problem_of_state_backup());
+
+        for problem in &mut problems {
+            problem.is_planned = self.is_planned(problem, now);
+        }
         problems
+    }
+
+    /// Whether a problem follows from a drained node, and is still young enough for planned work.
+    fn is_planned(&self, problem: &Problem, now: Now) -> bool {
+        let is_drained = |name: &String| {
+            self.nodes.values().any(|node| node.facts.hostname == *name && node.availability == Availability::Drain)
+        };
+        let is_recent = problem.since.is_some_and(|since| now.wall < since.saturating_add(PLANNED_WORK_MS));
+        is_recent && (problem.is_planned || problem.lost_node.as_ref().is_some_and(is_drained))
     }
 
     fn problems_of_held_notifications(&self) -> Vec<Problem> {
@@ -64,7 +78,7 @@ impl State {
         let mut problems = Vec::new();
         for (name, notification) in &self.notifications {
             let Some(message) = notification.describe_hold(name) else { continue };
-            problems.push(Problem::new(ProblemKind::Held, "", name, message, format!("orch notify test {name}")));
+            problems.push(Problem::new(ProblemKind::Held, "", name, notice::notification_held(&message, &name)));
         }
         problems
     }
@@ -73,18 +87,25 @@ impl State {
         let mut problems = Vec::new();
         for volume in self.volumes.values().filter(|volume| !volume.users.is_empty()) {
             let Some(message) = self.replica_problem(volume, now.wall) else { continue };
-            let hint = format!("orch volume inspect {}", volume.name);
-            let problem = Problem::new(ProblemKind::Replica, &volume.stack, &volume.name, message, hint);
-            let lost_node = volume.replica.as_ref().and_then(|replica| node::lost(self, &replica.node));
-            problems.push(Problem { lost_node, ..problem });
+            let notice = notice::replica_unusable(&message, &volume.name);
+            let mut problem = Problem::new(ProblemKind::Replica, &volume.stack, &volume.name, notice);
+            if let Some(replica) = &volume.replica {
+                problem.lost_node = node::lost(self, &replica.node);
+                problem.since = self.nodes.get(&replica.node).and_then(|node| node::down_since(node, now));
+            }
+            problems.push(problem);
         }
         problems
     }
 
     fn problem_of_state_backup(&self) -> Option<Problem> {
         let (node, why) = self.backups.as_ref()?.unresolved().pop()?;
-        let message = format!("{} cannot write the backup of the cluster's state: {why}", self.hostname(node));
-        Some(Problem::new(ProblemKind::Backup, "", "cluster", message, "orch cluster backup".to_owned()))
+        Some(Problem::new(
+            ProblemKind::Backup,
+            "",
+            "cluster",
+            notice::cluster_backup_failed(&self.hostname(node), &why),
+        ))
     }
 
     /// The hold of a restored stack. With a schedule of snapshots it is a problem of the stack's backups.
@@ -93,22 +114,23 @@ impl State {
             return None;
         }
         let name = &stack.name;
-        Some(Problem::new(ProblemKind::Held, name, name, self.describe_hold(stack)?, format!("orch -p {name} up -d")))
+        Some(Problem::new(ProblemKind::Held, name, name, notice::stack_held(&self.describe_hold(stack)?, &name)))
     }
 
     fn backup_problem(&self, stack: &Stack, now: Now) -> Option<Problem> {
         let status = self.backup_status(stack, now.wall).filter(|status| !status.problems.is_empty())?;
         let name = &stack.name;
-        let hint = match (&status.repo, &status.newest) {
-            _ if self.former_repo_client(stack).is_some() => format!("orch -p {name} up"),
-            _ if self.describe_hold(stack).is_some() => format!("orch -p {name} up -d"),
-            (Some(_), None) => format!("orch -p {name} snapshot push $(orch -p {name} snapshot create)"),
+        let why = status.problems.join("; ");
+        let notice = match (&status.repo, &status.newest) {
+            _ if self.former_repo_client(stack).is_some() => notice::backups_lack_client(&why, &name),
+            _ if self.describe_hold(stack).is_some() => notice::stack_held(&why, &name),
+            (Some(_), None) => notice::no_backup_yet(&why, &name),
             _ if self.stack_backups.get(name).is_some_and(|record| record.verify_error.is_some()) => {
-                format!("orch -p {name} snapshot verify")
+                notice::backup_not_verified(&why, &name)
             }
-            _ => format!("orch -p {name} snapshot ls"),
+            _ => notice::backup_late(&why, &name),
         };
-        Some(Problem::new(ProblemKind::Backup, name, name, status.problems.join("; "), hint))
+        Some(Problem::new(ProblemKind::Backup, name, name, notice))
     }
 
     /// The releases that have failed a moment ago and were rolled back at once. They are no problem now, but deserve a message.

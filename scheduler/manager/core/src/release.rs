@@ -15,6 +15,7 @@ mod series;
 mod snapshots;
 mod surplus;
 mod target;
+pub(crate) mod verdict;
 pub(crate) mod version;
 mod way_back;
 
@@ -410,8 +411,9 @@ impl State {
         let has_timeout = occasion.options.map_or(release.deadline, |options| options.ready_within_ms).is_some();
         let mut targets = Targets { since: Some(release.index), ..Targets::of_versions(name, services) };
         targets.trial = self.trial_of(release, rolls_back);
-        targets.has_ready_limit = self.has_default_ready_limit(rolls_back, has_timeout);
+        targets.has_ready_limit = self.has_default_ready_limit(has_timeout);
 
+        release.revised_at = None;
         release.result = ReleaseResult::Deploying(Box::new(self.open_request(&Goal::Ready, &targets)));
         if let Some(options) = occasion.options {
             release.rolls_back = options.rollback;
@@ -445,17 +447,19 @@ impl State {
         rolls_back.then_some(release.index)
     }
 
-    /// Without a timeout, `up --rollback` would never take back a container that does not get ready.
-    fn has_default_ready_limit(&self, rolls_back: bool, has_timeout: bool) -> bool {
+    /// Without a limit, a release whose container does not get ready would never have a verdict.
+    fn has_default_ready_limit(&self, has_timeout: bool) -> bool {
         if legacy::waits_without_limit(self) {
             return false;
         }
 
-        rolls_back && !has_timeout
+        !has_timeout
     }
 
     /// Judges the releases that have no result, and rolls back those that have asked for it. Returns whether it has rolled one back.
     pub(crate) fn judge_releases(&mut self, entry: &Entry, changes: &mut Changes) -> bool {
+        self.restore_verdicts(changes);
+
         let mut open = Vec::new();
         for (name, releases) in &self.releases {
             if releases.present().is_some_and(|present| present.is_deploying() || present.rolls_back) {

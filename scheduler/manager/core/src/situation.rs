@@ -36,6 +36,7 @@ pub(crate) fn consequences(before: &Situation<'_>, after: &Situation<'_>) -> Vec
 
     paths::compare(before, after, &mut found);
     for service in &changed {
+        paths::find_lost_hosts(after, *service, &mut found);
         access::compare(before, after, *service, &mut found);
     }
 
@@ -168,6 +169,7 @@ impl Situation<'_> {
             C::NewRoute { host, path, .. } => {
                 member.revision.routes.iter().any(|route| route.place() == (host.as_str(), path.as_str()))
             }
+            C::LostHost { host, .. } => !self.served_routes().serves_host(host),
             C::Unattended { key, .. } => runs::unattended(member.revision).contains(&key.as_str()),
             // They have happened.
             C::RunsAgain { .. }

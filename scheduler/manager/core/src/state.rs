@@ -73,7 +73,6 @@ pub use network::{
 pub(crate) use network::{leave_network, volume_driver};
 pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
 pub use notification::{Message, Notification, NotificationCommand, NotificationSettings};
-pub(crate) use problem::why;
 pub use problem::{Problem, ProblemKind};
 pub use quieted::Quieted;
 pub use release::{Release, ReleaseOrigin, ReleaseResult, Releases, Series};

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use orch_assignment::FileAssignment;
+use orch_notice::Notice;
 use orch_spec::ingress::Route;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +52,7 @@ pub(crate) struct Verdict {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) waived: Vec<Consequence>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Notice>,
 }
 
 /// A present value that stays. Every manager changes the plan for it, so a new kind needs a level.

@@ -20,6 +20,7 @@ use orch_api::routes;
 use orch_api::tls::{CLOCK_SKEW, MANAGER_NAME, Trust, client_config, node_name};
 use orch_core::security::Candidate;
 use orch_core::{Command, EncryptionCommand, SecurityCommand, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::role::Role;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
@@ -437,12 +438,12 @@ pub async fn readmit(host: &Host) -> Result<(), ErrorDetail> {
 }
 
 /// Warns when the clocks are far apart.
-fn clock_warning(own: u64, theirs: u64) -> Option<String> {
+fn clock_warning(own: u64, theirs: u64) -> Option<Notice> {
     let apart = own.abs_diff(theirs);
     let side = if own > theirs { "ahead of" } else { "behind" };
     (theirs > 0 && apart > MAX_CLOCK_DIFFERENCE_MS).then(|| {
         let apart = roughly(apart);
-        format!("this host's clock is {apart} {side} the cluster's; certificates tolerate 90 minutes")
+        notice::clock_differs(&apart, &side)
     })
 }
 

@@ -7,6 +7,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::RepositoryAccess;
 use orch_core::stack_data::missing_secrets;
 use orch_core::{ApplyStack, ChangeObject, ScheduleHold, StackData, StackPart, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::StackSpec;
 
 use crate::control::request;
@@ -19,7 +20,7 @@ const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(15);
 ///
 /// # Errors
 /// When the present passphrase opens a repository, and the new one does not. The secret may be the last copy of that passphrase.
-pub(super) async fn check(data: &Data, change: &ChangeObject) -> Result<Vec<String>, ErrorDetail> {
+pub(super) async fn check(data: &Data, change: &ChangeObject) -> Result<Vec<Notice>, ErrorDetail> {
     let mut warnings = Vec::new();
     for (stack, present) in data.control().read(|state| schedules(state, change)) {
         let mut planned = present.clone();
@@ -36,7 +37,7 @@ pub(super) async fn check(data: &Data, change: &ChangeObject) -> Result<Vec<Stri
                         or give the repository the new passphrase first, with `restic key add`";
             return Err(ErrorDetail::new(ErrorCode::Conflict, text).with_hint(hint));
         }
-        warnings.push(why);
+        warnings.push(notice::repository_unusable(&why));
     }
     Ok(warnings)
 }
@@ -105,22 +106,18 @@ impl<'d> PassphraseChange<'d> {
     }
 
     /// The step after the `up`. Warns if the passphrase is the deployed one, or if the former one stays.
-    pub(super) async fn finish(self) -> Vec<String> {
+    pub(super) async fn finish(self) -> Vec<Notice> {
         let mut warnings = Vec::new();
         let previous = passphrase(&self.previous).map(RepositoryAccess::passphrase_in);
         let planned = passphrase(&self.planned).map(RepositoryAccess::passphrase_in);
         if previous == planned {
-            warnings
-                .push(format!("the passphrase is unchanged: stack {} already had that of the stack file", self.stack));
+            warnings.push(notice::passphrase_unchanged(&self.stack));
         }
 
         // Also with an unchanged passphrase, because an interrupted change may have left the previous one.
         match self.data.remove_previous_passphrase(&self.stack, &self.previous, &self.planned).await {
             Ok(stays) => warnings.extend(stays),
-            Err(error) => warnings.push(format!(
-                "the former passphrase still opens the repository: {}; run `orch up --change-passphrase` again",
-                error.message
-            )),
+            Err(error) => warnings.push(notice::former_passphrase_still_opens(&error.message)),
         }
         warnings
     }

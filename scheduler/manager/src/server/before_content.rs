@@ -3,6 +3,7 @@
 use orch_api::error::ErrorDetail;
 use orch_api::snapshot::SnapshotView;
 use orch_core::{Command, Naming, ObjectKind};
+use orch_notice::{self as notice, Notice};
 use orch_spec::snapshot::Cause;
 
 use crate::stack_data::{Capture, Data, Stopped};
@@ -12,7 +13,7 @@ pub(super) async fn take_snapshots(
     data: &Data,
     command: &Command,
     kind: ObjectKind,
-) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
+) -> Result<(Vec<SnapshotView>, Vec<Notice>), ErrorDetail> {
     let mut snapshots = Vec::new();
     let mut warnings = Vec::new();
     for (stack, _) in data.control().snapshots_before(command).into_iter().filter(|(_, is_fresh)| !is_fresh) {
@@ -21,8 +22,7 @@ pub(super) async fn take_snapshots(
         match data.capture_before_change(&capture, None, &mut Stopped::default()).await {
             Ok(taken) => snapshots.extend(taken.snapshots),
             Err(error) if kind == ObjectKind::Secret => {
-                warnings
-                    .push(format!("stack {stack} gets the secret without its `before_up` snapshot: {}", error.message));
+                warnings.push(notice::secret_without_snapshot(&stack, &error.message));
             }
             Err(error) => {
                 let message = format!("stack {stack} cannot take its `before_up` snapshot: {}", error.message);

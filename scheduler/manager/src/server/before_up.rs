@@ -3,6 +3,7 @@
 use orch_api::error::ErrorDetail;
 use orch_api::snapshot::SnapshotView;
 use orch_core::{ApplyStack, Command, PutService, SkipReason};
+use orch_notice::{self as notice, Notice};
 
 use super::legacy::copy_before_down;
 use super::{Server, before_content};
@@ -32,7 +33,7 @@ pub(super) async fn take_snapshots(
     must_be_new: bool,
     parent: Option<&Job>,
     stopped: &mut Stopped,
-) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
+) -> Result<(Vec<SnapshotView>, Vec<Notice>), ErrorDetail> {
     let Some(data) = &server.data else { return Ok((Vec::new(), Vec::new())) };
     if let Command::ChangeObject(change) = command {
         return before_content::take_snapshots(data, command, change.kind).await;
@@ -54,22 +55,20 @@ pub(super) async fn take_snapshots(
     match data.snapshots_before(Change { command, must_be_new, parent }, stopped).await {
         Ok(taken) => Ok((taken.snapshots, taken.warnings)),
         // A rollback leaves the data alone, and is needed most when something is broken.
-        Err(error) if is_rollback => Ok((Vec::new(), vec![format!("the rollback has no snapshot: {}", error.message)])),
+        Err(error) if is_rollback => Ok((Vec::new(), vec![notice::rollback_without_snapshot(&error.message)])),
         Err(error) => Err(error),
     }
 }
 
 /// The user of a `run` may not expect that it changes the data.
-pub(super) fn warning_of_run(SnapshotView { name, .. }: &SnapshotView) -> String {
-    format!("this run uses a new version of the stack; snapshot {name} has the data from before it")
+pub(super) fn warning_of_run(SnapshotView { name, .. }: &SnapshotView) -> Notice {
+    notice::snapshot_before_run(&name)
 }
 
 /// Says where the data of a removal is, and which volumes only the trash has.
-pub(super) fn note_of_removal(SnapshotView { name, skipped, .. }: &SnapshotView) -> String {
+pub(super) fn note_of_removal(SnapshotView { name, skipped, .. }: &SnapshotView) -> Notice {
     let excluded = skipped.iter().filter(|mount| mount.reason == skip_reason(&SkipReason::Excluded));
     let excluded: Vec<&str> = excluded.map(|mount| mount.source.as_str()).collect();
     let without = if excluded.is_empty() { String::new() } else { format!(" without {}", excluded.join(", ")) };
-    format!(
-        "snapshot {name} keeps the data{without}: `orch undo` brings it back, `orch snapshot rm {name}` frees its space"
-    )
+    notice::data_in_snapshot(&name, &without)
 }

@@ -9,6 +9,7 @@ use orch_core::{
     ApplyStack, Command, ConsequenceFault, Finding, Initiator, NewMounts, PathContent, Refusal, RunOneOff, State,
     data_binds,
 };
+use orch_notice::Notice;
 use orch_spec::id::NodeId;
 use orch_spec::model::ServiceSpec;
 use orch_spec::request::{Action, Effect};
@@ -120,7 +121,7 @@ fn stranded_on<'a>(state: &State, change: &'a FolderChange, found: &'a Findings)
 
 /// Records what the nodes have at the folders of a command, so that its tasks are placed by that. Returns warnings.
 /// In a cluster, an ordinary release keeps its nodes and folders, and asks no node.
-pub(super) async fn survey(server: &Server, command: &Command) -> Vec<String> {
+pub(super) async fn survey(server: &Server, command: &Command) -> Vec<Notice> {
     let Some(data) = &server.data else { return Vec::new() };
 
     let mut included = BTreeMap::new();

@@ -19,6 +19,7 @@ use orch_api::route::RawCall;
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::volume::{Cluster, Node};
+use orch_notice::{self as notice, Notice};
 use tokio::sync::mpsc;
 
 use super::{Asked, Injected, Refused, Reply, Server};
@@ -36,7 +37,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 /// The answer of each node with its host name, or a warning.
-async fn ask_all(server: &Server, call: impl Fn() -> RawCall) -> Vec<Result<(String, Body), String>> {
+async fn ask_all(server: &Server, call: impl Fn() -> RawCall) -> Vec<Result<(String, Body), Notice>> {
     let Some(nodes) = &server.nodes else { return Vec::new() };
     let call = &call;
     let ask = move |node: Node| async move {
@@ -55,8 +56,8 @@ async fn ask_all(server: &Server, call: impl Fn() -> RawCall) -> Vec<Result<(Str
     fan_out(Cluster::nodes(server), ask).await
 }
 
-fn missing(hostname: &str, why: &str) -> String {
-    format!("the history of node {hostname} is missing: {why}")
+fn missing(hostname: &str, why: &str) -> Notice {
+    notice::history_missing(&hostname, &why)
 }
 
 /// Has the nodes remove the logs of a stack whose data is deleted. A node that is down keeps them until they expire.
@@ -116,7 +117,7 @@ async fn former_logs(
 }
 
 /// Sends the lines of all nodes in the order of their times, until the client disconnects.
-async fn send_merged(answers: Vec<Result<(String, Body), String>>, to: &lines::Sender) -> Result<(), ()> {
+async fn send_merged(answers: Vec<Result<(String, Body), Notice>>, to: &lines::Sender) -> Result<(), ()> {
     let mut chunk = Vec::new();
     let mut logs = Vec::new();
     // Times sort as text, and a warning has none.
@@ -146,7 +147,7 @@ async fn send_merged(answers: Vec<Result<(String, Body), String>>, to: &lines::S
     lines::send(to, chunk).await
 }
 
-fn warning(text: String) -> FormerLine {
+fn warning(text: Notice) -> FormerLine {
     FormerLine { warning: Some(text), ..FormerLine::default() }
 }
 
@@ -190,13 +191,13 @@ mod tests {
         let answers = vec![
             node("one", "{\"time\":\"1\"}\n{\"time\":\"4\"}\n"),
             node("two", "{\"time\":\"2\"}\n{\"time\":\"3\"}\n{\"ti"),
-            Err("three is down".to_owned()),
+            Err(Notice::relayed("three is down")),
         ];
         let (sender, mut receiver) = mpsc::channel(4);
         send_merged(answers, &sender).await.unwrap();
         let chunk = receiver.recv().await.unwrap().unwrap();
         let lines = serde_json::Deserializer::from_slice(&chunk).into_iter::<FormerLine>().map(Result::unwrap);
-        let texts: Vec<String> = lines.map(|line| line.warning.unwrap_or(line.time)).collect();
+        let texts: Vec<String> = lines.map(|line| line.warning.map_or(line.time, String::from)).collect();
         assert_eq!(texts, ["three is down", "1", "2", "3", &missing("two", "its answer is incomplete"), "4"]);
     }
 }

@@ -13,6 +13,7 @@ use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::{SnapshotView, WorkResult};
 use orch_core::{Answer, Command, RestoreTarget, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::request::Effect;
 
@@ -131,7 +132,7 @@ pub(super) struct Checked<'s> {
     /// The volumes that nodes have without a record, and that the command takes over.
     existing_volumes: Vec<String>,
     /// Of kept secrets, and of the images that bound clients of other stacks may have built.
-    pub(super) warnings: Vec<String>,
+    pub(super) warnings: Vec<Notice>,
     /// See [`ApplyRequest::new_snapshot`](orch_api::control::ApplyRequest::new_snapshot).
     pub(super) new_snapshot: bool,
 }
@@ -142,7 +143,7 @@ struct Preparation {
     existing_volumes: Vec<String>,
     repository: Creation,
     snapshots: Vec<SnapshotView>,
-    warnings: Vec<String>,
+    warnings: Vec<Notice>,
 }
 
 impl Preparation {
@@ -214,7 +215,7 @@ impl Checked<'_> {
             let now_ms = orch_api::clock::now_ms();
             let is_target = |service: &String| targets.services.contains(service);
             let lost = self.server.control.read(|state| state.lost_data(&targets.stack, is_target, now_ms));
-            answer.warnings.extend(lost);
+            answer.warnings.extend(lost.iter().map(|why| notice::volume_unusable(why)));
         }
         Ok(Proposed { index, answer, preparation })
     }

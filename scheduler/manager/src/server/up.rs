@@ -9,6 +9,7 @@ use orch_api::control::{ApplyRequest, ApplyResponse, RunRequest, RunResponse, Ta
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_core::stack_data::missing_secrets;
 use orch_core::{ApplyStack, Command, Edits, RunOneOff, StackSnapshot, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::{ServiceSpec, StackSpec};
 
 use super::backup_keys::{self, PassphraseChange};
@@ -26,7 +27,7 @@ pub(super) struct Up<'s> {
     /// The images that no node has. The `up` can be planned without them, but not applied.
     pub(super) missing: Vec<MissingImage>,
     /// A warning for each secret that keeps or loses its content, and one for the files that a new copy may only read.
-    kept: Vec<String>,
+    kept: Vec<Notice>,
 }
 
 impl<'s> Up<'s> {
@@ -57,9 +58,7 @@ impl<'s> Up<'s> {
             files.retain(|path| options.ttl_ms.is_none() || !std::path::Path::new(path).is_file());
             if is_new && !files.is_empty() {
                 let files = files.into_iter().collect::<Vec<_>>().join(", ");
-                kept.push(format!(
-                    "stack {name} is a copy, so it mounts {files} read-only; `--share-binds` lets it write there"
-                ));
+                kept.push(notice::copy_mounts_read_only(&name, &files));
             }
         }
 
@@ -99,16 +98,16 @@ fn keep_secrets(
     chosen: &[String],
     no_deps: bool,
     source: Option<&StackSnapshot>,
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<Notice>, Refused> {
     let services = orch_core::plan::selected_services(state, spec, chosen, no_deps)?;
     let initiator = request::initiator();
     let emptied = state.emptied_secrets(initiator.as_ref(), spec);
-    let mut warnings: Vec<_> =
-        emptied.iter().map(|(key, why)| format!("secret `{key}` loses its content: {why}")).collect();
+    let mut warnings: Vec<_> = emptied.iter().map(|(key, why)| notice::secret_emptied(&key, &why)).collect();
 
     for (key, why) in missing_secrets(spec, &services) {
         let deployed = state.deployed_secret(initiator.as_ref(), spec, &key);
-        let which = if deployed.is_some() { "keeps its deployed content" } else { "has the content of the snapshot" };
+        // That is how CI deploys without the secret.
+        let is_expected = deployed.is_some();
         let Some(content) = deployed.or_else(|| state.secret_in(initiator.as_ref(), source?, spec, &key)) else {
             let text = format!("cannot read secret `{key}`: {why}");
             let hint = "a secret can be left out only if the stack file names the same file or variable as before, \
@@ -119,7 +118,9 @@ fn keep_secrets(
                 .into());
         };
 
-        warnings.push(format!("secret `{key}` {which}: {why}"));
+        if !is_expected {
+            warnings.push(notice::secret_of_snapshot(&key, &why));
+        }
         if let Some(secret) = Arc::make_mut(spec).secrets.get_mut(&key) {
             secret.content = Some(content);
         }
@@ -225,7 +226,7 @@ pub(super) async fn apply(
     if !up.command.options.share_binds
         && let Some((path, other)) = shared
     {
-        response.warnings.push(format!("stack {other} can write to {path}, too"));
+        response.warnings.push(notice::folder_shared(&other, &path));
     }
     response.warnings.extend(server.control.read(|state| crate::view::snapshot::backup_problems(state, &name)));
     Ok(Json(response))

@@ -53,6 +53,7 @@ pub(crate) fn summary(state: &State, name: &str) -> Option<StackSummary> {
         expires_at: stack.data.expires_at.map(view::snapshot::time),
         snapshot_error: stack.data.snapshot_error.clone(),
         backup: view::snapshot::backup(state, stack),
+        warnings: orch_core::rebalance::warnings(state, stack),
     })
 }
 
@@ -87,6 +88,18 @@ pub(crate) fn stack(state: &State, name: &str) -> Option<StackView> {
     stack_with(state, name, |_| true, network)
 }
 
+/// The same with the causes of its troubles.
+pub(crate) fn stack_with_causes(state: &State, name: &str, now: orch_core::Now) -> Option<StackView> {
+    let causes = state.causes(name, now).into_iter().map(|cause| orch_api::control::CauseView {
+        first_service: cause.first_service().to_owned(),
+        text: cause.to_string(),
+        is_hidden: cause.is_hidden(),
+        is_beyond_release: state.is_beyond_release(name, &cause),
+        service: cause.service,
+    });
+    Some(StackView { causes: causes.collect(), ..stack(state, name)? })
+}
+
 /// The same with only some of its tasks, and this view of its networks.
 pub(super) fn stack_with(
     state: &State,
@@ -113,6 +126,7 @@ pub(super) fn stack_with(
         volumes: volumes.into_iter().map(|mounted| volume(state, mounted)).collect(),
         tasks: tasks.into_iter().map(|shown| task(state, shown)).collect(),
         removing: stack.removing.is_some(),
+        causes: Vec::new(),
     })
 }
 

@@ -11,6 +11,7 @@ use orch_api::placement::{VolumeRemoval, VolumeRemoved};
 use orch_api::route::RawCall;
 use orch_api::volume::{self, Cluster, Node};
 use orch_core::{Command, ConsequenceFault, NodeState, Refusal, Volume};
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::{MountSource, StackSpec};
 use serde_json::Value;
 
@@ -130,7 +131,7 @@ pub(super) async fn check_other_writers(
     server: &Server,
     command: &Command,
     taken: &[String],
-) -> Result<Vec<String>, ErrorDetail> {
+) -> Result<Vec<Notice>, ErrorDetail> {
     let Command::ApplyStack(up) = command else { return Ok(Vec::new()) };
     let services = up.spec.services.values().flat_map(|service| &service.volumes).filter(|mount| !mount.read_only);
     let keys = services.filter_map(|mount| match &mount.source {
@@ -148,7 +149,7 @@ pub(super) async fn check_other_writers(
     if up.options.refuse_consequences && !warnings.is_empty() {
         return Err(crate::stack_data::refused(Refusal::from(ConsequenceFault::Unwanted(warnings))));
     }
-    Ok(warnings)
+    Ok(warnings.iter().map(|why| notice::volume_has_other_writer(why)).collect())
 }
 
 /// Says in an applied plan that only the records of these volumes are new.

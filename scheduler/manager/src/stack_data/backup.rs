@@ -11,6 +11,7 @@ use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, SnapshotView, WorkResult};
 use orch_core::{CopiedFiles, DataCommand, KnownBackup, StackData, StackSnapshot};
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::snapshot::{Cause, LATEST, same_repo};
 use tokio::sync::RwLock;
@@ -40,7 +41,7 @@ pub(crate) struct Repository<'r> {
     /// The job has created it.
     is_new: bool,
     /// Why the last listing lacks backups.
-    pub(super) damage: Vec<String>,
+    pub(super) damage: Vec<Notice>,
     /// Those of the backup that was found last.
     pub(super) extras: Extras,
 }
@@ -49,7 +50,7 @@ pub(crate) struct Repository<'r> {
 #[derive(Debug, Default)]
 pub(crate) struct Creation {
     repo: Option<String>,
-    warning: Option<String>,
+    warning: Option<Notice>,
 }
 
 impl Creation {
@@ -176,7 +177,7 @@ impl Repository<'_> {
         let answer = self.on(self.data.own_node(), action, "", Sizes::new()).await?;
 
         self.id = Some(answer.id);
-        self.damage = answer.damage;
+        self.damage = answer.damage.iter().map(|damage| notice::repository_damaged(damage)).collect();
         self.is_new |= answer.is_new;
         Ok(answer.backups)
     }
@@ -216,7 +217,7 @@ impl Repository<'_> {
         let previous: Vec<_> = self.data.read(|state| state.repositories_of(stack)).into_iter().collect();
         let warning = (!previous.is_empty()).then(|| {
             let previous = previous.join(", ");
-            format!("stack {stack} has sent its backups to {previous}, and the new repository {repo} has none of them")
+            notice::new_repository_is_empty(&stack, &previous, &repo)
         });
         Creation { repo: Some(repo.clone()), warning }
     }
@@ -392,14 +393,14 @@ impl Repository<'_> {
         for backup in &backups {
             match document::decode(backup) {
                 Ok(snapshot) => result.snapshots.push(self.data.read(|state| view::snapshot::listed(state, &snapshot))),
-                Err(error) => result.warnings.push(error.message),
+                Err(error) => result.warnings.push(notice::repository_unusable(&error.message)),
             }
         }
         Ok(result)
     }
 
     /// Refuses to replace a backup that another stack has made. Returns a warning if that stack no longer needs it.
-    fn check_replaceable(&self, new: &StackSnapshot, backup: &StoredBackup) -> Result<Option<String>, ErrorDetail> {
+    fn check_replaceable(&self, new: &StackSnapshot, backup: &StoredBackup) -> Result<Option<Notice>, ErrorDetail> {
         // `--force` is the way to replace a backup that cannot be read.
         let Ok(old) = document::decode(backup) else { return Ok(None) };
 
@@ -442,7 +443,7 @@ impl Repository<'_> {
         // A failed repair must not keep the other blocks out.
         let mut warnings = Vec::new();
         if !dry_run && let Err(error) = self.repair(&stack).await {
-            warnings.push(format!("the backup may have damaged blocks: {}", error.message));
+            warnings.push(notice::backup_maybe_damaged(&error.message));
         }
 
         let _turn = self.turns().read_owned().await;
@@ -481,9 +482,7 @@ impl Repository<'_> {
 
         if self.is_bound {
             let withheld = self.data.read(|state| state.withhold_secrets(&mut snapshot));
-            warnings.extend(
-                withheld.iter().map(|secret| format!("the backup lacks {secret}, which this client may not read")),
-            );
+            warnings.extend(withheld.iter().map(|secret| notice::backup_lacks_secret(&secret)));
         }
         self.data.describe_images(self.job, Arc::make_mut(&mut snapshot.content)).await?;
         check_size(&snapshot, TOO_LARGE_HINT)?;
@@ -558,7 +557,7 @@ impl Repository<'_> {
             Ok(found) => found,
             Err(error) if strict => return Err(error),
             Err(error) => {
-                let warnings = vec![format!("the snapshot here is not compared with a backup: {}", error.message)];
+                let warnings = vec![notice::snapshot_not_compared(&error.message)];
                 let present = self.data.read(|state| state.usable_snapshot(stack, name).cloned()).ok_or(error)?;
                 return Ok(WorkResult { warnings, ..result(&present, true) });
             }
@@ -568,7 +567,7 @@ impl Repository<'_> {
         let mut warnings = if name == LATEST { self.damage.clone() } else { Vec::new() };
         // The data is worth more than the images: another build can stand in for them.
         if !dry_run && let Err(error) = self.fetch_images(&backup, &snapshot.content, false).await {
-            warnings.push(self.note_damage(stack, error).await.message);
+            warnings.push(notice::repository_damaged(&self.note_damage(stack, error).await.message));
         }
 
         let present = self.data.read(|state| state.pulled_already(&snapshot).map(Option::<&_>::cloned));

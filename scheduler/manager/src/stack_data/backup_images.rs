@@ -11,6 +11,7 @@ use orch_api::inspect::{ContainerDetails, Mount, MountKind};
 use orch_api::routes;
 use orch_api::snapshot::step::{BackupImage, RepositoryAction, RepositoryAnswer, RepositoryJob, Step};
 use orch_core::{Initiator, NodeState, SnapshotContent, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, ServiceSpec};
 use orch_spec::sent_files;
@@ -127,7 +128,7 @@ impl Repository<'_> {
     pub(super) async fn gather_images(
         &self,
         content: &SnapshotContent,
-    ) -> Result<(Vec<StoredImage>, Vec<String>), ErrorDetail> {
+    ) -> Result<(Vec<StoredImage>, Vec<Notice>), ErrorDetail> {
         let mut wanted = without_registry(content);
         let mut lacking = BTreeSet::new();
         for name in further_images(content) {
@@ -153,7 +154,7 @@ impl Repository<'_> {
         }
 
         lacking.retain(|name| is_needed(content, name));
-        let warning = |name| format!("the backup lacks image {name}: the leader cannot get it from any node");
+        let warning = |name| notice::backup_lacks_image(&name);
         Ok((gathered, lacking.into_iter().map(warning).collect()))
     }
 

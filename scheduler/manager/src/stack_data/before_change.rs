@@ -6,6 +6,7 @@ use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::WorkResult;
 use orch_core::{Act, Action, Command, Naming, SnapshotPart, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::snapshot::Cause;
 
 use super::capture::LastSave;
@@ -85,7 +86,7 @@ impl Data {
         stack: &str,
         command: &Command,
         stopped: &mut Stopped,
-    ) -> Result<Vec<String>, ErrorDetail> {
+    ) -> Result<Vec<Notice>, ErrorDetail> {
         let plan_copy = || self.control().copy_before_removal(command).map_err(refused).map_err(failure_of_removal);
         if plan_copy()?.is_none() {
             return Ok(Vec::new());
@@ -103,7 +104,7 @@ impl Data {
         }
         Ok(match taken {
             Ok(taken) => taken.warnings,
-            Err(error) => vec![format!("the snapshot has only the removed volumes: {}", error.message)],
+            Err(error) => vec![notice::snapshot_has_only_removed(&error.message)],
         })
     }
 

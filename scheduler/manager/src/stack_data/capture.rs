@@ -7,6 +7,7 @@ use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::WorkResult;
 use orch_core::{Act, DataCommand, Naming, SnapshotPart, StackSnapshot};
+use orch_notice::{self as notice, Notice};
 
 use super::job::Job;
 use super::quiet::Stopped;
@@ -68,7 +69,7 @@ impl Data {
         capture: &Capture<'_>,
         last_save: &LastSave,
         stopped: &mut Stopped,
-        mut warnings: Vec<String>,
+        mut warnings: Vec<Notice>,
     ) -> Result<WorkResult, ErrorDetail> {
         let of_draft = self.fill_for(job);
         let draft = match self.copy_stores(&of_draft.job, capture, capture.naming.clone(), None).await {
@@ -88,10 +89,7 @@ impl Data {
             Err(error) => {
                 let Some(draft) = draft.filter(|_| !last_save.is_needed) else { return Err(error) };
                 let name = &draft.snapshot.name;
-                warnings.push(format!(
-                    "snapshot {name} lacks what the servers have saved at their stop: {}",
-                    error.message
-                ));
+                warnings.push(notice::snapshot_lacks_last_save(&name, &error.message));
                 self.complete(&of_draft.job, capture, draft).await?
             }
         };
@@ -99,7 +97,7 @@ impl Data {
     }
 
     /// Returns a warning for each container that had to be killed.
-    async fn stop_writers(&self, stop: Act, stopped: &mut Stopped) -> Result<Vec<String>, ErrorDetail> {
+    async fn stop_writers(&self, stop: Act, stopped: &mut Stopped) -> Result<Vec<Notice>, ErrorDetail> {
         let gives_up = || request::is_abandoned() || !self.control().leadership().borrow().is_leader;
         if gives_up() || !self.stop_into(stop, stopped, gives_up).await? {
             return Err(ErrorDetail::new(ErrorCode::Failed, "the command was interrupted, so nothing was changed"));
@@ -143,7 +141,7 @@ impl Data {
         self.record(&job.id)
     }
 
-    async fn report(&self, snapshot: &StackSnapshot, warnings: Vec<String>) -> WorkResult {
+    async fn report(&self, snapshot: &StackSnapshot, warnings: Vec<Notice>) -> WorkResult {
         WorkResult { snapshots: vec![self.view_with_writes(snapshot).await], warnings, ..WorkResult::default() }
     }
 
@@ -161,7 +159,7 @@ impl Data {
         })
     }
 
-    fn warnings_of_replacement(&self, Capture { stack, naming, .. }: &Capture<'_>) -> Vec<String> {
+    fn warnings_of_replacement(&self, Capture { stack, naming, .. }: &Capture<'_>) -> Vec<Notice> {
         let warning = self.read(|state| {
             let other = state.snapshot_named(state.original_of(stack), naming.name.as_ref()?).ok()?;
             state.check_replaceable(stack, other).ok()?

@@ -11,6 +11,7 @@ use orch_api::route::RawCall;
 use orch_api::routes;
 use orch_api::snapshot::SnapshotView;
 use orch_core::{Command, Finding, FolderSurvey, NodeState, PathContent, SkipReason, StackSnapshot, State};
+use orch_notice::Notice;
 use orch_spec::id::NodeId;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -96,13 +97,13 @@ impl Data {
 
     /// Records what the nodes have at the paths of a stack, and at further `paths`. Returns warnings. After a failure the former findings
     /// stay. For `is_requested`, see [`FolderSurvey`].
-    pub(crate) async fn survey_folders(&self, stack: &str, paths: BTreeSet<String>, is_requested: bool) -> Vec<String> {
+    pub(crate) async fn survey_folders(&self, stack: &str, paths: BTreeSet<String>, is_requested: bool) -> Vec<Notice> {
         self.record_survey(FolderSurvey { stack: stack.to_owned(), is_requested, ..FolderSurvey::default() }, paths)
             .await
     }
 
     /// The same before a `start` or `restart`.
-    pub(crate) async fn survey_before_start(&self, stack: &str) -> Vec<String> {
+    pub(crate) async fn survey_before_start(&self, stack: &str) -> Vec<Notice> {
         let survey =
             FolderSurvey { stack: stack.to_owned(), is_requested: true, is_start: true, ..FolderSurvey::default() };
         self.record_survey(survey, BTreeSet::new()).await
@@ -127,7 +128,7 @@ impl Data {
         view
     }
 
-    async fn record_survey(&self, mut survey: FolderSurvey, mut paths: BTreeSet<String>) -> Vec<String> {
+    async fn record_survey(&self, mut survey: FolderSurvey, mut paths: BTreeSet<String>) -> Vec<Notice> {
         let stack = &survey.stack.clone();
 
         // A request may replace a folder that has been written since the last survey, also before a `down`.
@@ -144,7 +145,7 @@ impl Data {
     }
 
     /// Returns warnings.
-    pub(super) async fn propose_survey(&self, survey: FolderSurvey) -> Vec<String> {
+    pub(super) async fn propose_survey(&self, survey: FolderSurvey) -> Vec<Notice> {
         let stack = survey.stack.clone();
         // In a task of its own, the entry is the leader's: it has neither the number nor the rights of the client's request.
         let control = self.control().clone();

@@ -10,6 +10,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::RepositoryAccess;
 use orch_api::snapshot::step::{RepositoryAction, StoredBackup};
 use orch_core::{StackData, StackSnapshot, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::ContentBytes;
 use orch_spec::snapshot::{same_repo, time_text};
 
@@ -112,7 +113,7 @@ impl Data {
         stack: &str,
         previous: &StackData,
         planned: &StackData,
-    ) -> Result<Option<String>, ErrorDetail> {
+    ) -> Result<Option<Notice>, ErrorDetail> {
         let job = Job::default();
         let mut repository = self.planned_repository(&job, planned)?;
         let backups = repository.backups(None, None, false, false).await?;
@@ -130,12 +131,9 @@ impl Data {
         });
         others.extend(repository.users_elsewhere(foreign).await?);
         if !others.is_empty() {
-            return Ok(Some(format!(
-                "the former passphrase still opens {}, because other stacks use that repository: {}; \
-                 give them the new passphrase in the same way, and repeat this after their next backup; \
-                 if they are gone, remove their backups with `orch snapshot rm --repo`, or use `restic key remove`",
-                repository.access.repo,
-                others.into_iter().collect::<Vec<_>>().join(", ")
+            return Ok(Some(notice::passphrase_kept_for_others(
+                &repository.access.repo,
+                &others.into_iter().collect::<Vec<_>>().join(", "),
             )));
         }
 

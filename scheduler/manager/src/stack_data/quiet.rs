@@ -5,6 +5,7 @@ use std::time::Duration;
 use orch_api::control::Goal;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::{Act, Command, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::request::RequestResult;
 use orch_spec::task::TaskState;
 
@@ -52,13 +53,12 @@ impl Stopped {
     }
 
     /// Names the containers that have not stopped within their grace period.
-    pub(super) fn warnings_of_kills(&self) -> Vec<String> {
+    pub(super) fn warnings_of_kills(&self) -> Vec<Notice> {
         let Some((data, Quiet { stop, .. })) = &self.0 else { return Vec::new() };
         data.read(|state| {
             let tasks = stop.tasks.iter().filter_map(|id| state.tasks.get(id));
             let killed = tasks.filter(|task| task.status.exit_code == Some(KILLED)).map(|task| &task.container_name);
-            let warning =
-                |name| format!("container {name} has not stopped cleanly: it was killed after its `stop_grace_period`");
+            let warning = |name| notice::killed_before_snapshot(&name);
             killed.map(warning).collect()
         })
     }

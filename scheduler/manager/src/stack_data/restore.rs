@@ -15,6 +15,7 @@ use orch_core::stack_data::Due;
 use orch_core::{
     Command, DataCommand, Exchange, RestoreStack, RestoreSummary, RestoreTarget, SnapshotPhase, StackSnapshot, State,
 };
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
 
@@ -194,7 +195,7 @@ impl Data {
 
         let _turn = self.turn(job, &stack).await;
         if matches!(&from, Source::Undo(undone) if self.read(|state| undone.is_repeated(state, &stack))) {
-            let warnings = vec![format!("an earlier `undo` of stack {stack} goes on; this one only waits for it")];
+            let warnings = vec![notice::undo_goes_on(&stack)];
             return Ok(WorkResult { warnings, applied: Some(ApplyResponse::default()), ..WorkResult::default() });
         }
 
@@ -274,19 +275,18 @@ impl Data {
 
         let mut result = self.finish_restore(job, &stack, replaced.is_some(), result).await?;
         for name in set_aside.difference(&self.read(|state| replaced_data(state, &stack))) {
-            let warning =
-                format!("snapshot {name} is removed for newer ones; it had the data that an earlier restore replaced");
+            let warning = notice::replaced_data_removed(&name);
             result.applied.get_or_insert_default().warnings.push(warning);
         }
         Ok(result)
     }
 
     /// Warns of the bind mounts that neither a snapshot nor a node has. On a new host that is no reason to refuse.
-    async fn lost_folders(&self, source: &StackSnapshot) -> Vec<String> {
+    async fn lost_folders(&self, source: &StackSnapshot) -> Vec<Notice> {
         let binds = source.content.skipped.iter().filter(|(_, why)| **why == orch_core::SkipReason::Bind);
         let paths = binds.map(|(path, _)| path).chain(bare_server::host_paths(source)).cloned().collect();
         let missing = self.missing_paths(paths).await.paths;
-        missing.iter().map(|path| format!("{path} no longer exists: its service gets an empty folder")).collect()
+        missing.iter().map(|path| notice::folder_starts_empty(&path)).collect()
     }
 
     /// Waits for a committed restore, and completes its result. `replaces`: it does not only fill new volumes.
@@ -303,7 +303,9 @@ impl Data {
         }
 
         let mut problems = self.read(|state| view::snapshot::backup_problems(state, stack));
-        problems.extend(self.read(|state| Some(state.hold_problem(state.stacks.get(stack)?)?.message)));
+        problems.extend(
+            self.read(|state| Some(notice::backups_in_trouble(&state.hold_problem(state.stacks.get(stack)?)?.message))),
+        );
         result.applied.get_or_insert_default().warnings.extend(problems);
         Ok(result)
     }

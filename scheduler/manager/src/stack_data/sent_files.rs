@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use orch_api::error::ErrorDetail;
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, SentImage, Step};
 use orch_core::StackSnapshot;
+use orch_notice::{self as notice, Notice};
 use orch_spec::sent_files;
 
 use super::backup::Repository;
@@ -29,7 +30,7 @@ impl Repository<'_> {
     pub(super) async fn gather_sent_files(
         &self,
         snapshot: &StackSnapshot,
-    ) -> Result<(Vec<SentImage>, Vec<String>), ErrorDetail> {
+    ) -> Result<(Vec<SentImage>, Vec<Notice>), ErrorDetail> {
         let mut gathered = Vec::new();
         let mut warnings = Vec::new();
         let names = own_images(snapshot);
@@ -44,7 +45,7 @@ impl Repository<'_> {
             {
                 gathered.push(SentImage { name: name.clone(), present_id: Some(image.id.clone()) });
             } else {
-                warnings.push(format!("the backup lacks the sent files of image {name}: no node that is up has it"));
+                warnings.push(notice::backup_lacks_sent_files(&name));
             }
         }
         Ok((gathered, warnings))

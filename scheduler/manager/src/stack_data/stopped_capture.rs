@@ -7,6 +7,7 @@ use orch_api::control::Goal;
 use orch_api::error::ErrorDetail;
 use orch_api::snapshot::WorkResult;
 use orch_core::{Act, Action, State};
+use orch_notice as notice;
 use orch_spec::id::TaskId;
 use orch_spec::task::{DesiredTask, TaskState};
 
@@ -27,9 +28,7 @@ impl Data {
 
         let mut warnings = Vec::new();
         for name in self.read(|state| state.running_jobs(stack, &writers)) {
-            warnings.push(format!(
-                "job {name} is not stopped, because it would begin again; the snapshot has half of its work"
-            ));
+            warnings.push(notice::job_not_stopped(&name));
         }
 
         let stop = Act::on_tasks(stack, servers, Action::Stop);

@@ -14,6 +14,7 @@ use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::Step;
 use orch_api::trash::{Erased, StackTrash, StackTrashed, TrashScope, TrashState, TrashedVolume};
 use orch_core::{DataCommand, NodeState, RestoreTarget, SnapshotPart, StackSnapshot, State};
+use orch_notice as notice;
 use orch_spec::RemovedVolume;
 use orch_spec::id::NodeId;
 
@@ -290,7 +291,7 @@ impl Data {
         }
 
         let mut result = restore(false).await?;
-        result.warnings.push("the former images are gone, so only the data comes back".to_owned());
+        result.warnings.push(notice::former_images_gone());
         Ok(result)
     }
 

@@ -17,6 +17,7 @@ use orch_api::snapshot::{VERIFY_TTL_MS, WorkResult};
 use orch_core::{
     ApplyStack, Command, DataCommand, NodeState, RestoreStack, RestoreTarget, StackSnapshot, State, Task, UpOptions,
 };
+use orch_notice::{self as notice, Notice};
 use orch_spec::copy::{CopyOf, HostPath, seal};
 use orch_spec::id::TaskId;
 use orch_spec::model::{Constraint, ConstraintOperator, MountSource, ServiceSpec, StackSpec};
@@ -140,7 +141,7 @@ impl Data {
         let copied: BTreeSet<String> =
             plan.map_err(refused)?.exchanges.into_iter().map(|exchange| exchange.key).collect();
         let unused = snapshot.parts.iter().filter(|part| !copied.contains(&part.key));
-        result.warnings.extend(unused.map(|part| format!("volume {} is read, but no service starts on it", part.key)));
+        result.warnings.extend(unused.map(|part| notice::volume_not_verified(&part.key)));
         if how.dry_run {
             return Ok(result);
         }
@@ -222,7 +223,7 @@ impl Data {
         job: &Job,
         snapshot: &mut StackSnapshot,
         copy: &CopyOf,
-        warnings: &mut Vec<String>,
+        warnings: &mut Vec<Notice>,
     ) -> Result<RestoreTarget, ErrorDetail> {
         let own_node = self.own_node();
         self.control().wait_until(Duration::from_secs(5), |state| state.nodes.contains_key(own_node)).await;
@@ -368,7 +369,7 @@ impl Data {
             !state.stacks.contains_key(copy) && state.volumes.values().all(|volume| volume.stack != copy)
         };
         let is_gone = self.control().wait_until(REMOVAL_TIMEOUT, is_gone).await;
-        let warnings = if is_gone { Vec::new() } else { vec![format!("stack {copy} is still being removed")] };
+        let warnings = if is_gone { Vec::new() } else { vec![notice::verification_still_ends(&copy)] };
         Ok(WorkResult { warnings, ..WorkResult::default() })
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use orch_api::status::ProblemView;
 use orch_certificate::Certificate;
 use orch_core::{Now, Problem, ProblemKind, ServedRoute, ServiceRef, State};
+use orch_notice as notice;
 use orch_spec::ingress::Tls;
 
 use crate::control::Reader;
@@ -64,8 +65,8 @@ fn unreachable(state: &State, service: ServiceRef<'_>, reasons: &[String]) -> Op
         return None;
     }
 
-    let what = format!("cannot be reached: {why}");
-    Some(Problem::of_service(ProblemKind::ServiceUnavailable, service.stack, service.name, &what))
+    let notice = notice::service_unreachable(&service.name, &service.stack, &why);
+    Some(Problem::of_service(ProblemKind::ServiceUnavailable, service.stack, service.name, notice))
 }
 
 fn certificate(state: &State, served: &ServedRoute<'_>, now: Now) -> Option<Problem> {
@@ -81,25 +82,22 @@ fn certificate(state: &State, served: &ServedRoute<'_>, now: Now) -> Option<Prob
 
     let error = if view.error.is_empty() { String::new() } else { format!(": {}", view.error) };
     let is_own_and_unusable = served.own_certificate().is_some() && !view.error.is_empty();
-    let message = match (life, last_part) {
-        _ if is_own_and_unusable => format!("the certificate of {host} cannot be used{error}"),
-        (Some((_, until)), _) if until <= now.wall => format!("the certificate of {host} has expired{error}"),
-        (Some((_, until)), Some(from)) if from <= now.wall => {
-            format!("the certificate of {host} expires at {}{error}", time(until))
-        }
-        (None, _) if !view.error.is_empty() => format!("{host} has no certificate{error}"),
+    let notice = match (life, last_part) {
+        _ if is_own_and_unusable => notice::certificate_unusable(&host, &error),
+        (Some((_, until)), _) if until <= now.wall => notice::certificate_expired(&host, &error),
+        (Some((_, until)), Some(from)) if from <= now.wall => notice::certificate_expires(&host, &time(until), &error),
+        (None, _) if !view.error.is_empty() => notice::certificate_missing(&host, &error),
         _ => return None,
     };
 
-    let problem = Problem::new(ProblemKind::Certificate, served.stack, host, message, "orch ingress ls".to_owned());
+    let problem = Problem::new(ProblemKind::Certificate, served.stack, host, notice);
     let since = last_part.filter(|from| *from <= now.wall);
     Some(Problem { since, services: vec![served.service.to_owned()], ..problem })
 }
 
 /// The problem that only a manager without a leader knows of.
 pub(crate) fn no_leader() -> Problem {
-    let message = "the managers have no leader: containers keep running, but nothing can be changed or replaced";
-    Problem::new(ProblemKind::QuorumAtRisk, "", "cluster", message.to_owned(), "orch cluster info".to_owned())
+    Problem::new(ProblemKind::QuorumAtRisk, "", "cluster", notice::no_leader())
 }
 
 /// A problem as clients and receivers get it.

@@ -3,6 +3,7 @@
 use orch_api::control::{BackupView, FailoverView, ReplicaView};
 use orch_api::snapshot::{SkippedMount, SnapshotView, SnapshotVolume};
 use orch_core::{Failover, SkipReason, SnapshotPart, Stack, StackSnapshot, State, VolumeReplica};
+use orch_notice::{self as notice, Notice};
 
 /// Milliseconds since the epoch in RFC 3339.
 pub(crate) fn time(ms: u64) -> String {
@@ -90,8 +91,9 @@ pub(crate) fn backup(state: &State, stack: &Stack) -> Option<BackupView> {
 }
 
 /// What is wrong with the backups of a stack, for the answer to a change of it.
-pub(crate) fn backup_problems(state: &State, stack: &str) -> Vec<String> {
-    state.stacks.get(stack).and_then(|stack| backup(state, stack)).map(|backup| backup.problems).unwrap_or_default()
+pub(crate) fn backup_problems(state: &State, stack: &str) -> Vec<Notice> {
+    let backup = state.stacks.get(stack).and_then(|stack| backup(state, stack));
+    backup.iter().flat_map(|backup| &backup.problems).map(|why| notice::backups_in_trouble(why)).collect()
 }
 
 pub(crate) fn replica(state: &State, replica: &VolumeReplica) -> ReplicaView {

@@ -9,6 +9,7 @@ pub mod trust;
 
 use std::collections::BTreeSet;
 
+use orch_notice::Notice;
 use orch_spec::role::Role;
 use serde::{Deserialize, Serialize};
 
@@ -212,7 +213,8 @@ pub struct Joined {
     #[cfg_attr(test, schemars(with = "String"))]
     pub role: NodeRole,
     /// Warnings, such as a wrong clock.
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
     /// It was a member already, and has learned where the managers are.
     pub was_member: bool,
 }

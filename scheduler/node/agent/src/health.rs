@@ -5,10 +5,11 @@
 //! its timeout is killed with all its children. Until the first success, [`startup`] adds to these rules.
 //!
 //! The folder also holds what else accompanies a running container: `ready` waits for its `x-ready`, `hooks` runs its `post_start` and
-//! `pre_stop`, and `sleep` watches it for `x-idle`.
+//! `pre_stop`, `sleep` watches it for `x-idle`, and `loopback` reads its sockets.
 
 pub(crate) mod hooks;
 mod look;
+pub(crate) mod loopback;
 pub(crate) mod probe;
 mod process;
 pub(crate) mod ready;
@@ -115,7 +116,7 @@ impl Course {
     }
 }
 
-/// One run of a container that has a health check.
+/// One run of a container.
 #[derive(Debug, Clone)]
 pub struct Run {
     /// Its task.

@@ -379,6 +379,16 @@ fn watch_health(shared: &Arc<Shared>, probes: &Arc<Semaphore>, watched: &mut BTr
 
     for (id, container, started) in fresh {
         let checks = shared.engine.inspect(&container).ok().as_ref().and_then(checks);
+        let age = Duration::from_millis(now_ms().saturating_sub(started.unwrap_or_else(now_ms)));
+        let run = health::Run {
+            task: id.clone(),
+            container: container.clone(),
+            started_at: started,
+            age,
+            known: Health::Starting,
+        };
+        let sockets = health::loopback::watch(shared.clone(), run.clone());
+
         let handle = match checks {
             Some((ready, probe)) => {
                 let mut known = Health::Starting;
@@ -389,12 +399,12 @@ fn watch_health(shared: &Arc<Shared>, probes: &Arc<Semaphore>, watched: &mut BTr
                     known = seen.health;
                 }
 
-                let age = Duration::from_millis(now_ms().saturating_sub(started.unwrap_or_else(now_ms)));
-                let run =
-                    health::Run { task: id.clone(), container: container.clone(), started_at: started, age, known };
-                tokio::spawn(watch_run(shared.clone(), probes.clone(), run, ready, probe))
+                let health = watch_run(shared.clone(), probes.clone(), health::Run { known, ..run }, ready, probe);
+                tokio::spawn(async {
+                    tokio::join!(health, sockets);
+                })
             }
-            None => tokio::spawn(std::future::ready(())),
+            None => tokio::spawn(sockets),
         };
         watched.insert(id, WatchedRun { container, started_at: started, checks: handle });
     }

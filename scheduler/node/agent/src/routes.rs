@@ -67,6 +67,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::OPENAPI, system::description)
         .serve(&routes::INFO, system::info)
         .serve(&routes::UNENFORCED, system::unenforced_limits)
+        .serve(&routes::PORTS_PAST_FIREWALL, system::ports_past_firewall)
         .serve(&routes::MISSING_PATHS, system::missing_paths)
         .serve(&routes::EMPTY_PATHS, system::empty_paths)
         .serve(&routes::INSPECT_PATHS, paths::inspect)

@@ -1,11 +1,12 @@
 //! The notes of `start`, `restart`, `unpause` and `kill`. Pure.
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::request::Action;
 use orch_spec::task::TaskState;
 
 use super::scene::Scene;
 
-pub(super) fn notes(scene: &Scene<'_>, action: Action) -> Vec<String> {
+pub(super) fn notes(scene: &Scene<'_>, action: Action) -> Vec<Notice> {
     let notes = match action {
         Action::Start => vec![scene.paused(), scene.completed_jobs(), scene.waiting()],
         Action::Restart => vec![scene.completed_jobs(), scene.waiting()],
@@ -16,17 +17,17 @@ pub(super) fn notes(scene: &Scene<'_>, action: Action) -> Vec<String> {
 }
 
 /// Without any paused container, the command itself says that it has nothing to do.
-fn not_paused(scene: &Scene<'_>) -> Option<String> {
+fn not_paused(scene: &Scene<'_>) -> Option<Notice> {
     if scene.plan.operations.is_empty() {
         return None;
     }
     scene.note(
         |task| scene.is_left_alone(task) && task.status.state == TaskState::Running,
-        |names| format!("{names} is not paused, and is skipped; Compose fails"),
+        |names| notice::not_paused(&names),
     )
 }
 
 /// For `kill --remove-orphans`.
-pub(super) fn removed_orphans(scene: &Scene<'_>) -> Option<String> {
-    scene.note(|task| scene.removes(task), |names| format!("the orphan {names} is removed; Compose only kills it"))
+pub(super) fn removed_orphans(scene: &Scene<'_>) -> Option<Notice> {
+    scene.note(|task| scene.removes(task), |names| notice::orphan_removed_by_kill(&names))
 }

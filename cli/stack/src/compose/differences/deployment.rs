@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_api::change::ServiceEdits;
 use orch_api::control::{OperationAction, TaskView, UpOptions};
 use orch_console::proxies;
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::{DependencyCondition, ServiceSpec};
 use orch_spec::task::TaskState;
 
 use super::scene::{Scene, note};
 
-pub(super) fn notes(scene: &Scene<'_>, options: &UpOptions) -> Vec<String> {
+pub(super) fn notes(scene: &Scene<'_>, options: &UpOptions) -> Vec<Notice> {
     let mut notes = vec![no_service(scene), recreated_networks(scene), running_dependents(scene)];
     if !options.no_start {
         notes.extend([scene.paused(), scene.completed_jobs(), scene.waiting()]);
@@ -19,9 +20,9 @@ pub(super) fn notes(scene: &Scene<'_>, options: &UpOptions) -> Vec<String> {
     notes.into_iter().flatten().collect()
 }
 
-fn no_service(scene: &Scene<'_>) -> Option<String> {
-    let text = "no service has an active profile; Compose fails with \"no service selected\"";
-    scene.selected.is_empty().then(|| text.to_owned())
+fn no_service(scene: &Scene<'_>) -> Option<Notice> {
+    let text = notice::no_active_service();
+    scene.selected.is_empty().then_some(text)
 }
 
 /// The services that are recreated with other `proxies` of Docker's config.json, which now set the variables of `configured`.
@@ -29,7 +30,7 @@ pub(super) fn other_proxies(
     scene: &Scene<'_>,
     edits: &[ServiceEdits],
     configured: &BTreeMap<String, String>,
-) -> Option<String> {
+) -> Option<Notice> {
     let mut names = Vec::new();
     for ServiceEdits { service: name, variables, .. } in edits {
         let Some(service) = scene.service(name) else { continue };
@@ -44,33 +45,27 @@ pub(super) fn other_proxies(
             names.push(name.as_str());
         }
     }
-    note(names, |names| {
-        format!(
-            "service {names} is recreated with other proxies; Compose keeps a container if only config.json has changed"
-        )
-    })
+    note(names, |names| notice::proxies_recreate_service(&names))
 }
 
-fn recreated_networks(scene: &Scene<'_>) -> Option<String> {
+fn recreated_networks(scene: &Scene<'_>) -> Option<Notice> {
     let names = scene.before.networks.iter().map(|network| network.name.as_str());
     let is_recreated = |name: &&str| {
         let is_in_file = scene.file.is_some_and(|file| file.networks.values().any(|network| network.name == *name));
         is_in_file && scene.action_on_object("network", name).is_some()
     };
-    note(names.filter(is_recreated), |names| {
-        format!("network {names} has changed, and is recreated with its containers; Compose reconnects them")
-    })
+    note(names.filter(is_recreated), |names| notice::network_recreated(&names))
 }
 
-fn restarted_dependents(scene: &Scene<'_>) -> Option<String> {
+fn restarted_dependents(scene: &Scene<'_>) -> Option<Notice> {
     scene.note(
         |task| !scene.is_selected(task) && scene.action_on(task) == Some(&OperationAction::Restart),
-        |names| format!("{names} restarts with its dependency; Compose restarts only the services of the command"),
+        |names| notice::dependent_restarts(&names),
     )
 }
 
 /// The dependents with `restart: true` that rolling updates leave alone.
-fn running_dependents(scene: &Scene<'_>) -> Option<String> {
+fn running_dependents(scene: &Scene<'_>) -> Option<Notice> {
     let is_recreated = |name: &String| {
         scene.plan.operations.iter().any(|it| it.service == *name && it.action == OperationAction::Recreate)
     };
@@ -80,7 +75,7 @@ fn running_dependents(scene: &Scene<'_>) -> Option<String> {
     };
     scene.note(
         |task| scene.is_left_alone(task) && task.status.state == TaskState::Running && follows(task),
-        |names| format!("{names} keeps running while its dependency is recreated; Compose restarts it"),
+        |names| notice::dependent_keeps_running(&names),
     )
 }
 
@@ -89,24 +84,20 @@ fn has_replicas(scene: &Scene<'_>, options: &UpOptions, name: &str) -> bool {
     options.scale.get(name).copied().unwrap_or(of_file) > 0
 }
 
-fn without_replicas(scene: &Scene<'_>, options: &UpOptions) -> Option<String> {
+fn without_replicas(scene: &Scene<'_>, options: &UpOptions) -> Option<Notice> {
     let would_wait = |name: &&str| {
         let Some(service) = scene.service(name) else { return false };
         let mut dependencies = service.depends_on.iter().filter(|(name, _)| scene.selected.contains(name.as_str()));
         !has_replicas(scene, options, name)
             && dependencies.any(|(_, dependency)| dependency.condition != DependencyCondition::Started)
     };
-    note(scene.selected.iter().copied().filter(would_wait), |names| {
-        format!(
-            "service {names} has no replicas, and does not wait for its dependencies; Compose waits, and fails with them"
-        )
-    })
+    note(scene.selected.iter().copied().filter(would_wait), |names| notice::empty_service_does_not_wait(&names))
 }
 
-pub(super) fn kept_anonymous_volumes(scene: &Scene<'_>) -> Option<String> {
+pub(super) fn kept_anonymous_volumes(scene: &Scene<'_>) -> Option<Notice> {
     scene.note(
         |task| scene.action_on(task) == Some(&OperationAction::Recreate) && !task.status.anonymous_volumes.is_empty(),
-        |names| format!("the new {names} keeps its anonymous volumes; Compose gives it empty ones, as `up -V` does"),
+        |names| notice::anonymous_volumes_kept(&names),
     )
 }
 

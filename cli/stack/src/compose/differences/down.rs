@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use orch_api::control::{OperationAction, TaskView, VolumeView};
+use orch_notice::{self as notice, Notice};
 
 use super::scene::{Scene, note};
 use crate::project::names::has_process;
 
-pub(super) fn notes(scene: &Scene<'_>, removes_orphans: bool, removes_volumes: bool) -> Vec<String> {
+pub(super) fn notes(scene: &Scene<'_>, removes_orphans: bool, removes_volumes: bool) -> Vec<Notice> {
     let mut notes = vec![former_networks(scene)];
     if !removes_orphans {
         notes.push(orphans(scene));
@@ -33,28 +34,26 @@ fn is_orphan(scene: &Scene<'_>, task: &TaskView) -> bool {
     })
 }
 
-fn orphans(scene: &Scene<'_>) -> Option<String> {
+fn orphans(scene: &Scene<'_>) -> Option<Notice> {
     scene.note(
         |task| scene.removes(task) && (task.one_off || is_orphan(scene, task)),
-        |names| {
-            format!("{names} is removed too; Compose keeps orphans and containers of `run` without --remove-orphans")
-        },
+        |names| notice::orphans_removed(&names),
     )
 }
 
-fn volumes_of_orphans(scene: &Scene<'_>) -> Option<String> {
+fn volumes_of_orphans(scene: &Scene<'_>) -> Option<Notice> {
     scene.note(
         |task| scene.removes(task) && is_orphan(scene, task) && !task.status.anonymous_volumes.is_empty(),
-        |names| format!("the orphan {names} is removed with its anonymous volumes; Compose leaves them unused"),
+        |names| notice::orphan_volumes_removed(&names),
     )
 }
 
 /// Only the removal of such a volume has a cause, which says where it was mounted.
-fn left_volumes(scene: &Scene<'_>) -> Option<String> {
+fn left_volumes(scene: &Scene<'_>) -> Option<Notice> {
     let removed =
         scene.plan.operations.iter().filter(|it| it.action == OperationAction::Remove && !it.cause.is_empty());
     note(removed.filter_map(|operation| operation.resource.strip_prefix("volume ")), |names| {
-        format!("the anonymous volume {names} of an earlier container is removed too; Compose leaves it unused")
+        notice::earlier_volume_removed(&names)
     })
 }
 
@@ -65,13 +64,11 @@ fn keeps_service(scene: &Scene<'_>) -> bool {
     !scene.before.removing && (has_job || scene.before.tasks.iter().any(|task| !scene.removes(task)))
 }
 
-fn former_networks(scene: &Scene<'_>) -> Option<String> {
+fn former_networks(scene: &Scene<'_>) -> Option<Notice> {
     let in_use: BTreeSet<&str> = scene.file?.services.keys().flat_map(|name| scene.networks_of(name)).collect();
     let removed = scene.plan.operations.iter().filter(|operation| operation.action == OperationAction::Remove);
     let removed = removed.filter_map(|operation| operation.resource.strip_prefix("network "));
-    note(removed.filter(|name| !in_use.contains(name)), |names| {
-        format!("network {names} is removed, although no active service of the file uses it; Compose leaves it")
-    })
+    note(removed.filter(|name| !in_use.contains(name)), |names| notice::former_network_removed(&names))
 }
 
 /// Whether a service depends on a named one, and another named one depends on it.
@@ -81,21 +78,15 @@ fn is_between(scene: &Scene<'_>, task: &TaskView) -> bool {
     !scene.named.contains(&task.service) && scene.named.iter().any(|named| needed.contains(named.as_str()))
 }
 
-fn between(scene: &Scene<'_>) -> Option<String> {
-    scene.note(
-        |task| !task.one_off && is_between(scene, task),
-        |names| format!("{names} is kept; Compose removes it too, because it depends on a named service"),
-    )
+fn between(scene: &Scene<'_>) -> Option<Notice> {
+    scene.note(|task| !task.one_off && is_between(scene, task), |names| notice::dependent_kept(&names))
 }
 
-fn kept_one_offs(scene: &Scene<'_>) -> Option<String> {
-    scene.note(
-        |task| task.one_off && !scene.removes(task),
-        |names| format!("{names} of `run` is kept, because its service is not named; Compose removes it"),
-    )
+fn kept_one_offs(scene: &Scene<'_>) -> Option<Notice> {
+    scene.note(|task| task.one_off && !scene.removes(task), |names| notice::one_off_kept(&names))
 }
 
-fn kept_networks(scene: &Scene<'_>) -> Option<String> {
+fn kept_networks(scene: &Scene<'_>) -> Option<Notice> {
     let mut networks: BTreeSet<&str> = scene.selected.iter().flat_map(|name| scene.networks_of(name)).collect();
     networks.retain(|name| scene.before.networks.iter().any(|network| network.name == *name));
     networks.retain(|name| scene.action_on_object("network", name).is_none());
@@ -104,18 +95,16 @@ fn kept_networks(scene: &Scene<'_>) -> Option<String> {
             networks.remove(endpoint.network.as_str());
         }
     }
-    note(networks, |names| format!("network {names} is kept until a `down` of all services; Compose removes it"))
+    note(networks, |names| notice::network_kept(&names))
 }
 
 /// The volumes of dependencies that `down -v SERVICE` keeps, although no container uses them. The planner names those of the service itself.
-pub(super) fn kept_volumes(scene: &Scene<'_>, volumes: &[VolumeView]) -> Option<String> {
+pub(super) fn kept_volumes(scene: &Scene<'_>, volumes: &[VolumeView]) -> Option<Notice> {
     let mut names: BTreeSet<&str> = scene.selected.iter().flat_map(|name| scene.volumes_of(name)).collect();
     for own in scene.named.iter().flat_map(|name| scene.volumes_of(name)) {
         names.remove(own);
     }
     let is_leaving = |user: &String| scene.replicas().any(|task| task.container_name == *user && scene.removes(task));
     names.retain(|name| volumes.iter().any(|volume| volume.name == *name && volume.users.iter().all(is_leaving)));
-    note(names, |names| {
-        format!("volume {names} of a dependency is kept; Compose removes it, and so does `docker volume rm`")
-    })
+    note(names, |names| notice::dependency_volume_kept(&names))
 }

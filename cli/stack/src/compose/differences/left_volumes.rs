@@ -7,6 +7,7 @@ use orch_api::control::{ApplyRequest, ApplyResponse, OperationAction};
 use orch_api::query::ImageQuery;
 use orch_api::routes;
 use orch_console::printer;
+use orch_notice as notice;
 use orch_spec::model::{MountSource, ServiceSpec};
 use orch_spec::task::anonymous_volume;
 
@@ -42,9 +43,7 @@ impl LeftVolumes {
             });
             if !paths.is_empty() {
                 let paths = Vec::from_iter(paths).join(", ");
-                printer::message(&format!(
-                    "warning: service {name} reuses its former anonymous volume at {paths}; `up -V` starts with an empty one"
-                ));
+                printer::say(notice::anonymous_volume_reused(&name, &paths));
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use orch_api::control::{OperationAction, PlanView, ServiceView, StackView, TaskView};
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 use orch_spec::task::TaskState;
 
@@ -105,31 +106,31 @@ impl<'a> Scene<'a> {
     pub(super) fn note(
         &self,
         applies: impl Fn(&TaskView) -> bool,
-        text: impl FnOnce(&str) -> String,
-    ) -> Option<String> {
+        text: impl FnOnce(&str) -> Notice,
+    ) -> Option<Notice> {
         let tasks = self.before.tasks.iter().filter(|task| applies(task));
         note(tasks.map(|task| task.container_name.as_str()), text)
     }
 
     /// For a command that starts containers.
-    pub(super) fn paused(&self) -> Option<String> {
+    pub(super) fn paused(&self) -> Option<Notice> {
         self.note(
             |task| self.is_left_alone(task) && task.status.state == TaskState::Paused,
-            |names| format!("{names} stays paused until `unpause`; Compose fails to start a paused container"),
+            |names| notice::stays_paused(&names),
         )
     }
 
     /// For a command that starts containers.
-    pub(super) fn completed_jobs(&self) -> Option<String> {
+    pub(super) fn completed_jobs(&self) -> Option<Notice> {
         let is_job = |task: &TaskView| self.deployed(&task.service).is_some_and(|service| service.job.is_some());
         self.note(
             |task| self.is_left_alone(task) && is_job(task) && task.status.state == TaskState::Exited,
-            |names| format!("{names} has completed its job, and does not run again; Compose starts it again"),
+            |names| notice::job_not_repeated(&names),
         )
     }
 
     /// For a command that starts containers.
-    pub(super) fn waiting(&self) -> Option<String> {
+    pub(super) fn waiting(&self) -> Option<Notice> {
         let is_repaired = |name: &String| self.plan.operations.iter().any(|operation| operation.service == *name);
         self.note(
             |task| {
@@ -138,9 +139,7 @@ impl<'a> Scene<'a> {
                     && !self.removes(task)
                     && self.deployed(&task.service).is_some_and(|service| service.depends_on.iter().any(is_repaired))
             },
-            |names| {
-                format!("{names} still waits, and starts when its dependencies are ready; Compose leaves it stopped")
-            },
+            |names| notice::start_still_waits(&names),
         )
     }
 
@@ -151,7 +150,7 @@ impl<'a> Scene<'a> {
 }
 
 /// One line for all of these names; `None` without any.
-pub(super) fn note<'n>(names: impl IntoIterator<Item = &'n str>, text: impl FnOnce(&str) -> String) -> Option<String> {
+pub(super) fn note<'n>(names: impl IntoIterator<Item = &'n str>, text: impl FnOnce(&str) -> Notice) -> Option<Notice> {
     let names = Vec::from_iter(BTreeSet::from_iter(names));
     if names.is_empty() { None } else { Some(text(&names.join(", "))) }
 }

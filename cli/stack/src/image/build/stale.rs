@@ -15,6 +15,7 @@ use orch_api::routes;
 use orch_console::printer;
 use orch_console::settings::{Progress, Settings};
 use orch_dockerfile::ignore::Ignore;
+use orch_notice as notice;
 use orch_spec::model::MountSource;
 
 use super::request::BuildOptions;
@@ -35,7 +36,7 @@ impl StackBuilds<'_> {
             let names = services.iter().zip(edited).filter(|(_, is_edited)| *is_edited != Some(false));
             let names = Vec::from_iter(names.map(|(name, _)| name.as_str())).join(", ");
             if !names.is_empty() {
-                printer::message(&format!("note: edits of the sources of {names} need `orch {command}`"));
+                printer::say(notice::sources_changed(&names, &command));
             }
             return;
         }
@@ -53,9 +54,7 @@ impl StackBuilds<'_> {
         let unknown = with_verdict(None);
         if run.is_none() && !unknown.is_empty() && self.follows_restore(client).await {
             let names = unknown.join(", ");
-            printer::message(&format!(
-                "note: {names} got the image of the snapshot; `orch {command}` builds these sources"
-            ));
+            printer::say(notice::image_of_snapshot_kept(&names, &command));
         }
 
         let names = with_verdict(Some(true));

@@ -12,6 +12,7 @@ use orch_console::connect::connect;
 use orch_console::exit::Exit;
 use orch_console::settings::{Progress, Settings};
 use orch_console::{credentials, printer};
+use orch_notice as notice;
 use orch_oci::Reference;
 use orch_spec::model::{PullPolicy, ServiceSpec};
 
@@ -214,7 +215,7 @@ pub async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> {
         let missing = without_present_images(&client, needed.images.clone()).await;
         let present = needed.images.iter().filter(|image| !missing.contains(image));
         for image in present.clone().filter(|image| is_latest(&image.name)) {
-            printer::message(&format!("note: {} is already present locally; Compose pulls `latest` again", image.name));
+            printer::say(notice::latest_not_pulled(&image.name));
         }
         for service in present.filter_map(|image| needed.services.get(&image.name)).flatten() {
             say(settings, service, "Skipped - Image is already present locally");
@@ -241,7 +242,7 @@ pub async fn stack(settings: &Settings, args: StackPull) -> Result<Exit> {
     let (tolerated, failed): (Vec<_>, Vec<_>) = outcome.failed.into_iter().partition(|failed| tolerated(&failed.image));
     for failed in tolerated {
         let built = if needed.buildable.contains(&failed.image) { "; it must be built" } else { "" };
-        printer::message(&format!("warning: {}{built}", failed.failure.message));
+        printer::say(notice::pull_failed(&failed.failure.message, &built));
     }
     outcome.failed = failed;
     outcome.check(settings)?;

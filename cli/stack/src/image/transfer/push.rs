@@ -11,6 +11,7 @@ use orch_console::connect::connect;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_console::{credentials, printer};
+use orch_notice as notice;
 use orch_oci::Reference;
 
 use super::pull::is_published;
@@ -58,7 +59,7 @@ pub async fn stack(settings: &Settings, args: StackPush) -> Result<Exit> {
     let mut outcome = push(settings, &connect(settings)?, images.into_iter().collect(), "").await?;
     if args.ignore_push_failures {
         for failed in outcome.failed.drain(..) {
-            printer::message(&format!("warning: {}", failed.failure.message));
+            printer::say(notice::push_failed(&failed.failure.message));
         }
     }
     outcome.check(settings)?;

@@ -39,10 +39,7 @@ pub(super) fn concerns(problem: &ProblemView, service: &ServiceView, tasks: &[&T
         // Without a leader, all else may be outdated.
         "quorum-at-risk" => true,
         "node-down" => tasks.iter().any(|task| task.hostname == problem.object),
-        // The tasks of a single host have no host name.
-        "disk-low" => tasks
-            .iter()
-            .any(|task| task.hostname == problem.object || task.hostname.is_empty() && !task.node.is_empty()),
+        "disk-low" | "broken-path" => tasks.iter().any(|task| super::status::is_on_node(task, &problem.object)),
         _ => problem.stack == service.stack && problem.services.contains(&service.name),
     }
 }
@@ -140,7 +137,8 @@ pub(super) fn release(explanation: &Explanation, list: &ReleaseList, now: u64) -
     let age = failed_at.saturating_sub(milliseconds(&found.created_at)?);
     let is_rollback = found.origin == ReleaseOriginView::Rollback;
     let is_present = list.releases.first().is_some_and(|present| present.number == found.number);
-    let can_go_back = list.rollback.is_some() && !list.working_copies.contains(&explanation.service);
+    let can_go_back =
+        list.rollback.is_some() && !explanation.is_working_copy && !explanation.cause_view.is_beyond_release;
     Some(Release {
         number: found.number,
         created_at: found.created_at.clone(),
@@ -158,6 +156,13 @@ pub(super) fn next_step(explanation: &Explanation, view: &StackView, tasks: &[&T
     let circular = [format!("orch -p {stack} why {service}"), format!("orch -p {stack} ps -a")];
     if let Some(own) = problems.iter().find(|it| it.stack == *stack && !circular.contains(&it.hint)) {
         return Some(own.hint.clone());
+    }
+    let first = &explanation.cause_view.first_service;
+    if !first.is_empty() && first != service {
+        return Some(format!("orch -p {stack} why {first}"));
+    }
+    if let Some(path) = problems.iter().find(|problem| problem.kind == "broken-path") {
+        return Some(path.hint.clone());
     }
     if let Some(step) = tasks.iter().zip(&explanation.containers).find_map(|(task, it)| step_of_task(view, task, it)) {
         return Some(step);

@@ -12,6 +12,12 @@ impl Explanation {
     pub fn lines(&self) -> Vec<String> {
         let mut lines = vec![self.headline()];
         lines.extend(self.problems.iter().map(|problem| format!("{}: {}", problem.kind, problem.message)));
+        // The line of a dead port says the same about a socket on loopback.
+        let is_said = self.problems.iter().any(|problem| problem.message.contains(&self.cause))
+            || self.cause_view.first_service == self.service && self.containers.iter().any(|one| !one.ports.is_empty());
+        if self.cause_view.is_hidden && !is_said {
+            lines.push(format!("cause: {}", self.cause));
+        }
         if !self.unreachable.is_empty() {
             let others = self.unreachable.join(", ");
             lines.push(format!("networks: {}; it shares none with {others}", self.networks.join(", ")));
@@ -27,13 +33,14 @@ impl Explanation {
                 self.further, self.stack
             ));
         }
-        if let Some(release) = &self.release {
+        // The first release has changed nothing, and no release has the code of a working copy.
+        if let Some(release) = self.release.as_ref().filter(|release| release.number > 1 && !self.is_working_copy) {
             lines.push(String::new());
             lines.push(self.release_line(release));
         }
         if !self.next.is_empty() {
             lines.push(String::new());
-            lines.push(format!("next: {}", self.next));
+            lines.push(format!("next: {}", orch_console::next_step::alone(&self.next)));
         }
         lines.iter().map(|line| inert(line)).collect()
     }
@@ -71,6 +78,8 @@ fn add_container(container: &Container, lines: &mut Vec<String>) {
     };
     lines.push(format!("{}{node}: {}{restarts}", container.name, container.state));
     let exit = match container.finished_at {
+        // The kernel has killed a child, and the container goes on.
+        None if container.exit_cause == ExitCause::OutOfMemory && container.restarts == 0 => "a process".to_owned(),
         None => "last exit".to_owned(),
         // A host without power records no time.
         time if container.exit_cause == ExitCause::HostRestart => format!("last exit, noticed {}", ago(time)),

@@ -11,6 +11,7 @@ use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice::{self as notice, Notice};
 
 use crate::client::events;
 use crate::follow::{self, Follow, way_back};
@@ -42,9 +43,7 @@ pub(super) async fn follow(
     let (back, own) = match &releases[..] {
         [back, own, ..] if back.index >= index && back.origin == ReleaseOriginView::Rollback => (back, own),
         _ => {
-            printer::message(
-                "warning: nothing is rolled back; `orch release ls` shows the releases, `orch events` the reason",
-            );
+            printer::say(notice::nothing_rolled_back());
             return Err(error);
         }
     };
@@ -84,11 +83,11 @@ async fn await_verdict(client: &Client, stack: &str, index: u64) -> Vec<ReleaseV
 }
 
 /// The warnings of a change that the leader has made by itself. They are events of its log entry.
-async fn warnings_of(client: &Client, stack: &str, index: u64) -> Result<Vec<String>> {
+async fn warnings_of(client: &Client, stack: &str, index: u64) -> Result<Vec<Notice>> {
     let mut warnings = Vec::new();
     for mut event in events::since(client, stack, index - 1).await? {
         if event.action == EventAction::Warning && event.index == index {
-            warnings.extend(event.attributes.remove("message"));
+            warnings.extend(event.attributes.remove("message").map(Notice::relayed));
         }
     }
     Ok(warnings)

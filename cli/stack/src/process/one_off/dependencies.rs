@@ -8,6 +8,7 @@ use orch_api::control::{ApplyRequest, UpOptions};
 use orch_api::routes;
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice::Notice;
 use orch_spec::model::{DependencyCondition, ServiceSpec, StackSpec};
 use orch_spec::request::Goal;
 
@@ -24,7 +25,7 @@ pub(super) async fn start(
     loaded: &Loaded,
     service: &ServiceSpec,
     images: &Images<'_>,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Notice>> {
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if dependencies.is_empty() {
         return Ok(Vec::new());

@@ -6,6 +6,7 @@ use anyhow::Result;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
+use orch_notice as notice;
 use orch_spec::code;
 use orch_spec::diagnostic::Diagnostic;
 use orch_spec::load::{LoadRequest, Skip, load as load_spec};
@@ -47,7 +48,9 @@ pub fn select(settings: &Settings, services: Services, removes_volumes: bool) ->
         None => FileView::None,
         Some(Read { malformed: Some(error), .. }) => FileView::Invalid(error),
         Some(Read { outline, problems, .. }) => {
-            printer::warnings(if removes_volumes { &problems } else { &[] });
+            for problem in problems.iter().filter(|_| removes_volumes) {
+                printer::say(notice::file_read_in_part(problem));
+            }
             FileView::Valid(outline)
         }
     };

@@ -5,6 +5,8 @@
 //! Every manager admits every plan, so only what keeps the state valid is checked here: no route is served twice, and no service names
 //! a removed network or volume. All else is in the [`Verdict`] that the leader has given the plan.
 
+use orch_notice as notice;
+
 use super::bound::Bound;
 use super::effects::Effects;
 use super::grants::Requester;
@@ -80,7 +82,7 @@ fn check_and_follow_verdict(
         check_validity(Effects { state, records: &records }, origin)?;
     }
 
-    answer.warnings.splice(0..0, consequences.iter().map(ToString::to_string));
+    answer.warnings.splice(0..0, consequences.iter().map(|consequence| notice::consequence(consequence)));
     answer.warnings.extend(warnings);
     answer.plan.consequences.clone_from(&consequences);
     records.consequences = consequences;

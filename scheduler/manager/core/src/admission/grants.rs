@@ -18,6 +18,7 @@ mod store;
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_assignment::FileAssignment;
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NetworkName;
 use orch_spec::model::{MountSource, NetworkMode, ServiceSpec};
 
@@ -46,7 +47,7 @@ pub(crate) enum Requester {
 
 impl State {
     /// Adds to a plan the grants that its stack has afterwards. Returns a warning.
-    pub(crate) fn plan_grants(&self, records: &mut Records, requester: Requester) -> Option<String> {
+    pub(crate) fn plan_grants(&self, records: &mut Records, requester: Requester) -> Option<Notice> {
         if legacy::records_no_grants(self) {
             return None;
         }
@@ -291,7 +292,7 @@ impl PlannedStack<'_> {
     }
 
     /// Records where the stack's backups go. Returns a warning if a stack file takes over the repository of a removed client.
-    fn record_repository(self, grants: &mut Grants, requester: Requester) -> Option<String> {
+    fn record_repository(self, grants: &mut Grants, requester: Requester) -> Option<Notice> {
         let Self { state, records, stack } = self;
         let Some(repo) = stack.data.repo() else {
             grants.repository = None;
@@ -303,10 +304,7 @@ impl PlannedStack<'_> {
         // A user who deploys a whole file with the repository of a removed client chooses that repository again.
         let is_whole_file = records.stated.as_ref().is_some_and(|stated| stated.is_whole && stated.is_file);
         if is_whole_file && let Some(client) = grants.former_repo_client(stack, &state.security.clients) {
-            let warning = format!(
-                "the backups of stack {} go to {repo} again, which the removed client {client} had chosen",
-                stack.name
-            );
+            let warning = notice::backups_return_to_repository(&stack.name, &repo, &client);
             grants.repository = Some(choice);
             return Some(warning);
         }

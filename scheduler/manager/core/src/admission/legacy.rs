@@ -14,6 +14,8 @@ mod rights;
 mod route_warnings;
 mod situation;
 
+use orch_notice::Notice;
+
 pub(crate) use self::situation::drop_ended_consequences;
 use super::bound::Bound;
 use super::effects::Effects;
@@ -50,7 +52,9 @@ pub(super) fn judge(
 ) -> Result<Planned, Refusal> {
     let bound = bound.map(rights::Bound::from);
     let mut planned = checks::check_and_judge(state, origin, bound.as_ref(), planned)?;
-    planned.answer.warnings.extend(checks::warnings(Effects { state, records: &planned.records }, origin));
+    planned.answer.warnings.extend(
+        checks::warnings(Effects { state, records: &planned.records }, origin).into_iter().map(Notice::relayed),
+    );
     Ok(planned)
 }
 

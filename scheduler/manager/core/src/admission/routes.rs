@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::ingress::{KEY, Route, host};
 
 use super::effects::Effects;
@@ -94,7 +95,7 @@ pub(super) fn check_ports_of_all(effects: Effects<'_>) -> Result<(), Clash> {
 }
 
 /// Takes from a rollback the routes that have since gone to another service, or whose host another stack has. Returns warnings of that.
-pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
+pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<Notice> {
     let Some(stack) = records.stack.as_ref().map(|stack| stack.name.clone()) else { return Vec::new() };
     let present: BTreeSet<_> = state.stack_routes(&stack).map(|served| served.route.place()).collect();
     let foreign = state.foreign_hosts(|other| other != stack);
@@ -114,7 +115,7 @@ pub(super) fn drop_taken(state: &State, records: &mut Records) -> Vec<String> {
             let place = route.place();
             if of_siblings.contains(&place) || !present.contains(&place) && foreign(route).is_some() {
                 let Route { host, path, .. } = route;
-                warnings.push(format!("service {name} does not get {host}{path} back: another service has it"));
+                warnings.push(notice::route_not_returned(&name, &host, &path));
             } else {
                 free.push(route.clone());
             }

@@ -31,6 +31,9 @@ impl Display for Consequence {
                 write!(f, "service {service} has written to {folder}, which is gone; it starts on an empty one")
             }
             Self::WritablePath { service, folder } => write!(f, "service {service} can write to the host's {folder}"),
+            Self::LostHost { service, host } => {
+                write!(f, "{host} is no longer served: service {service} has no route for it")
+            }
             Self::NewRoute { service, host, path } => {
                 write!(f, "{host}{path} opens to all, and leads to service {service}")
             }

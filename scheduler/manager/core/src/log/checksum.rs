@@ -264,13 +264,16 @@ mod tests {
     #[test]
     fn words_of_warnings_and_notes_reach_no_checksum() {
         let sums = |warning: &str, notes: &[&str]| -> Vec<Option<u32>> {
-            let notes = notes.iter().map(|note| (*note).to_owned()).collect();
+            let notes = notes.iter().map(|note| orch_notice::Notice::relayed(*note)).collect();
             let answer = crate::answer::Answer { notes, ..Default::default() };
             let mut state = of(0);
-            state.requests.note(7, 0, &answer, vec![warning.to_owned()]);
+            state.requests.note(7, 0, &answer, vec![orch_notice::Notice::relayed(warning)]);
             state.requests.keep_plan(7, &answer);
 
-            let restored = Some(RestoreSummary { warnings: vec![warning.to_owned()], ..RestoreSummary::default() });
+            let restored = Some(RestoreSummary {
+                warnings: vec![orch_notice::Notice::relayed(warning)],
+                ..RestoreSummary::default()
+            });
             state.snapshots.insert("s".to_owned(), StackSnapshot { restored, ..StackSnapshot::default() });
             let attributes = vec![("message".into(), warning.to_owned())];
             state.events.push(Event { action: "warning".into(), attributes, ..Event::default() });

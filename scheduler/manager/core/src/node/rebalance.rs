@@ -9,6 +9,7 @@ mod legacy;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::task::DesiredTask;
 
@@ -69,6 +70,27 @@ pub fn plan(state: &State, most: usize) -> Vec<TaskMove> {
         moves.push(next);
     }
     moves
+}
+
+/// Names the services that one failure would take down, although another node could have one of their replicas.
+pub fn warnings(state: &State, stack: &crate::state::Stack) -> Vec<Notice> {
+    let mut warnings = Vec::new();
+    if !state.has_several_nodes() {
+        return warnings;
+    }
+
+    let mut cache = Cache::default();
+    for service in stack.services.keys() {
+        let replicas = state.service_tasks(&stack.name, service).filter(|task| task.is_replica() && task.is_wanted());
+        let [task, others @ ..] = &replicas.collect::<Vec<_>>()[..] else { continue };
+        let Some(node) = &task.node else { continue };
+
+        let is_crowded = !others.is_empty() && others.iter().all(|other| other.node == task.node);
+        if is_crowded && why_fixed(state, task, &mut cache).is_none() && best_target(state, task, node).is_some() {
+            warnings.push(notice::replicas_on_one_node(service, &stack.name, &state.hostname(node)));
+        }
+    }
+    warnings
 }
 
 fn best_move(state: &State) -> Option<TaskMove> {

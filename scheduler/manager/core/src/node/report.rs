@@ -117,6 +117,10 @@ impl State {
     }
 
     fn settle_marks(&mut self, moment: Moment, marks: Marks, changes: &mut Changes) {
+        for stack in &marks.answered {
+            self.revise_by_answers(stack, moment.now_ms, changes);
+        }
+
         let mut settling = Settling::new(self, moment, changes);
         if marks.frees_resources {
             settling.mark_placement();

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use orch_assignment::NodeFacts;
+use orch_notice as notice;
 use orch_spec::address_pool::{AddressPool, DEFAULT_SIZE, Overlap};
 use orch_spec::id::{NetworkName, TaskId};
 
@@ -70,9 +71,7 @@ pub(crate) fn pools(
 
 fn warn_of_hidden_route(draft: &mut Draft<'_>, used: &UsedSubnets, network: &NetworkName, subnet: IpNet) {
     if let Some((_, route)) = used.routes.iter().find(|(route, _)| Overlap::of(subnet, *route) == Overlap::Hides) {
-        draft.warn(format!(
-            "subnet {subnet} of network {network} lies within {route}, and hides the machines with its addresses"
-        ));
+        draft.warn(notice::subnet_hides_route(&subnet, &network, &route));
     }
 }
 
@@ -376,10 +375,7 @@ pub(super) fn warn_of_stale_address(draft: &mut Draft<'_>, address: IpAddr, heir
     for node in state.nodes.values() {
         let Some(owner) = node.stale_addresses.get(&address).filter(|owner| !is_own(owner)) else { continue };
         let host = &node.facts.hostname;
-        draft.warn_once(format!(
-            "{heir} gets the address {address}, to which the silent node {host} may still send the requests for {owner}; \
-             bring that node back, or remove it with `orch node rm --force {host}`"
-        ));
+        draft.warn_once(notice::address_of_silent_node(&heir, &address, &host, &owner));
     }
 }
 

@@ -5,6 +5,7 @@ pub(super) mod legacy;
 
 use std::collections::BTreeMap;
 
+use orch_notice as notice;
 use orch_spec::id::TaskId;
 use orch_spec::task::{DesiredTask, TaskState};
 
@@ -183,15 +184,15 @@ impl Draft<'_> {
         let mut outdated = Vec::new();
         for task in self.task_operations.keys().filter_map(|id| self.task(id)) {
             let Some(service) = self.stack.services.get(&task.service) else { continue };
-            if task.is_replica() && !service.is_rolling() && task.generation < service.generation {
+            // A rollback keeps the containers that have its version.
+            let has_other_version = task.revision != service.revision || task.image_id != service.image_id;
+            if task.is_replica() && !service.is_rolling() && task.generation < service.generation && has_other_version {
                 outdated.push(task.service.clone());
             }
         }
 
         for name in outdated {
-            self.warn_once(format!(
-                "service {name} runs its former version, because its update has failed; `orch up` tries that again"
-            ));
+            self.warn_once(notice::former_version_runs(&name));
         }
     }
 }

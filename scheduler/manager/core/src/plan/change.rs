@@ -4,6 +4,7 @@ mod legacy;
 
 use std::collections::BTreeSet;
 
+use orch_notice as notice;
 use orch_spec::id::TaskId;
 use orch_spec::model::ServiceSpec;
 use orch_spec::request::{
@@ -80,9 +81,7 @@ fn leave_out_tools(state: &State, stack: &str, selected: &mut Selected) {
     for name in stack.services.keys().filter(|name| state.is_spent_tool(stack, name)) {
         if selected.services.remove(name) {
             selected.is_whole = false;
-            selected
-                .notes
-                .push(format!("service {name} has a profile and has ended; it runs again only if you name it"));
+            selected.notes.push(notice::ended_tool_not_started(&name));
         }
     }
 }

@@ -4,6 +4,7 @@ mod legacy;
 
 use std::collections::BTreeSet;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::TaskId;
 use orch_spec::request::{DownOptions, Outline, Selected};
 
@@ -31,9 +32,7 @@ pub(crate) fn plan(state: &State, request: &Down, moment: Moment) -> Result<Plan
     planned.records.audience = super::Audience::NoOne;
     if !kept.is_empty() {
         let list = kept.join(", ");
-        let text = format!(
-            "orphaned services, which are no longer in the file, are kept: {list}; --remove-orphans removes them"
-        );
+        let text = notice::orphans_kept(&list);
         planned.answer.warnings.insert(0, text);
     }
     Ok(planned)
@@ -184,11 +183,11 @@ fn is_emptied(draft: &Draft<'_>) -> bool {
 }
 
 /// Names the services for which a selected volume stays, and the command that removes it. `None`: no service holds it.
-fn why_kept(state: &State, volume: &Volume, selected: &Selected, file: Option<&Outline>) -> Option<String> {
+fn why_kept(state: &State, volume: &Volume, selected: &Selected, file: Option<&Outline>) -> Option<Notice> {
     let name = &volume.name;
     let elsewhere = state.mounting_elsewhere(volume);
     if !elsewhere.is_empty() {
-        return Some(format!("volume {name} is kept for another stack: it is used by {}", elsewhere.join(", ")));
+        return Some(notice::volume_kept_for_stack(&name, &elsewhere.join(", ")));
     }
 
     let holders: Vec<_> = state.own_holders(volume, selected, file).into_iter().collect();
@@ -204,7 +203,7 @@ fn why_kept(state: &State, volume: &Volume, selected: &Selected, file: Option<&O
     } else {
         format!("volume rm {name}")
     };
-    Some(format!("volume {name} is kept for {}; `orch {command}` removes it", holders.join(", ")))
+    Some(notice::volume_kept_for_service(&name, &holders.join(", "), &command))
 }
 
 /// Whether `down` knows a service by this name: it is deployed, has containers, or is in the stack file.
@@ -279,7 +278,7 @@ fn remove_networks(draft: &mut Draft<'_>, downs: &[(TaskId, OperationId)]) {
         let mut users: Vec<String> = staying.map(|task| task.container_name.clone()).collect();
         users.extend(draft.state.network_holders(network, &draft.stack.name));
         if !users.is_empty() {
-            draft.warn(format!("network {name} is kept: it is still used by {}", users.join(", ")));
+            draft.warn(notice::network_in_use(&name, &users.join(", ")));
             continue;
         }
 
@@ -305,7 +304,7 @@ fn remove_volumes(
         let staying: Vec<String> = staying.map(|task| task.container_name.clone()).collect();
         let staying = if staying.is_empty() { state.foreign_holders(volume) } else { staying };
         if !staying.is_empty() {
-            draft.warn(format!("volume {name} is kept: it is still used by {}", staying.join(", ")));
+            draft.warn(notice::volume_in_use(&name, &staying.join(", ")));
             continue;
         }
 

@@ -5,6 +5,7 @@ mod legacy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_notice::Notice;
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::StackSpec;
 use orch_spec::task::DesiredTask;
@@ -135,7 +136,7 @@ pub(crate) struct Draft<'s> {
     pub(crate) state: &'s State,
     pub(crate) moment: Moment,
     pub(crate) plan: Plan,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Notice>,
     /// Overlay over the state's records.
     pub(crate) records: Records,
     /// The planned stack.
@@ -433,13 +434,13 @@ impl<'s> Draft<'s> {
         new.or_else(|| self.state.task_named(name).and_then(|task| self.task(&task.id)))
     }
 
-    pub(crate) fn warn(&mut self, text: impl Into<String>) {
-        self.warnings.push(text.into());
+    pub(crate) fn warn(&mut self, warning: Notice) {
+        self.warnings.push(warning);
     }
 
-    pub(crate) fn warn_once(&mut self, text: String) {
-        if !self.warnings.contains(&text) {
-            self.warnings.push(text);
+    pub(crate) fn warn_once(&mut self, warning: Notice) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod legacy;
 
+use orch_notice as notice;
 use orch_spec::model::MountSource;
 
 use super::desired::Version;
@@ -34,9 +35,7 @@ pub(super) fn choose_image(
     let present = service.image_id.clone();
     if updates.is_rejected(&named) && planned.updates_itself && !is_forced {
         let image = &planned.spec.image;
-        draft.warn(format!(
-            "service {name} keeps its image: {image} means one that was rolled back; --force-recreate deploys it"
-        ));
+        draft.warn(notice::rolled_back_image_not_deployed(&name, &image));
         return present;
     }
     if updates.replaced.as_ref() == Some(&named) { present } else { named }
@@ -73,7 +72,7 @@ pub(super) fn deployed_instead(
         _ => return None,
     };
 
-    draft.warn(format!("service {name} keeps its version: the stack file {why}"));
+    draft.warn(notice::version_kept(&name, &why));
     Some(Version { revision: Revision::clone(state.revision(deployed.revision)), image_id: deployed.image_id })
 }
 
@@ -136,7 +135,7 @@ fn warn_of_upgrade_while_down(draft: &mut Draft<'_>, name: &str, image_id: &str)
     let revision = state.revision(last.revision);
     let has_data = revision.spec.build.is_none() && mounts_data(revision);
     if has_data && !draft.stack.services.contains_key(name) && are_other_images(&last.image_id, image_id) {
-        draft.warn(format!("service {name} starts on its data with another image than before `down`"));
+        draft.warn(notice::other_image_on_data(&name));
     }
 }
 
@@ -151,9 +150,7 @@ pub(super) fn unless_taken_back(draft: &mut Draft<'_>, name: &str, planned: &Rev
     let Some(number) = taken_back(draft, name, &named) else { return named };
 
     let present = service.image_id.clone();
-    draft.warn(format!(
-        "service {name} keeps its image: {image} means that of release {number}, which was taken back; --force deploys it"
-    ));
+    draft.warn(notice::rolled_back_image_not_written(&name, &image, &number));
     present
 }
 
@@ -182,7 +179,9 @@ pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, planned: &Re
         draft.warn(warning);
         return;
     }
-    draft.warn(format!(
-        "service {name} gets the image of release {number} again, which a rollback or a restore has replaced by an older one"
-    ));
+    // The image of a working copy does not have its code.
+    if state.is_working_copy(&draft.stack.name, name) {
+        return;
+    }
+    draft.warn(notice::rolled_back_image_deployed(&name, &number));
 }

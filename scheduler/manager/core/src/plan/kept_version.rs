@@ -3,6 +3,8 @@
 //! Releases, snapshots and later replacements read the service's record. With the version of the file there, a backup would pair the data
 //! with a version that has never opened it.
 
+use orch_notice as notice;
+
 use super::desired::Version;
 use super::diff::explain_changes;
 use super::draft::Draft;
@@ -27,9 +29,7 @@ pub(super) fn kept_version(
     }
 
     if planned.has_other_egress(&kept) {
-        draft.warn_once(format!(
-            "the changed `x-egress` of service {name} holds only when `up` recreates its containers"
-        ));
+        draft.warn_once(notice::egress_awaits_up(&name));
     }
     // A new restriction needs no new container, and must not wait for one.
     kept.take_routes_with_own_ports(&planned);

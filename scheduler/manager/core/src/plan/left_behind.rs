@@ -7,6 +7,7 @@ mod legacy;
 
 use std::collections::BTreeSet;
 
+use orch_notice as notice;
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{MountSource, ServiceSpec};
 
@@ -90,9 +91,7 @@ fn by_becoming_global(draft: &mut Draft<'_>, name: &str, new: &Revision) {
 /// that, so it is no consequence: a pipeline that refuses those could never deploy.
 pub(super) fn by_start_first(draft: &mut Draft<'_>, name: &str, spec: &ServiceSpec) {
     if let Some(paths) = anonymous(draft, name, spec) {
-        draft.warn(format!(
-            "service {name}: with `start-first`, new containers get an empty anonymous volume at {paths}"
-        ));
+        draft.warn(notice::start_first_empties_volume(&name, &paths));
     }
 }
 
@@ -216,7 +215,7 @@ fn note_move(draft: &mut Draft<'_>, name: &str, paths: &str) {
 
 fn note(draft: &mut Draft<'_>, consequence: Consequence) {
     if legacy::only_warns(draft.state) {
-        return draft.warn_once(consequence.to_string());
+        return draft.warn_once(notice::consequence(&consequence));
     }
 
     if !draft.records.left_behind.contains(&consequence) {

@@ -3,6 +3,7 @@
 //! Nothing is planned here: [`relocate`](crate::settle::relocate) replaces such tasks, whether the file or the node has changed. But the plan must
 //! mention it.
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::{NodeId, TaskId};
 
 use super::Verb;
@@ -42,7 +43,7 @@ pub(super) fn report_relocations(draft: &mut Draft<'_>, desired: &DesiredService
 }
 
 /// Says why the tasks on `home` cannot move, and what becomes of them.
-fn no_other_node(draft: &Draft<'_>, desired: &DesiredService<'_>, missed: &Obstacle, home: &NodeId) -> String {
+fn no_other_node(draft: &Draft<'_>, desired: &DesiredService<'_>, missed: &Obstacle, home: &NodeId) -> Notice {
     let state = draft.state;
     let revision = draft.revision(desired.revision);
     let service = desired.service;
@@ -53,9 +54,7 @@ fn no_other_node(draft: &Draft<'_>, desired: &DesiredService<'_>, missed: &Obsta
     {
         let node = state.hostname(home);
         let missed = missed.on_one();
-        return format!(
-            "service {service}: volume {volume} is on {node}, which {missed}, so its tasks {result}; `orch volume mv {volume} NODE` moves it"
-        );
+        return notice::volume_on_unsuitable_node(&service, &volume, &node, &missed, &result);
     }
 
     let folders = state.mounted_folders(&draft.stack.name, service, revision);
@@ -63,16 +62,14 @@ fn no_other_node(draft: &Draft<'_>, desired: &DesiredService<'_>, missed: &Obsta
     if let Some(MountedFolder { path, .. }) = only_here {
         let node = state.hostname(home);
         let missed = missed.on_one();
-        return format!(
-            "service {service}: folder {path} is on {node}, which {missed}, so its tasks {result}; run `orch down {service}`, copy the folder to the same path of the new node, and run `orch up` again"
-        );
+        return notice::folder_on_unsuitable_node(&service, &path, &node, &missed, &result);
     }
 
     let wish = match missed {
         Obstacle::Constraint(constraint) => format!("meets `{constraint}` and"),
         _ => "of its platform".to_owned(),
     };
-    format!("service {service}: no other node {wish} has room, so its tasks {result}")
+    notice::no_suitable_node(&service, &wish, &result)
 }
 
 fn name(node: &crate::state::Node, id: &NodeId) -> String {

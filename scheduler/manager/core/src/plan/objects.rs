@@ -5,6 +5,7 @@ mod legacy;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use orch_notice as notice;
 use orch_spec::id::{NetworkName, TaskId};
 use orch_spec::lan::{self, Lan};
 use orch_spec::model::{StackSpec, VolumeSpec};
@@ -74,7 +75,7 @@ fn warn_of_local_network(draft: &mut Draft<'_>, name: &NetworkName) {
 
     let is_local = draft.network(name).is_some_and(|network| !network.spans_nodes() && network.lan.is_none());
     if is_local && draft.state.has_several_nodes() {
-        draft.warn(format!("network {name} connects only containers on the same node; `orch network create -d overlay` makes one for all nodes"));
+        draft.warn(notice::network_on_one_node(&name));
     }
 }
 
@@ -137,7 +138,7 @@ fn ensure_network(
     }
     let is_in_use = !removing && !present.users.is_empty();
     if is_in_use && !draft.recreates {
-        draft.warn(format!("network {name} stays as it is ({change}); `orch up` recreates it with its containers"));
+        draft.warn(notice::network_not_changed(&name, &change));
         return Ok(());
     }
     replace_network(draft, key, name, definition, endpoints, &change)
@@ -417,9 +418,7 @@ fn take_over_volume(draft: &mut Draft<'_>, key: &str, spec: &VolumeSpec) {
     }
 
     draft.plan.settings.push(format!("take over volume {name}"));
-    draft.warn(format!(
-        "volume {name} already exists; stack {stack} takes it over with its data, and `down -v` removes it unless it is `external`"
-    ));
+    draft.warn(notice::volume_taken_over(&name, &stack));
 }
 
 /// After a restore, a node that has not reported yet may have data that the backup does not know.
@@ -433,7 +432,7 @@ fn warn_of_unknown_copies(draft: &mut Draft<'_>, name: &str) {
     let silent: Vec<&str> = silent.map(|node| node.facts.hostname.as_str()).collect();
     if !silent.is_empty() {
         let nodes = silent.join(", ");
-        draft.warn(format!("volume {name} is new and empty; it is not known whether {nodes} has one of this name"));
+        draft.warn(notice::volume_maybe_elsewhere(&name, &nodes));
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::ingress::{Route, Tls};
 use orch_spec::model::PortSpec;
 
@@ -51,7 +52,7 @@ pub(crate) fn carry_policy(
     previous: &mut Revision,
     takes_routes: bool,
     going_back: PreviousSecrets,
-) -> Vec<String> {
+) -> Vec<Notice> {
     let ServiceRef { stack, name } = service;
     let undoes_failure = only_failures_followed(state, service, &previous.routes);
 
@@ -71,7 +72,7 @@ pub(crate) fn carry_policy(
     }
 
     let of_secrets = keep_secrets(state, service, previous, going_back);
-    warnings.into_iter().map(|text| format!("service {name} {text}")).chain(of_secrets).collect()
+    warnings.into_iter().map(|text| notice::policy_kept(&name, &text)).chain(of_secrets).collect()
 }
 
 /// The specification that has the present policy of a service: the deployed one, or after `down` that of the last release.

@@ -5,6 +5,7 @@ mod legacy;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use orch_notice as notice;
 use orch_spec::model::{StackSpec, VolumeSpec};
 use orch_spec::swarm;
 
@@ -74,7 +75,7 @@ impl<'s> Write<'s> {
         }
         let file = revision::fill_external(state, &Arc::new(file));
 
-        let mut draft = up::start_draft(state, &file, &[], moment)?;
+        let mut draft = up::start_draft(state, &file, (&[], None), moment)?;
         draft.stack.is_implicit |= !state.stacks.contains_key(stack);
         if spec.image.is_empty() {
             return Err(SpecFault::Options(format!("service {name} has no image")).into());
@@ -111,9 +112,7 @@ impl<'s> Write<'s> {
         if self.is_new {
             check_room(&self.draft, name, &self.revision)?;
         } else if self.revision.spec.is_scheduled() {
-            self.draft.warn(format!(
-                "service {name} runs on its schedule, so no run begins now: wait for none (--detach), or use `orch job run`"
-            ));
+            self.draft.warn(notice::scheduled_job_not_run(&name));
         }
         Ok(())
     }
@@ -170,7 +169,7 @@ fn warn_of_lost_routes(draft: &mut Draft<'_>, name: &str, revision: &Revision) {
     }
 
     if !removed.routes.is_empty() {
-        draft.warn(format!("service {name} had `x-ingress` before its removal; `orch up` sets it again"));
+        draft.warn(notice::routes_not_written(&name));
     }
 }
 
@@ -267,7 +266,7 @@ fn ensure_volumes(
                 return Err(SpecFault::Options(format!("volume {name} is being removed")).into());
             }
             if wanted.is_some_and(|wanted| !wanted.driver_opts.is_empty() && wanted.driver_opts != volume.driver_opts) {
-                draft.warn(format!("volume {name} exists, and keeps the options that it was created with"));
+                draft.warn(notice::volume_options_kept(&name));
             }
         }
 

@@ -4,6 +4,7 @@ mod legacy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice as notice;
 use orch_spec::id::TaskId;
 use orch_spec::model::{FailureAction, RestartCondition, ServiceSpec, UpdateOrder};
 use orch_spec::task::{DesiredTask, TaskState};
@@ -382,7 +383,7 @@ fn begin_rollout(
     if let Some(last) = last.filter(|last| last.state == RolloutState::RolledBack) {
         let name = desired.service;
         let why = &last.message;
-        draft.warn(format!("the last update of service {name} was rolled back ({why}); it is updated again now"));
+        draft.warn(notice::update_tried_again(&name, &why));
     }
 
     let previous = record_previous_version(draft, desired);
@@ -757,7 +758,7 @@ fn update_specification(draft: &mut Draft<'_>, desired: &DesiredService<'_>, id:
     let old = draft.revision(task.revision);
     let new = draft.revision(desired.revision);
     if old.limits_egress != new.limits_egress || old.limits_egress && old.spec.egress() != new.spec.egress() {
-        draft.warn_once(format!("the changed `x-egress` of service {} holds only for new containers", desired.service));
+        draft.warn_once(notice::egress_for_new_containers(&desired.service));
     }
 }
 

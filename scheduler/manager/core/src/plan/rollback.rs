@@ -7,6 +7,7 @@ mod legacy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::{ServiceSpec, UpdateOrder};
 
 use super::draft::RestoreScope;
@@ -101,7 +102,7 @@ pub(crate) fn plan_rollback(
 
     let revision = draft.revision(id).clone();
     if revision.spec.deploy.mode.is_job() && !revision.spec.is_scheduled() {
-        draft.warn(format!("job {name} runs again, in its former version"));
+        draft.warn(notice::job_runs_in_former_version(&name));
     }
     restore_ports(&mut draft, name, &revision);
     draft.finish_unattended()
@@ -133,7 +134,7 @@ fn restore_ports(draft: &mut Draft<'_>, name: &str, revision: &Revision) {
     }
 
     if let Err(refusal) = publish::ensure(draft, name, revision) {
-        draft.warn(format!("service {name} keeps its present ports: {refusal}"));
+        draft.warn(notice::ports_not_rolled_back(&name, &refusal));
     }
 }
 
@@ -143,7 +144,7 @@ pub(crate) fn adapt_to_present(
     service: ServiceRef<'_>,
     wanted: &mut Revision,
     secrets: PreviousSecrets,
-) -> Vec<String> {
+) -> Vec<Notice> {
     let warnings = carry_policy(state, service, wanted, false, secrets);
     *wanted = revision::with_present_folders(state, service.stack, std::mem::take(wanted));
     warnings

@@ -5,6 +5,7 @@ mod legacy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_notice as notice;
 use orch_spec::id::TaskId;
 use orch_spec::model::{PublishMode, ServiceSpec, StackSpec};
 use orch_spec::task::DesiredTask;
@@ -33,7 +34,7 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
     }
     super::job_run::check_manual_run(&request.service, &request.one_off)?;
 
-    let mut draft = up::start_draft(state, &spec, &request.files, moment)?;
+    let mut draft = up::start_draft(state, &spec, (&request.files, None), moment)?;
     stack_data::keep_settings(&mut draft);
     draft.ignores_orphans = request.ignore_orphans;
 
@@ -71,10 +72,7 @@ fn with_own_ports(draft: &mut Draft<'_>, request: &RunOneOff) -> Arc<ServiceSpec
         let number = port.published.map(|range| range.start);
         let protocol = port.protocol.to_string();
         match taken.iter().find(|mesh| Some(mesh.published) == number && mesh.protocol == protocol) {
-            Some(mesh) => draft.warn(format!(
-                "port {} leads to service {}, and not to this container",
-                mesh.published, request.service
-            )),
+            Some(mesh) => draft.warn(notice::port_leads_to_service(&mesh.published, &request.service)),
             None => port.mode = PublishMode::Host,
         }
     }

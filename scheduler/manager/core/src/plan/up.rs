@@ -3,10 +3,12 @@
 mod defined_names;
 mod legacy;
 mod one_service;
+mod origin;
 mod orphans;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice as notice;
 use orch_spec::id::NetworkName;
 use orch_spec::model::{NetworkMode, ServiceSpec, StackSpec};
 use orch_spec::{schedule, swarm};
@@ -51,7 +53,7 @@ pub(crate) fn plan_up_or_restore(
     let spec = revision::fill_external(state, &request.spec);
     state.check_not_restoring(&spec.name)?;
 
-    let mut draft = start_draft(state, &spec, &request.files, moment)?;
+    let mut draft = start_draft(state, &spec, (&request.files, Some(&request.options)), moment)?;
     if let Some(restored) = restored {
         stack_data::begin_restore(&mut draft, &spec, restored);
     }
@@ -64,10 +66,7 @@ pub(crate) fn plan_up_or_restore(
 
     check_options(&spec, &request.options)?;
     if request.options.rollback && request.options.renew_anonymous_volumes {
-        draft.warn(
-            "a rollback does not bring back the anonymous volumes that -V replaces; `undo` after `--snapshot` does"
-                .to_owned(),
-        );
+        draft.warn(notice::rollback_lacks_renewed_volumes());
     }
 
     let selection = select(&mut draft, &spec, &request.options.services, request.options.no_deps)?;
@@ -75,7 +74,7 @@ pub(crate) fn plan_up_or_restore(
         if !spec.services[job].has_triggers() || request.options.incidental {
             continue;
         }
-        draft.warn(format!("`up` does not run job {job}; `orch run {job}` does"));
+        draft.warn(notice::job_not_run_by_up(&job));
     }
 
     if request.options.remove_orphans && may_succeed_orphan(&draft, &spec) {
@@ -131,7 +130,7 @@ fn check_not_hidden(state: &State, file: &StackSpec) -> Result<(), Clash> {
 pub(crate) fn start_draft<'s>(
     state: &'s State,
     spec: &StackSpec,
-    files: &[String],
+    (files, options): (&[String], Option<&UpOptions>),
     moment: Moment,
 ) -> Result<Draft<'s>, Refusal> {
     if !is_stack_name(&spec.name) {
@@ -153,21 +152,10 @@ pub(crate) fn start_draft<'s>(
     }
 
     if !files.is_empty() {
-        record_files(&mut draft, spec, files);
+        origin::record(&mut draft, spec, files, options);
+        draft.stack.defined_names = defined_names::of(draft.state, spec);
     }
     Ok(draft)
-}
-
-fn record_files(draft: &mut Draft<'_>, spec: &StackSpec, files: &[String]) {
-    // Only the first file counts: further ones are overrides.
-    if !draft.stack.files.is_empty() && draft.stack.files.first() != files.first() {
-        let name = &spec.name;
-        let previous = draft.stack.files.join(", ");
-        draft.warn(format!("stack {name} was last applied from {previous}; is this another stack with the same name?"));
-    }
-
-    draft.stack.files = files.to_vec();
-    draft.stack.defined_names = defined_names::of(draft.state, spec);
 }
 
 /// Lower-case letters, digits, `-`, `_`; begins with a letter or digit (Compose specification, "name").
@@ -247,8 +235,7 @@ pub(crate) fn select(
                     }
                 }
                 None if !required => {
-                    draft
-                        .warn(format!("service {service}: the stack does not define its optional dependency {needed}"));
+                    draft.warn(notice::optional_dependency_undefined(&service, &needed));
                 }
                 None => return Err(SpecFault::Undefined { service, kind: "service", key }.into()),
             }
@@ -354,7 +341,7 @@ impl Up<'_> {
         for name in order.iter().filter(|name| self.selection.all.contains(*name)) {
             let Some(service) = spec.services.get(name) else { continue };
             if service.provider.is_some() {
-                draft.warn(format!("service {name} is skipped: orch does not support providers"));
+                draft.warn(notice::provider_skipped(&name));
                 continue;
             }
 
@@ -396,7 +383,7 @@ impl Up<'_> {
 
         let mut revision = revision::resolve(draft.state, self.spec, name, service)?;
         if service.sends_logs() && !revision.sends_logs {
-            draft.warn(format!("the log driver of service {name} has no effect until all managers are upgraded"));
+            draft.warn(notice::log_driver_awaits_upgrade(&name));
         }
         self.warn_of_missing_restart_policy(draft, name, service);
 
@@ -420,9 +407,7 @@ impl Up<'_> {
         };
 
         if may_surprise {
-            draft.warn(format!(
-                "service {name} has no restart policy: after exit code 0 it stays stopped, unlike in Swarm; `restart: always` changes that"
-            ));
+            draft.warn(notice::no_restart_policy(&name));
         }
     }
 

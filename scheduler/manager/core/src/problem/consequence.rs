@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use orch_notice as notice;
+
 use super::{Problem, ProblemKind};
 use crate::consequence::Consequence;
 use crate::situation::Situation;
@@ -37,9 +39,8 @@ fn problem_of_object(stack: &Stack, object: &str, waiting: &[&Unconfirmed]) -> P
     sentences.dedup();
 
     let name = &stack.name;
-    let message = format!("stack {name}: {}", sentences.join("; "));
-    let hint = format!("orch -p {name} status --confirm");
-    let mut problem = Problem::new(ProblemKind::Consequence, name, object, message, hint);
+    let notice = notice::consequence_unconfirmed(&name, &sentences.join("; "));
+    let mut problem = Problem::new(ProblemKind::Consequence, name, object, notice);
     problem.since = waiting.iter().map(|unconfirmed| unconfirmed.since).max();
     if stack.services.contains_key(object) {
         problem.services.push(object.to_owned());

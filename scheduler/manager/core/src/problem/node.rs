@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use orch_assignment::NodeFacts;
+use orch_notice as notice;
 use orch_spec::id::NodeId;
 use orch_spec::task::DesiredTask;
 
@@ -28,7 +29,10 @@ pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
     problems.extend(small_mtu(state));
 
     for node in state.nodes.values() {
-        problems.extend(broken_paths(state, node, now));
+        if let Some(paths) = lost_paths(state, node, now) {
+            let name = &node.facts.hostname;
+            problems.push(Problem::new(ProblemKind::BrokenPath, "", name, notice::paths_broken(&name, &paths)));
+        }
         if node.state == NodeState::Down {
             problems.extend(down(state, node, now));
         } else if let Some(problem) = slow_restart(node, now) {
@@ -41,7 +45,7 @@ pub(super) fn problems(state: &State, now: Now) -> Vec<Problem> {
 }
 
 /// The packets that a node loses. A node that is cut off is a problem of its own, and so are the paths to it.
-fn broken_paths(state: &State, node: &Node, now: Now) -> Option<Problem> {
+pub(super) fn lost_paths<'n>(state: &State, node: &'n Node, now: Now) -> Option<&'n String> {
     let paths = node.facts.labels.get(NodeFacts::BROKEN_PATHS)?;
     if legacy::ignores_broken_paths(state) || !has_settled_paths(state, node, now) {
         return None;
@@ -54,10 +58,7 @@ fn broken_paths(state: &State, node: &Node, now: Now) -> Option<Problem> {
             return None;
         }
     }
-
-    let name = &node.facts.hostname;
-    let message = format!("node {name} loses {paths}");
-    Some(Problem::new(ProblemKind::BrokenPath, "", name, message, "orch system doctor".to_owned()))
+    Some(paths)
 }
 
 /// Whether a node is ready, and has been for long enough to forget the probes that were lost while it was away.
@@ -70,15 +71,12 @@ fn low_disk(state: &State, node: &Node, folder: &str) -> Problem {
     let name = &node.facts.hostname;
     let labels = &node.facts.labels;
     let rest = labels.get(NodeFacts::DISK_REST).map_or("it is nearly full", String::as_str);
-    let message = format!("the disk of {folder} on node {name} is low on space: {rest}");
-    let hint = if labels.contains_key(NodeFacts::DISK_NEEDED) {
-        "orch system df"
-    } else if state.has_several_nodes() {
-        "orch system prune --all --all-nodes"
+    let notice = if labels.contains_key(NodeFacts::DISK_NEEDED) {
+        notice::disk_low_and_needed(&folder, &name, &rest)
     } else {
-        "orch system prune --all"
+        notice::disk_low(&folder, &name, &rest, &if state.has_several_nodes() { " --all-nodes" } else { "" })
     };
-    Problem::new(ProblemKind::DiskLow, "", name, message, hint.to_owned())
+    Problem::new(ProblemKind::DiskLow, "", name, notice)
 }
 
 fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
@@ -100,20 +98,22 @@ fn down(state: &State, node: &Node, now: Now) -> Option<Problem> {
     }
 
     let named: Vec<String> = waiting.iter().take(NAMED_SERVICES).map(|service| service.replace('/', "_")).collect();
-    let named = named.join(", ");
-    let message = match waiting.len() {
-        0 => format!("node {name} is down"),
-        count if count <= NAMED_SERVICES => format!("node {name} is down, and replicas of {named} wait for it"),
-        count => {
-            format!("node {name} is down, and replicas of {named} and {} more wait for it", count - NAMED_SERVICES)
-        }
+    let mut named = named.join(", ");
+    if waiting.len() > NAMED_SERVICES {
+        named += &format!(" and {} more", waiting.len() - NAMED_SERVICES);
+    }
+    let notice = match waiting.first() {
+        Some(first) => notice::node_down_with_replicas(&name, &named, &first),
+        None => notice::node_down(&name),
     };
-    let hint = waiting.first().map_or("orch node ls".to_owned(), |service| format!("orch why {service}"));
-    let problem = Problem::new(ProblemKind::NodeDown, "", name, message, hint);
 
-    // A restored state has times of another log.
-    let since = if node.since <= now.log { Some(now.wall_of(node.since)) } else { None };
-    Some(Problem { since, ..problem })
+    let problem = Problem::new(ProblemKind::NodeDown, "", name, notice);
+    Some(Problem { since: down_since(node, now), is_planned: node.availability == Availability::Drain, ..problem })
+}
+
+/// When a node went down, milliseconds since the epoch. A restored state has times of another log.
+pub(super) fn down_since(node: &Node, now: Now) -> Option<u64> {
+    (node.state == NodeState::Down && node.since <= now.log).then(|| now.wall_of(node.since))
 }
 
 /// Only a planned restart of its agent keeps a silent node from counting as down for this long.
@@ -123,8 +123,7 @@ fn slow_restart(node: &Node, now: Now) -> Option<Problem> {
         return None;
     }
     let name = &node.facts.hostname;
-    let message = format!("the agent of node {name} is not back from its restart, and its replicas wait for it");
-    Some(Problem::new(ProblemKind::NodeDown, "", name, message, "orch node ls".to_owned()))
+    Some(Problem::new(ProblemKind::NodeDown, "", name, notice::agent_not_back(&name)))
 }
 
 /// Two nodes answer, but the traffic of their containers does not get through. One problem stands for all such pairs.
@@ -134,8 +133,8 @@ fn broken_tunnel(state: &State, now: Now) -> Option<Problem> {
     let (from, to, why) = state.nodes.values().filter(is_settled).find_map(|from| {
         from.underlay.iter().find_map(|(to, why)| Some((from, state.nodes.get(to).filter(is_settled)?, why)))
     })?;
-    let message = format!("containers on {} do not reach those on {}: {why}", from.facts.hostname, to.facts.hostname);
-    Some(Problem::new(ProblemKind::NodeDown, "", "network", message, "orch node ls".to_owned()))
+    let notice = notice::tunnel_broken(&from.facts.hostname, &to.facts.hostname, &why);
+    Some(Problem::new(ProblemKind::NodeDown, "", "network", notice))
 }
 
 /// A network cannot follow the MTU of one of its nodes, so large packets get lost. One problem stands for all such networks.
@@ -147,10 +146,7 @@ fn small_mtu(state: &State) -> Option<Problem> {
                 network.nodes.iter().filter_map(|id| state.nodes.get(id)).filter(|node| node.state != NodeState::Down);
             nodes.find_map(|node| Some((&network.name, &node.facts.hostname, node.mtu_without_ipv6(is_encrypted)?)))
         })?;
-    let message = format!(
-        "network {network} has IPv6, which needs an MTU of {IPV6_MIN_MTU}, but node {node} gives it only {mtu}"
-    );
-    Some(Problem::new(ProblemKind::NodeDown, "", "mtu", message, "orch cluster encryption".to_owned()))
+    Some(Problem::new(ProblemKind::NodeDown, "", "mtu", notice::mtu_too_small(&network, &IPV6_MIN_MTU, &node, &mtu)))
 }
 
 /// The voters that are up are only just enough. A single manager is its operator's choice.
@@ -162,18 +158,21 @@ fn quorum(state: &State, now: Now) -> Option<Problem> {
     let up = voters.len() - down.len();
     let since = down.iter().map(|node| now.wall_of(node.since)).max();
 
-    let (message, hint) = match since {
-        Some(_) if up <= all / 2 + 1 => {
-            (format!("only {up} of {all} managers are up: if another one fails"), "orch cluster info")
-        }
+    let is_worker = |id: &NodeId| state.members.managers.values().all(|member| member.node != *id);
+    let worker = state.nodes.iter().find(|(id, node)| is_worker(id) && node.state == NodeState::Ready);
+
+    let notice = match since {
+        Some(_) if up <= all / 2 + 1 => notice::few_managers_up(&up, &all),
         // With a third manager, the vote is only on its way.
-        None if all == 2 && state.members.managers.len() == 2 => {
-            ("the cluster needs both of its 2 managers: if one fails".to_owned(), "orch node add --help")
-        }
+        None if all == 2 && state.members.managers.len() == 2 => match worker {
+            Some((_, worker)) => notice::two_managers_and_worker(&worker.facts.hostname),
+            None => notice::two_managers(),
+        },
         _ => return None,
     };
-    let message = format!("{message}, nothing can be changed or replaced");
-    Some(Problem { since, ..Problem::new(ProblemKind::QuorumAtRisk, "", "cluster", message, hint.to_owned()) })
+
+    let is_planned = down.iter().all(|node| node.availability == Availability::Drain);
+    Some(Problem { since, is_planned, ..Problem::new(ProblemKind::QuorumAtRisk, "", "cluster", notice) })
 }
 
 /// The host name of a node if it is down.

@@ -1,5 +1,7 @@
 //! The users of secrets and configs that lack their present contents.
 
+use orch_notice as notice;
+
 use super::{Problem, ProblemKind, legacy};
 use crate::plan::StackPart;
 use crate::state::{Stack, State};
@@ -19,15 +21,14 @@ pub(super) fn problems(state: &State, stack: &Stack) -> Vec<Problem> {
             StackPart::Backups => (format!("the backups of stack {} lack", stack.name), Vec::new()),
             StackPart::Run(_) | StackPart::Down => continue,
         };
-        let message = format!("{subject} the present content of {word} {name}");
-        let hint = format!("orch {word} update {name} FILE");
+        let notice = notice::content_outdated(&subject, &word, &name);
         let object = services.first().unwrap_or(&stack.name);
 
         // One problem for each user: they would share their key.
         match problems.iter_mut().find(|known| known.object == *object) {
-            Some(known) => known.message = format!("{}; {message}", known.message),
+            Some(known) => known.message = format!("{}; {notice}", known.message),
             None => {
-                let problem = Problem::new(ProblemKind::OutdatedContent, &stack.name, object, message, hint);
+                let problem = Problem::new(ProblemKind::OutdatedContent, &stack.name, object, notice);
                 problems.push(Problem { services, ..problem });
             }
         }

@@ -1,10 +1,12 @@
 //! The problems of releases.
 
+use orch_notice as notice;
 use orch_spec::task::{DesiredTask, StatusReason};
 
-use super::{Now, Problem, ProblemKind, node, service, why};
+use super::service::{self, Trouble};
+use super::{Now, Problem, ProblemKind};
+use crate::release::verdict::RECENT_RELEASE_MS;
 use crate::state::{Release, ReleaseResult, RolloutState, Stack, State, Task};
-use crate::task::prospect::{Cause, Prospect};
 
 /// How long a failed release gets a message after its rollback began, milliseconds: longer than a change of leaders and the notifier's
 /// own delay.
@@ -13,35 +15,51 @@ const ROLLBACK_SPAN_MS: u64 = 15_000;
 const RECOVERY_MS: u64 = 60_000;
 /// How long after a release's beginning a replica's failure is put down to it, milliseconds: as long as an update gives a replica.
 const RELEASE_SPAN_MS: u64 = 600_000;
-/// A problem that begins within this time after a release names it, milliseconds.
-const RECENT_RELEASE_MS: u64 = 1_800_000;
 /// By so much a problem may seem older than the release that has caused it, milliseconds: nodes have their own clocks.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
-/// Adds to the problems of a stack's services that they began soon after a release, and the way back, unless another cause is known. Each
-/// comes with the index of its release; `None` = the present one. A release that has failed is a problem of its own.
-pub(super) fn name_recent(state: &State, stack: &Stack, problems: Vec<(Problem, Option<u64>)>) -> Vec<Problem> {
-    let lacks_node = !problems.is_empty() && state.stack_tasks(&stack.name).any(|task| lacks_node(state, task));
-
-    let mut named = Vec::new();
-    for (mut problem, index) in problems {
-        let has_other_cause =
-            lacks_node || problem.lost_node.is_some() || state.is_working_copy(&stack.name, &problem.object);
-        if !has_other_cause && let Some(addition) = recent_release(state, &problem, index) {
-            problem.message += &addition;
-        }
-        named.push(problem);
-    }
-    named
+/// The last release with a result, which has failed.
+struct Failed<'s> {
+    release: &'s Release,
+    why: &'s str,
+    /// Its services that have neither recovered nor been stopped.
+    services: Vec<String>,
 }
 
-/// Whether a replica does not run because its node is down or drained.
-fn lacks_node(state: &State, task: &Task) -> bool {
-    let is_wanted = task.is_replica() && task.desired() == DesiredTask::Running && task.bound.is_none();
-    let prospect = state.prospect(task);
-    is_wanted
-        && (prospect == Prospect::Never(Cause::ClosedNode)
-            || !prospect.has_ended() && node::cause(state, task).is_some())
+/// The problems of a stack's services and releases. A failure is one of them, never both: that of the release if a rollback can help.
+pub(super) fn problems_with_services(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
+    let failed = failed(state, stack, now);
+    let behind = failed.as_ref().map_or(&[][..], |failed| &failed.services);
+    let mut troubles = service::troubles(state, stack, behind, now);
+
+    let mut problems = Vec::new();
+    if let Some(failed) = &failed {
+        problems.extend(problem_of_failed(state, stack, failed, &mut troubles));
+    }
+    for Trouble { mut problem, cause } in troubles {
+        if !cause.is_some_and(|cause| cause.is_elsewhere()) {
+            name_recent(state, &mut problem, None);
+        }
+        problems.push(problem);
+    }
+
+    for (name, record) in stack.services.iter().filter(|(_, service)| state.revision(service.revision).updates_itself) {
+        if let Some(why) = record.auto_update_failure() {
+            let notice = notice::auto_update_failed(&name, &stack.name, &why);
+            problems.push(Problem::of_service(ProblemKind::ReleaseFailed, &stack.name, name, notice));
+        }
+    }
+    problems
+}
+
+/// Adds to the problem of a service that it began soon after a release, and the way back. `index`: that of the release; `None` = the
+/// present one, if it has changed the service. The caller knows no other cause.
+pub(super) fn name_recent(state: &State, problem: &mut Problem, index: Option<u64>) {
+    if !state.is_working_copy(&problem.stack, &problem.object)
+        && let Some(addition) = recent_release(state, problem, index)
+    {
+        problem.message += &addition;
+    }
 }
 
 fn recent_release(state: &State, problem: &Problem, index: Option<u64>) -> Option<String> {
@@ -53,7 +71,9 @@ fn recent_release(state: &State, problem: &Problem, index: Option<u64>) -> Optio
     }
 
     let delay = (problem.since? + CLOCK_TOLERANCE_MS).checked_sub(release.created_at)?;
-    if delay > RECENT_RELEASE_MS || release.origin.is_way_back() || matches!(release.result, ReleaseResult::Failed(_)) {
+    // One that has failed before it was ready is a problem of its own.
+    let was_never_ready = matches!(release.result, ReleaseResult::Failed(_)) && release.revised_at.is_none();
+    if delay > RECENT_RELEASE_MS || release.origin.is_way_back() || was_never_ready {
         return None;
     }
 
@@ -68,21 +88,7 @@ fn recent_release(state: &State, problem: &Problem, index: Option<u64>) -> Optio
     Some(format!("; this began {when} after release {number}, which `orch -p {stack} rollback{target}` takes back"))
 }
 
-/// `of_services`: the problems that the services of the stack have.
-pub(super) fn problems(state: &State, stack: &Stack, of_services: &[Problem], now: Now) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    problems.extend(failed(state, stack, of_services, now));
-    for (name, record) in stack.services.iter().filter(|(_, service)| state.revision(service.revision).updates_itself) {
-        if let Some(why) = record.auto_update_failure() {
-            let what = format!("could not be updated automatically: {why}");
-            problems.push(Problem::of_service(ProblemKind::ReleaseFailed, &stack.name, name, &what));
-        }
-    }
-    problems
-}
-
-/// The last release with a result, if it has failed and its services have neither recovered nor been stopped.
-fn failed(state: &State, stack: &Stack, of_services: &[Problem], now: Now) -> Option<Problem> {
+fn failed<'s>(state: &'s State, stack: &Stack, now: Now) -> Option<Failed<'s>> {
     let releases = state.releases.get(&stack.name)?;
     let present = releases.present()?;
     // What failed before a `down` is over.
@@ -91,37 +97,69 @@ fn failed(state: &State, stack: &Stack, of_services: &[Problem], now: Now) -> Op
         newest_first.take_while(|release| release.number == present.number || release.created_at >= stack.created_at);
     let release =
         since_down.find(|release| matches!(release.result, ReleaseResult::Ready | ReleaseResult::Failed(_)))?;
-    if release.is_ready() {
-        return None;
+    // The server errors that have revised a verdict are the problem.
+    let (ReleaseResult::Failed(why), None) = (&release.result, release.revised_at) else { return None };
+
+    let behind = release.unproved.iter().filter(|name| is_behind(state, stack, release, name, now));
+    Some(Failed { release, why, services: behind.cloned().collect() })
+}
+
+/// Takes the troubles that the problem stands for out of `troubles`.
+fn problem_of_failed(
+    state: &State,
+    stack: &Stack,
+    failed: &Failed<'_>,
+    troubles: &mut Vec<Trouble>,
+) -> Option<Problem> {
+    let Failed { release, why, services } = failed;
+    let releases = state.releases.get(&stack.name)?;
+    let mut named = services.clone();
+
+    let is_to_blame = releases.last_ready().is_some() && !has_other_cause(state, stack, services, troubles);
+    if is_to_blame {
+        let effects = troubles.extract_if(.., |trouble| services.contains(&trouble.problem.object));
+        let further: Vec<String> = effects.flat_map(|trouble| trouble.problem.services).collect();
+        named.extend(further.into_iter().filter(|name| !services.contains(name)));
+    } else {
+        // A developer has released nothing, and the problem of a service says it all.
+        named.retain(|name| {
+            let has_problem = troubles.iter().any(|trouble| trouble.problem.services.contains(name));
+            !has_problem && !state.is_working_copy(&stack.name, name) && (troubles.is_empty() || is_paused(stack, name))
+        });
     }
 
-    let services: Vec<String> =
-        release.unproved.iter().filter(|name| is_behind(state, stack, release, name, now)).cloned().collect();
-    // A developer has released nothing, and the problem of her service says it all.
-    let is_said = |name: &String| {
-        state.is_working_copy(&stack.name, name) && of_services.iter().any(|problem| problem.object == *name)
+    let first = named.first()?;
+    let notice = if is_to_blame && !releases.present()?.is_deploying() {
+        notice::release_failed(&release.number, &stack.name, &why)
+    } else {
+        notice::release_stuck(&release.number, &stack.name, &why, &first)
     };
-    if services.iter().all(is_said) {
-        return None;
+    let problem = Problem::new(ProblemKind::ReleaseFailed, &stack.name, &stack.name, notice);
+    Some(Problem { services: named, since: Some(release.created_at), ..problem })
+}
+
+/// Whether something keeps one of these services from running that no rollback takes back.
+fn has_other_cause(state: &State, stack: &Stack, services: &[String], troubles: &[Trouble]) -> bool {
+    for name in services {
+        // The remedy for a port that another program has is on the host.
+        let mut tasks = state.service_tasks(&stack.name, name);
+        if state.is_working_copy(&stack.name, name)
+            || tasks.any(|task| task.status.reason == Some(StatusReason::PortInUse))
+        {
+            return true;
+        }
     }
 
-    // The remedy for a port that another program has is on the host.
-    let lacks_port = |name: &String| {
-        state.service_tasks(&stack.name, name).any(|task| task.status.reason == Some(StatusReason::PortInUse))
-    };
-    if let Some(name) = services.iter().find(|name| lacks_port(name)) {
-        let hint = why(&stack.name, name);
-        return Some(Problem { services, ..problem(stack, release, hint)? });
-    }
+    let mut own = troubles.iter().filter(|trouble| trouble.problem.services.iter().any(|name| services.contains(name)));
+    own.any(|trouble| {
+        !services.contains(&trouble.problem.object)
+            || trouble.cause.as_ref().is_some_and(|cause| cause.is_beyond(services))
+    })
+}
 
-    let has_working_copy = services.iter().any(|name| state.is_working_copy(&stack.name, name));
-    let can_go_back = releases.last_ready().is_some() && !present.is_deploying() && !has_working_copy;
-    let hint = match &services[..] {
-        _ if can_go_back => format!("orch -p {} rollback", stack.name),
-        [only] => why(&stack.name, only),
-        _ => format!("orch -p {} ps -a", stack.name),
-    };
-    Some(Problem { services, ..problem(stack, release, hint)? })
+fn is_paused(stack: &Stack, service: &str) -> bool {
+    let update = stack.services.get(service).and_then(|record| record.rollout.as_ref()).map(|rollout| rollout.state);
+    matches!(update, Some(RolloutState::Paused | RolloutState::RollbackPaused))
 }
 
 /// Whether a service lacks what a release wanted: its update has stopped, or a replica that is to run does not run steadily.
@@ -131,18 +169,16 @@ fn is_behind(state: &State, stack: &Stack, release: &Release, name: &str, now: N
         return service::failed_run(stack, name).is_some();
     }
 
-    let update = record.rollout.as_ref().map(|rollout| rollout.state);
-    let is_paused = matches!(update, Some(RolloutState::Paused | RolloutState::RollbackPaused));
     let mut wanted = state
         .service_tasks(&stack.name, name)
         .filter(|task| task.is_replica() && task.desired() == DesiredTask::Running);
-    wanted.any(|task| is_paused || is_unsteady(state, task, release, now))
+    wanted.any(|task| is_paused(stack, name) || is_unsteady(state, task, release, now))
 }
 
 /// Whether a replica is missing or has just crashed, and that trouble began with a release. Later trouble is a problem of the service.
 fn is_unsteady(state: &State, task: &Task, release: &Release, now: Now) -> bool {
     let release_end = release.created_at.saturating_add(RELEASE_SPAN_MS);
-    if !service::is_up(state, task) && task.missed_since().is_none_or(|since| now.wall_of(since) <= release_end) {
+    if !state.is_up(task) && task.missed_since().is_none_or(|since| now.wall_of(since) <= release_end) {
         return true;
     }
 
@@ -156,13 +192,9 @@ pub(super) fn just_rolled_back(state: &State, stack: &Stack, now: Now) -> Option
     if !is_fresh {
         return None;
     }
-    let problem = problem(stack, failed, format!("orch -p {} release ls", stack.name))?;
-    Some(Problem { message: format!("{}; it is rolled back", problem.message), ..problem })
-}
+    let ReleaseResult::Failed(why) = &failed.result else { return None };
 
-fn problem(stack: &Stack, release: &Release, hint: String) -> Option<Problem> {
-    let ReleaseResult::Failed(why) = &release.result else { return None };
-    let message = format!("release {} of stack {} has failed: {why}", release.number, stack.name);
-    let problem = Problem::new(ProblemKind::ReleaseFailed, &stack.name, &stack.name, message, hint);
-    Some(Problem { since: Some(release.created_at), ..problem })
+    let notice = notice::release_rolled_back(&failed.number, &stack.name, &why);
+    let problem = Problem::new(ProblemKind::ReleaseFailed, &stack.name, &stack.name, notice);
+    Some(Problem { since: Some(failed.created_at), ..problem })
 }

@@ -3,39 +3,42 @@
 use std::collections::BTreeMap;
 
 use orch_assignment::{Comparison, RouteAnswers};
+use orch_notice as notice;
 
-use super::{Problem, ProblemKind, release};
-use crate::release::answers::describe_worse;
+use super::cause::Origin;
+use super::{Now, Problem, ProblemKind, release};
 use crate::state::{Stack, State};
 
-pub(super) fn problems(state: &State, stack: &Stack) -> Vec<Problem> {
+pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
     let mut by_service: BTreeMap<&str, Vec<&RouteAnswers>> = BTreeMap::new();
     for answers in state.present_answers(&stack.name).filter(|answers| stack.services.contains_key(&answers.service)) {
         by_service.entry(&answers.service).or_default().push(answers);
     }
-
-    let mut problems = Vec::new();
-    let mut with_culprit = Vec::new();
-    for answers in by_service.values() {
-        let Some(problem) = problem(answers) else { continue };
-        match answers.iter().filter_map(|answers| answers.culprit).min() {
-            Some(index) => with_culprit.push((problem, Some(index))),
-            None => problems.push(problem),
-        }
-    }
-    problems.extend(release::name_recent(state, stack, with_culprit));
-    problems
+    by_service.values().filter_map(|answers| problem(state, answers, now)).collect()
 }
 
 /// `all`: what each node reports for each host of one service.
-fn problem(all: &[&RouteAnswers]) -> Option<Problem> {
+fn problem(state: &State, all: &[&RouteAnswers], now: Now) -> Option<Problem> {
     let worst = all.iter().max_by_key(|answers| (answers.error_percent, answers.comparison))?;
-    let what = match worst.error_percent {
-        Some(percent) => format!("answers {percent} % of the requests for {} with server errors (5xx)", worst.host),
-        None if worst.comparison == Comparison::Worse => describe_worse(worst),
-        None => return None,
-    };
+    let RouteAnswers { stack, service, host, .. } = worst;
+    if worst.error_percent.is_none() && worst.comparison != Comparison::Worse {
+        return None;
+    }
 
-    let problem = Problem::of_service(ProblemKind::ServerErrors, &worst.stack, &worst.service, &what);
-    Some(Problem { since: all.iter().filter_map(|answers| answers.since).min(), ..problem })
+    let origin =
+        state.service_tasks(stack, service).find(|task| task.is_replica()).and_then(|task| state.origin(task, now));
+    let cause = origin.as_ref().map(|origin| format!("; {origin}")).unwrap_or_default();
+    let notice = match worst.error_percent {
+        Some(percent) => notice::server_errors(&service, &stack, &percent, &host, &cause),
+        None => notice::new_server_errors(&service, &stack, &host, &cause),
+    };
+    let mut problem = Problem::of_service(ProblemKind::ServerErrors, stack, service, notice);
+    problem.since = all.iter().filter_map(|answers| answers.since).min();
+
+    match (&origin, all.iter().filter_map(|answers| answers.culprit).min()) {
+        (Some(Origin::Service { symptom, .. }), _) => problem.note_node(symptom),
+        (None, Some(index)) => release::name_recent(state, &mut problem, Some(index)),
+        (Some(Origin::BrokenPath { .. }), _) | (None, None) => {}
+    }
+    Some(problem)
 }

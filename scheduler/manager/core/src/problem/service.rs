@@ -1,14 +1,15 @@
-//! The problems of services and jobs.
+//! The problems of services and jobs: which trouble has lasted for long enough to need a person.
 
 use std::collections::BTreeSet;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::schedule::Overlap;
-use orch_spec::task::{DesiredTask, Health, TaskState};
+use orch_spec::task::DesiredTask;
 
-use super::{Now, Problem, ProblemKind, node};
-use crate::state::{Crash, JobRun, Service, Stack, State, Task};
-use crate::task::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP};
-use crate::task::prospect::{Awaited, Cause, Prospect};
+use super::cause::{Cause, Origin, Symptom, recent_crashes};
+use super::{Now, Problem, ProblemKind};
+use crate::state::{JobRun, Service, Stack, State, Task};
+use crate::task::prospect::{self, Awaited, Prospect};
 
 /// How long a replica may be missing, milliseconds: restarts and moves to another node take less.
 const GRACE_MS: u64 = 60_000;
@@ -17,22 +18,76 @@ const LONG_GRACE_MS: u64 = 600_000;
 /// How long a run may keep its job's schedule from starting others, milliseconds. Frequent jobs often take longer than their interval.
 const SKIPPING_GRACE_MS: u64 = 3_600_000;
 
-pub(super) fn problems(state: &State, stack: &Stack, now: Now) -> Vec<Problem> {
-    let of_file = stack.services.iter().filter(|(name, service)| service.job(name).is_none());
-    of_file.filter_map(|(name, service)| service_problem(state, stack, name, service, now)).collect()
+/// The problem of a service, with its cause if a container has one.
+pub(super) struct Trouble {
+    pub(super) problem: Problem,
+    pub(super) cause: Option<Cause>,
 }
 
-/// The most urgent problem of a service or job.
-fn service_problem(state: &State, stack: &Stack, name: &str, service: &Service, now: Now) -> Option<Problem> {
-    if state.revision(service.revision).spec.deploy.mode.is_job() {
-        return stuck_run(state, stack, name, now).or_else(|| failed_run(stack, name));
+/// One for each first cause. `failed`: the services by which the last release has failed. They have had their time.
+pub(super) fn troubles(state: &State, stack: &Stack, failed: &[String], now: Now) -> Vec<Trouble> {
+    let mut all = Vec::new();
+    for (name, service) in stack.services.iter().filter(|(name, service)| service.job(name).is_none()) {
+        if state.revision(service.revision).spec.deploy.mode.is_job() {
+            let problem = stuck_run(state, stack, name, now).or_else(|| failed_run(stack, name));
+            all.extend(problem.map(|problem| Trouble { problem, cause: None }));
+        } else {
+            all.extend(trouble_of_service(state, stack, name, failed.contains(name), now));
+        }
     }
-    let tasks: Vec<&Task> = state.service_tasks(&stack.name, name).filter(|task| !task.one_off).collect();
-    failed_one_shot(state, &tasks).or_else(|| crashes(&tasks, now)).or_else(|| missing(state, stack, &tasks, now))
+    without_effects(all)
 }
 
-fn problem(kind: ProblemKind, task: &Task, what: &str, since: u64) -> Problem {
-    Problem { since: Some(since), ..Problem::of_service(kind, &task.stack, &task.service, what) }
+/// Leaves out the trouble that follows from the problem of another service. That problem then names both services.
+fn without_effects(all: Vec<Trouble>) -> Vec<Trouble> {
+    let first_of = |trouble: &Trouble| trouble.cause.as_ref().map(|cause| cause.first_service().to_owned());
+    let is_first = |trouble: &Trouble| first_of(trouble).is_none_or(|first| first == trouble.problem.object);
+    let (mut firsts, effects): (Vec<_>, Vec<_>) = all.into_iter().partition(is_first);
+
+    for effect in effects {
+        let first = first_of(&effect);
+        match firsts.iter_mut().find(|trouble| Some(&trouble.problem.object) == first.as_ref()) {
+            Some(trouble) => trouble.problem.services.push(effect.problem.object),
+            None => firsts.push(effect),
+        }
+    }
+    firsts
+}
+
+/// The most urgent trouble of a service.
+fn trouble_of_service(state: &State, stack: &Stack, name: &str, has_failed: bool, now: Now) -> Option<Trouble> {
+    let mut tasks: Vec<&Task> = state.service_tasks(&stack.name, name).collect();
+    tasks.retain(|task| !task.one_off);
+
+    failed_one_shot(state, &tasks, now)
+        .or_else(|| crashes(state, &tasks, now))
+        .or_else(|| missing(state, stack, &tasks, has_failed, now))
+        .or_else(|| closed_port(state, &tasks, now))
+}
+
+fn trouble(kind: ProblemKind, task: &Task, notice: Notice, cause: Cause, since: u64) -> Trouble {
+    let mut problem = Problem { since: Some(since), ..Problem::of_service(kind, &task.stack, &task.service, notice) };
+
+    let first = match &cause.origin {
+        Some(Origin::Service { symptom, .. }) => symptom,
+        Some(Origin::BrokenPath { .. }) | None => &cause.symptom,
+    };
+    problem.note_node(first);
+    Trouble { problem, cause: Some(cause) }
+}
+
+impl Problem {
+    /// Notes the node that is down or drained, if that is the first symptom.
+    pub(super) fn note_node(&mut self, first: &Symptom) {
+        match first {
+            Symptom::NodeDown(node) => self.lost_node = Some(node.clone()),
+            Symptom::NodeDrained(node) => {
+                self.is_planned = true;
+                self.hint = format!("orch node update --availability active {node}");
+            }
+            _ => {}
+        }
+    }
 }
 
 fn is_wanted(task: &Task) -> bool {
@@ -45,9 +100,9 @@ fn stuck_run(state: &State, stack: &Stack, job: &str, now: Now) -> Option<Proble
     for (service, run) in stack.runs(job).filter(|(_, run)| run.is_active()) {
         let tasks: Vec<&Task> = state.service_tasks(&stack.name, service).filter(|task| is_wanted(task)).collect();
         if let Some(why) = why_stuck(state, record, run, &tasks, now) {
-            let message = format!("run {} of job {job} of stack {} does not end: {why}", run.number, stack.name);
-            let problem = Problem::of_service(ProblemKind::JobFailed, &stack.name, job, "");
-            return Some(Problem { message, since: Some(run.started_at), ..problem });
+            let notice = notice::run_stuck(&run.number, &job, &stack.name, &why);
+            let problem = Problem::of_service(ProblemKind::JobFailed, &stack.name, job, notice);
+            return Some(Problem { since: Some(run.started_at), ..problem });
         }
     }
     None
@@ -58,9 +113,9 @@ fn why_stuck(state: &State, job: &Service, run: &JobRun, tasks: &[&Task], now: N
         && let Some(task) = tasks.iter().find(|task| task.node.is_none() && !task.unplaced().is_empty())
         && tasks.iter().all(|task| !task.has_process())
     {
-        return Some(reason(state, task));
+        return Some(state.cause(task, now)?.to_string());
     }
-    if crashes(tasks, now).is_some() {
+    if crashes(state, tasks, now).is_some() {
         return Some("its container fails again and again".to_owned());
     }
     let skips = state.revision(job.revision).spec.overlap() == Overlap::Skip;
@@ -81,59 +136,46 @@ pub(super) fn failed_run(stack: &Stack, job: &str) -> Option<Problem> {
         None => "it did not start".to_owned(),
     };
 
-    let message = format!("run {} of job {job} of stack {} has failed: {why}", run.number, stack.name);
-    Some(Problem {
-        message,
-        since: run.finished_at,
-        ..Problem::of_service(ProblemKind::JobFailed, &stack.name, job, "")
-    })
+    let notice = notice::run_failed(&run.number, &job, &stack.name, &why);
+    Some(Problem { since: run.finished_at, ..Problem::of_service(ProblemKind::JobFailed, &stack.name, job, notice) })
 }
 
 /// A container whose completion others wait for has failed.
-fn failed_one_shot(state: &State, tasks: &[&Task]) -> Option<Problem> {
+fn failed_one_shot(state: &State, tasks: &[&Task], now: Now) -> Option<Trouble> {
     let task = tasks.iter().find(|task| is_wanted(task) && state.is_failed_migration(task))?;
-    let what = format!("has failed: {}", reason(state, task));
-    Some(problem(ProblemKind::JobFailed, task, &what, task.status.finished_at.unwrap_or(task.created_at)))
+    let cause = state.cause(task, now)?;
+
+    let notice = notice::one_shot_failed(&task.service, &task.stack, &cause);
+    Some(trouble(ProblemKind::JobFailed, task, notice, cause, task.status.finished_at.unwrap_or(task.created_at)))
 }
 
-/// Counts for each replica: the boot of a host ends all of them once, and is no loop.
-fn crashes(tasks: &[&Task], now: Now) -> Option<Problem> {
-    let wanted = tasks.iter().filter(|task| is_wanted(task));
-    let crashed: Vec<(&Task, Vec<&Crash>)> = wanted.map(|task| (*task, recent_crashes(task, now))).collect();
+/// A replica that the kernel has killed for lack of memory, or else one in a crash loop.
+fn crashes(state: &State, tasks: &[&Task], now: Now) -> Option<Trouble> {
+    let mut looping = None;
+    for task in tasks.iter().filter(|task| is_wanted(task)) {
+        let crashes = recent_crashes(task, now);
+        let Some(last) = crashes.iter().rfind(|crash| crash.is_out_of_memory).or(crashes.last()) else { continue };
+        let Some(cause) = state.cause(task, now) else { continue };
+        let since = now.wall_of(last.first_time);
 
-    for (task, crashes) in &crashed {
-        if let Some(crash) = crashes.iter().rfind(|crash| crash.is_out_of_memory) {
-            let what = format!("runs out of memory: the kernel has killed a process of {}", task.container_name);
-            return Some(problem(ProblemKind::OutOfMemory, task, &what, now.wall_of(crash.first_time)));
+        match cause.symptom {
+            Symptom::OutOfMemory => {
+                let notice = notice::out_of_memory(&task.service, &task.stack, &task.container_name);
+                return Some(trouble(ProblemKind::OutOfMemory, task, notice, cause, since));
+            }
+            Symptom::CrashLoop(_) if looping.is_none() => {
+                let notice = notice::crash_loop(&task.service, &task.stack, &cause);
+                looping = Some(trouble(ProblemKind::CrashLoop, task, notice, cause, since));
+            }
+            _ => {}
         }
     }
-
-    let (task, all) = crashed.iter().find(|(_, all)| all.len() >= CRASHES_OF_A_LOOP)?;
-    let code = all.iter().rev().find_map(|crash| crash.exit_code).map(|code| format!(", last with exit code {code}"));
-    let what = format!("keeps failing: {} exits again and again{}", task.container_name, code.unwrap_or_default());
-    Some(problem(ProblemKind::CrashLoop, task, &what, now.wall_of(all.last()?.first_time)))
+    looping
 }
 
-fn recent_crashes(task: &Task, now: Now) -> Vec<&Crash> {
-    task.crashes_of_this_start().filter(|crash| crash.time.saturating_add(CRASH_WINDOW_MS) > now.log).collect()
-}
-
-/// Whether a task does its work. A node that is only suspect still has it.
-pub(super) fn is_up(state: &State, task: &Task) -> bool {
-    match state.prospect(task) {
-        Prospect::Runs => task.is_ready(),
-        Prospect::Finished(code) => {
-            let revision = state.revision(task.revision);
-            let is_server = !revision.routes.is_empty() || !revision.spec.ports.is_empty();
-            code == Some(0) && !task.is_retiring() && (!is_server || revision.spec.deploy.mode.is_job())
-        }
-        Prospect::MayRun | Prospect::Retries | Prospect::Waits(_) | Prospect::Never(_) => false,
-    }
-}
-
-fn missing(state: &State, stack: &Stack, tasks: &[&Task], now: Now) -> Option<Problem> {
+fn missing(state: &State, stack: &Stack, tasks: &[&Task], has_failed: bool, now: Now) -> Option<Trouble> {
     // The former container of a slot serves until its replacement starts.
-    let served: BTreeSet<u32> = tasks.iter().filter(|task| is_up(state, task)).map(|task| task.slot).collect();
+    let served: BTreeSet<u32> = tasks.iter().filter(|task| state.is_up(task)).map(|task| task.slot).collect();
 
     let mut wanted = BTreeSet::new();
     let mut overdue = Vec::new();
@@ -149,17 +191,24 @@ fn missing(state: &State, stack: &Stack, tasks: &[&Task], now: Now) -> Option<Pr
         }
 
         let since = task.missed_since().or(task.unavailable_since()).unwrap_or(now.log);
-        if since.saturating_add(grace(state, stack, task, served.is_empty())) <= now.log {
+        let grace =
+            if has_failed && has_broken(state, task) { 0 } else { grace(state, stack, task, served.is_empty()) };
+        if since.saturating_add(grace) <= now.log {
             overdue.push((task, since));
         }
     }
     let (task, since) = overdue.into_iter().min_by_key(|(_, since)| *since)?;
+    let cause = state.cause(task, now)?;
 
     let ready = wanted.intersection(&served).count();
-    let all = wanted.len();
-    let what = format!("has {ready} of {all} replicas ready: {}", reason(state, task));
-    let problem = problem(ProblemKind::ServiceUnavailable, task, &what, now.wall_of(since));
-    Some(Problem { lost_node: node::cause(state, task), ..problem })
+    let notice = notice::replicas_missing(&task.service, &task.stack, &ready, &wanted.len(), &cause);
+    Some(trouble(ProblemKind::ServiceUnavailable, task, notice, cause, now.wall_of(since)))
+}
+
+/// Whether a task is past its start, or has no start ahead. One that is only starting may still get well.
+fn has_broken(state: &State, task: &Task) -> bool {
+    let prospect = state.prospect(task);
+    prospect.has_ended() || matches!(prospect, Prospect::Retries | Prospect::Runs)
 }
 
 /// How long a task may be missing, milliseconds. `is_down`: no replica of its service is ready.
@@ -175,33 +224,20 @@ fn grace(state: &State, stack: &Stack, task: &Task, is_down: bool) -> u64 {
 
     match state.prospect(task) {
         // No wait would help.
-        Prospect::Finished(_) | Prospect::Never(Cause::Failed | Cause::ClosedNode) => 0,
-        Prospect::Waits(Awaited::Node) | Prospect::Never(Cause::Blocked | Cause::BlockedRestart | Cause::Unwanted) => {
-            GRACE_MS
-        }
+        Prospect::Finished(_) | Prospect::Never(prospect::Cause::Failed | prospect::Cause::ClosedNode) => 0,
+        Prospect::Waits(Awaited::Node) | Prospect::Never(_) => GRACE_MS,
         Prospect::Waits(Awaited::Others | Awaited::Turn) => LONG_GRACE_MS,
         Prospect::Runs | Prospect::MayRun | Prospect::Retries if is_in_release && !is_outage => LONG_GRACE_MS,
         Prospect::Runs | Prospect::MayRun | Prospect::Retries => GRACE_MS,
     }
 }
 
-/// Why a task is not ready.
-fn reason(state: &State, task: &Task) -> String {
-    let status = &task.status;
-    let why = match (state.prospect(task), &task.node) {
-        (Prospect::Never(Cause::Blocked | Cause::BlockedRestart), _) => format!("cannot start: {}", task.blocked()),
-        (_, None) if !task.unplaced().is_empty() => format!("has no node: {}", task.unplaced()),
-        (Prospect::Waits(Awaited::Node), Some(node)) => format!("is on node {}, which is down", state.hostname(node)),
-        (Prospect::Waits(_), _) => format!("waits for {}", task.waits().first().map_or("others", |wait| &wait.text)),
-        _ if status.state == TaskState::Failed => format!("cannot start: {}", status.error),
-        _ if status.oom_killed && status.state != TaskState::Running => "was killed for lack of memory".to_owned(),
-        (Prospect::Finished(Some(code)), _) => format!("has exited with code {code}"),
-        (Prospect::Finished(None), _) => "has exited".to_owned(),
-        (Prospect::Runs, _) if status.health == Health::Unhealthy => "is unhealthy".to_owned(),
-        (Prospect::Runs, _) => "runs, but has not become healthy".to_owned(),
-        (Prospect::Retries, _) => "waits for its restart".to_owned(),
-        _ if !status.note.is_empty() => format!("has not started: {}", status.note),
-        _ => "has not started".to_owned(),
-    };
-    format!("{} {why}", task.container_name)
+/// A replica that serves a published port or a route only on its loopback. The temporary server of a database does so for a while.
+fn closed_port(state: &State, tasks: &[&Task], now: Now) -> Option<Trouble> {
+    let task = tasks.iter().find(|task| is_wanted(task) && state.closed_port(task).is_some())?;
+    let since = task.status.started_at.filter(|started| started.saturating_add(GRACE_MS) <= now.wall)?;
+    let cause = state.cause(task, now).filter(|cause| matches!(cause.symptom, Symptom::Loopback(_)))?;
+
+    let notice = notice::service_unreachable(&task.service, &task.stack, &cause);
+    Some(trouble(ProblemKind::ServiceUnavailable, task, notice, cause, since))
 }

@@ -57,7 +57,7 @@ impl State {
                     .any(|served| served.route.host == *object && served.route.tls != orch_spec::ingress::Tls::None);
                 (!is_served).then(|| format!("{object} no longer has a route with TLS"))
             }
-            _ if problem.services == [object.as_str()] => self.lost_service(stack, object),
+            _ if problem.services.first() == Some(object) => self.lost_service(stack, object),
             _ => None,
         }
     }

@@ -38,6 +38,7 @@ impl State {
         }
         let Some(release) = self.present_release(&stack.name) else { return };
 
+        let follows_bad = self.follows_bad_release(&stack.name);
         let is_judged = release.is_deploying() && release.number > 1 && !routes.is_empty();
         let unrest = if is_judged { self.unrest(stack) } else { Unrest::default() };
 
@@ -49,6 +50,7 @@ impl State {
                 index: release.index,
                 version: newest.map_or(0, |task| self.version_mark(task)),
                 is_way_back: release.origin.is_way_back(),
+                follows_bad,
                 is_incomplete: unrest.missing.iter().any(|name| *name != route.service),
                 others_started_at: unrest
                     .starts
@@ -125,6 +127,6 @@ impl State {
 }
 
 /// What a service does whose release is worse.
-pub(crate) fn describe_worse(answers: &RouteAnswers) -> String {
+fn describe_worse(answers: &RouteAnswers) -> String {
     format!("answers requests for {} with server errors (5xx) that the former release did not have", answers.host)
 }

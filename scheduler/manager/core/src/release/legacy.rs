@@ -103,7 +103,12 @@ pub(super) fn run_takes_no_snapshot(state: &State) -> bool {
     state.predates(Level::V0_4)
 }
 
-/// Before 0.5, `up --rollback` without a timeout waited indefinitely for a container that did not get ready.
+/// Before 0.5, a release that was ready stayed so, whatever it answered later.
+pub(super) fn keeps_first_verdict(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
+/// Before 0.5, a release without a timeout waited indefinitely for a container that did not get ready.
 pub(super) fn waits_without_limit(state: &State) -> bool {
     state.predates(Level::V0_5)
 }

@@ -12,7 +12,9 @@ use super::surplus::{KEPT_FOR_UNDO, surplus_ids};
 use crate::answer::Answer;
 use crate::log::command::{ApplyStack, Command, Entry};
 use crate::operation::{Operation, Verb};
-use crate::state::{CopiedData, Exchange, ReleaseOrigin, Releases, Stack, StackData, StackSnapshot, State};
+use crate::state::{
+    CopiedData, Exchange, ReleaseOrigin, Releases, SnapshotPart, Stack, StackData, StackSnapshot, State,
+};
 
 /// How long after its end a snapshot counts as that of the next change, milliseconds.
 const FRESH_SNAPSHOT_MS: u64 = 30_000;
@@ -60,10 +62,14 @@ fn unexpired<'s>(spared: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
 
 /// For how long containers may have written to the data that a restore replaces, milliseconds: since an earlier restore has copied it from a
 /// snapshot. `None` = some of it has another origin.
-fn age_of_replaced(snapshot: &StackSnapshot, copied: &BTreeMap<String, CopiedData>) -> Option<u64> {
+fn age_of_replaced(
+    snapshot: &StackSnapshot,
+    copied: &BTreeMap<String, CopiedData>,
+    id_of: impl Fn(&SnapshotPart) -> Option<String>,
+) -> Option<u64> {
     let mut age = 0;
     for part in snapshot.parts.iter().chain(&snapshot.awaited).chain(&snapshot.left_folders) {
-        let copy = copied.get(&part.key).filter(|copy| copy.id == part.data)?;
+        let copy = copied.get(&part.key).filter(|copy| copy.id == id_of(part))?;
         // A clock that was set back says nothing about the age.
         age = age.max(snapshot.created_at.checked_sub(copy.at)?);
     }
@@ -310,7 +316,8 @@ impl State {
         if legacy::guesses_real_data(self) {
             return None;
         }
-        age_of_replaced(snapshot, &self.stacks.get(&snapshot.taker())?.copied_data)
+        let stack = self.stacks.get(&snapshot.taker())?;
+        age_of_replaced(snapshot, &stack.copied_data, |part| self.id_of_data(&stack.name, &part.name, &part.node))
     }
 
     /// Notes where the data of a store comes from that a restore has filled. `id`: that of the data now.
@@ -391,7 +398,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{RestoreSummary, SnapshotPart};
+    use crate::state::RestoreSummary;
 
     /// The places of the snapshots that stay, after a `down -v` in each of these minutes, each of data that stays so many minutes.
     fn left_after(downs: &[(u64, u64)]) -> Vec<u64> {
@@ -435,7 +442,7 @@ mod tests {
                 parts: vec![SnapshotPart { key: "data".to_owned(), ..SnapshotPart::default() }],
                 ..StackSnapshot::default()
             };
-            let replaced_age_ms = age_of_replaced(&snapshot, &copied);
+            let replaced_age_ms = age_of_replaced(&snapshot, &copied, |_| None);
             snapshot.restored = Some(RestoreSummary { replaced_age_ms, ..RestoreSummary::default() });
             copied.clear();
             if moving != Some(named) {
@@ -472,7 +479,11 @@ mod tests {
             ..SnapshotPart::default()
         };
         let age = |parts, awaited, created_at| {
-            age_of_replaced(&StackSnapshot { parts, awaited, created_at, ..StackSnapshot::default() }, &copied)
+            age_of_replaced(
+                &StackSnapshot { parts, awaited, created_at, ..StackSnapshot::default() },
+                &copied,
+                |part| part.data.clone(),
+            )
         };
 
         assert_eq!(age(vec![part("data", "a-1")], vec![], 5000), Some(4000));

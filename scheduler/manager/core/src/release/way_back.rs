@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_notice as notice;
 use orch_spec::task::TaskState;
 
 use super::legacy;
@@ -335,9 +336,9 @@ impl State {
     /// Rolls a stack back for `up --rollback`. A refusal becomes an event.
     pub(super) fn roll_back_unattended(&mut self, moment: Moment, name: &str, changes: &mut Changes) -> Option<Answer> {
         let planned = self.admit_automatic_rollback(moment, name, &mut changes.verdicts);
-        let refusal = planned.as_ref().err().map(|refusal| format!("no rollback: {refusal}"));
+        let refusal = planned.as_ref().err().map(|refusal| notice::rollback_refused(&refusal));
         for text in planned.iter().flat_map(|(_, answer)| answer.warnings.clone()).chain(refusal) {
-            self.event(moment, "stack", "warning", name, name, name, &[("message", text)]);
+            self.event(moment, "stack", "warning", name, name, name, &[("message", text.into())]);
         }
 
         let (admitted, answer) = planned.ok()?;

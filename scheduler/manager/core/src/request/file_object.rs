@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::ContentBytes;
 
 use super::legacy;
@@ -64,7 +65,7 @@ impl State {
         command: &Command,
         request: &ChangeObject,
         changes: &mut Changes,
-    ) -> Result<Vec<String>, Refusal> {
+    ) -> Result<Vec<Notice>, Refusal> {
         let ChangeObject { kind, name, content } = request;
         check(*kind, name, content)?;
         let word = kind.as_str();
@@ -119,7 +120,7 @@ impl State {
         service: ServiceRef<'_>,
         request: &ChangeObject,
         changes: &mut Changes,
-    ) -> Vec<String> {
+    ) -> Vec<Notice> {
         let ServiceRef { stack, name } = service;
         let planned = plan::plan_files(self, ServiceRef { stack, name }, (request.kind, &request.name), moment);
         match planned.and_then(|planned| admit(self, Origin::NewContent, None, &mut changes.verdicts, planned)) {
@@ -129,7 +130,7 @@ impl State {
             }
             // Stacks that are being removed do not need the new version.
             Err(Refusal::Busy { .. }) => Vec::new(),
-            Err(refusal) => vec![format!("service {stack}_{name} keeps the former content: {refusal}")],
+            Err(refusal) => vec![notice::content_not_renewed(&stack, &name, &refusal)],
         }
     }
 

@@ -1,5 +1,7 @@
 //! Requests under former rules, and the step from one level of rules to the next.
 
+use orch_notice::Notice;
+
 pub(super) use crate::admission::legacy::{drop_ended_consequences, has_no_verdicts};
 use crate::answer::Changes;
 use crate::log::command::{ChangeObject, Command};
@@ -114,7 +116,7 @@ pub(super) fn renew_services(
     request: &ChangeObject,
     is_new: bool,
     changes: &mut Changes,
-) -> Vec<String> {
+) -> Vec<Notice> {
     if !is_new {
         return Vec::new();
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice::{self as notice, Notice};
+
 use super::{data, ports, protection, second_instance};
 use crate::admission::bound::Bound;
 use crate::admission::effects::Effects;
@@ -42,7 +44,7 @@ pub(super) fn check(effects: Effects<'_>, origin: Origin, bound: Option<&Bound>)
 }
 
 /// The warnings about a plan that has passed.
-pub(super) fn warnings(effects: Effects<'_>, origin: Origin) -> Vec<String> {
+pub(super) fn warnings(effects: Effects<'_>, origin: Origin) -> Vec<Notice> {
     match origin {
         Origin::Specification => data::lost_failovers(effects).collect(),
         Origin::Request | Origin::NewContent => unreachable_nodes(effects).into_iter().collect(),
@@ -52,7 +54,7 @@ pub(super) fn warnings(effects: Effects<'_>, origin: Origin) -> Vec<String> {
 }
 
 /// Warns of each node that is down, and has running containers that the plan stops, restarts or removes.
-fn unreachable_nodes(Effects { state, records }: Effects<'_>) -> BTreeSet<String> {
+fn unreachable_nodes(Effects { state, records }: Effects<'_>) -> BTreeSet<Notice> {
     let mut warnings = BTreeSet::new();
     for task in records.tasks.values() {
         if let Some(present) = state.tasks.get(&task.id)
@@ -62,8 +64,7 @@ fn unreachable_nodes(Effects { state, records }: Effects<'_>) -> BTreeSet<String
             && let Some(node) = &present.node
         {
             let host = state.hostname(node);
-            warnings
-                .insert(format!("node {host} is down: its containers may keep running as they are until it returns"));
+            warnings.insert(notice::containers_on_down_node(&host));
         }
     }
     warnings

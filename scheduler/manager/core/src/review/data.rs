@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::NetworkMode;
 
 use crate::admission::effects::Effects;
@@ -119,16 +120,14 @@ fn names_lasting_file_system(volume: &Volume) -> bool {
 }
 
 /// Warns of each service that mounts a volume with `x-replicate` beside one without: they can only fail over together.
-pub(super) fn lost_failovers(effects: Effects<'_>) -> impl Iterator<Item = String> {
+pub(super) fn lost_failovers(effects: Effects<'_>) -> impl Iterator<Item = Notice> {
     effects.changed_services().filter_map(move |(service, revision)| {
         let volumes =
             revision.volumes.values().filter_map(|name| effects.volume(name)).filter(|volume| volume.has_own_files());
         let (replicated, others): (Vec<_>, Vec<_>) = volumes.partition(|volume| volume.replication.is_some());
         let replicated = &replicated.first()?.name;
         let other = &others.first()?.name;
-        Some(format!(
-            "volume {replicated} cannot fail over: service {service} also mounts {other}, which has no `x-replicate`"
-        ))
+        Some(notice::failover_impossible(&replicated, &service, &other))
     })
 }
 
@@ -142,9 +141,9 @@ pub(super) fn check_reset(Effects { state, records }: Effects<'_>) -> Result<(),
 }
 
 /// Warns of the data of other stacks that goes back with a restore.
-pub(super) fn restored_data_of_others(Effects { state, records }: Effects<'_>) -> Vec<String> {
+pub(super) fn restored_data_of_others(Effects { state, records }: Effects<'_>) -> Vec<Notice> {
     let shared = data_of_others(state, records).into_iter();
-    shared.map(|(data, other)| format!("stack {other} has data in {data}, which goes back, too")).collect()
+    shared.map(|(data, other)| notice::restore_takes_shared_data(&other, &data)).collect()
 }
 
 /// The volumes and folders that a restore gives other data although another stack writes to them, each with that stack.

@@ -1,5 +1,6 @@
 //! Chooses the present values that stay, so that a consequence which no one has asked for does not happen.
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::ingress::Route;
 
 use crate::consequence::Consequence;
@@ -9,11 +10,11 @@ use crate::state::{ServiceRef, State};
 use crate::verdict::Kept;
 
 /// What can be kept to avoid a consequence, with a warning if a user may miss what does not happen.
-pub(super) fn remedy(state: &State, records: &Records, consequence: &Consequence) -> Option<(Kept, Option<String>)> {
+pub(super) fn remedy(state: &State, records: &Records, consequence: &Consequence) -> Option<(Kept, Option<Notice>)> {
     match consequence {
         Consequence::OpenPath { stack, service, host, path, .. } => {
             let kept = restrictions(state, records, ServiceRef { stack, name: service }, host, path)?;
-            Some((kept, Some(format!("{host}{path} keeps its restrictions, now at service {service}"))))
+            Some((kept, Some(notice::restrictions_follow_route(&host, &path, &service))))
         }
         Consequence::Starts { service } => Some((Kept::Stopped { service: service.clone() }, None)),
         Consequence::RunsAgain { service, .. } => Some((Kept::Completed { service: service.clone() }, None)),

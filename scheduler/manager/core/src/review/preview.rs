@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use orch_notice as notice;
 use orch_spec::request::Change;
 use orch_spec::role::Role;
 
@@ -33,7 +34,7 @@ impl State {
         let (_, mut answer) = admit(self, Origin::StackFile, bound.as_ref(), &mut Verdicts::to_be_made(), planned)?;
 
         if hides_secrets {
-            answer.warnings.push("the contents of secrets are not compared for the role `read`".to_owned());
+            answer.warnings.push(notice::secrets_not_compared());
         }
         Ok(answer)
     }

@@ -9,6 +9,7 @@ mod slots;
 
 use std::collections::BTreeMap;
 
+use orch_notice::Notice;
 use orch_spec::id::TaskId;
 use orch_spec::model::FailureAction;
 use orch_spec::task::DesiredTask;
@@ -120,7 +121,7 @@ impl Step<'_> {
     }
 
     /// No command prints the warnings of an automatic rollback, so they become events.
-    fn report_warnings(&mut self, warnings: Vec<String>) {
+    fn report_warnings(&mut self, warnings: Vec<Notice>) {
         if legacy::rollback_drops_warnings(self.state) {
             return;
         }
@@ -128,7 +129,7 @@ impl Step<'_> {
         let Self { moment, stack, service, .. } = *self;
         let id = format!("{stack}_{service}");
         for text in warnings {
-            self.state.event(moment, "service", "warning", &id, service, stack, &[("message", text)]);
+            self.state.event(moment, "service", "warning", &id, service, stack, &[("message", text.into())]);
         }
     }
 
@@ -388,7 +389,7 @@ pub(crate) fn request_rollback(
     ServiceRef { stack, name }: ServiceRef<'_>,
     bound: Option<&Bound>,
     changes: &mut Changes,
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<Notice>, Refusal> {
     let target = state.service_rollback_target(stack, name)?.clone();
     let planned = plan::plan_way_back(state, RollbackScope::Service { stack, name, version: &target }, moment)?;
     let bound = if legacy::rollback_is_judged_by_command(state) { None } else { bound };

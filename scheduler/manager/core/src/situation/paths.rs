@@ -29,6 +29,11 @@ impl<'s> Routes<'s> {
         }
         None
     }
+
+    pub(super) fn serves_host(&self, name: &str) -> bool {
+        let wildcard = host::wildcard(name);
+        self.0.keys().any(|(host, _)| *host == name || Some(*host) == wildcard.as_deref())
+    }
 }
 
 impl<'s> Member<'s> {
@@ -67,6 +72,26 @@ pub(crate) fn present_routes<'s>(
     let served = situation.served_routes();
     let down = Routes::new(situation.down_routes());
     move |place| served.serving(place).or_else(|| down.serving(place))
+}
+
+/// The host names that go while their service stays, as after a typo in the name or in the key.
+pub(super) fn find_lost_hosts(
+    after: &Situation<'_>,
+    changed: super::ChangedService<'_, '_>,
+    found: &mut Vec<Consequence>,
+) {
+    let super::ChangedService { old: Some(old), new } = changed else { return };
+    if old.revision.routes == new.revision.routes || new.presence != ServicePresence::Deployed {
+        return;
+    }
+
+    let served = after.served_routes();
+    for route in old.revision.routes.iter().filter(|route| !served.serves_host(&route.host)) {
+        let lost = Consequence::LostHost { service: new.name.to_owned(), host: route.host.clone() };
+        if !found.contains(&lost) {
+            found.push(lost);
+        }
+    }
 }
 
 pub(super) fn compare(before: &Situation<'_>, after: &Situation<'_>, found: &mut Vec<Consequence>) {

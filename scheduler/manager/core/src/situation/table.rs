@@ -52,6 +52,7 @@ fn for_person(consequence: &Consequence, asked: Asked) -> Handling {
             [Confirm, Confirm, Confirm]
         }
         C::RemovedService { .. } | C::FormerSecret { .. } => [Expected, Announce, Announce],
+        C::LostHost { .. } => [Announce, Announce, Confirm],
         C::OpenPath { .. } => [Announce, Announce, Keep],
         C::SharedData { .. }
         | C::SharedByReplicas { .. }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 
 use crate::error::DataFault;
@@ -21,7 +22,7 @@ pub struct FolderMove {
     /// The deployed services that mount the folder, or something in it.
     pub services: BTreeSet<String>,
     /// What these services leave on the former node.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Notice>,
 }
 
 impl State {
@@ -68,14 +69,14 @@ impl State {
         service: ServiceRef<'_>,
         revision: &Revision,
         from: &NodeId,
-    ) -> Option<String> {
+    ) -> Option<Notice> {
         let paths = left_behind::by_service(self, service, &revision.spec);
         if paths.is_empty() {
             return None;
         }
 
         let (name, host, paths) = (service.name, self.hostname(from), Vec::from_iter(paths).join(", "));
-        Some(format!("service {name} gets an empty anonymous volume at {paths}; its present one stays on {host}"))
+        Some(notice::anonymous_volume_left(&name, &paths, &host))
     }
 
     /// The only stack that writes to a folder, and the only node on which it does.

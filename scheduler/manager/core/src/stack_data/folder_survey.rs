@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::task::TaskState;
@@ -315,7 +316,7 @@ impl State {
         moment: Moment,
         survey: &FolderSurvey,
         changes: &mut Changes,
-    ) -> Vec<String> {
+    ) -> Vec<Notice> {
         if legacy::has_no_folder_records(self) {
             return Vec::new();
         }
@@ -336,7 +337,7 @@ impl State {
         for consequence in self.lost_homes(survey, &folders) {
             let is_gone = matches!(consequence, Consequence::GoneFolder { .. });
             if is_gone {
-                warnings.push(consequence.to_string());
+                warnings.push(notice::consequence(&consequence));
             }
             // People remove a folder to start empty, and so does each job of CI.
             let is_meant = !self.stacks.contains_key(stack) || self.accepts_empty_folders(survey);
@@ -374,7 +375,7 @@ impl State {
     }
 
     /// A warning for each service that has gone from its home in these records to a node with a copy.
-    fn moves_since(&self, stack: &str, before: &BTreeMap<String, Folder>) -> Vec<String> {
+    fn moves_since(&self, stack: &str, before: &BTreeMap<String, Folder>) -> Vec<Notice> {
         let mut warnings = Vec::new();
         for (path, folder) in before {
             for (service, writer) in folder.writers.iter().filter(|(_, writer)| !writer.nodes.is_empty()) {
@@ -385,7 +386,7 @@ impl State {
                     && let Some(home) = present.nodes.first()
                 {
                     let host = self.hostname(home);
-                    warnings.push(format!("service {service} moves, and uses the files that {host} has in {path}"));
+                    warnings.push(notice::folder_of_new_node_used(&service, &host, &path));
                 }
             }
         }
@@ -411,7 +412,7 @@ impl State {
     }
 
     /// The records of a stack after a survey, and a warning for each service that follows its folder.
-    fn surveyed_folders(&self, survey: &FolderSurvey) -> (BTreeMap<String, Folder>, Vec<String>) {
+    fn surveyed_folders(&self, survey: &FolderSurvey) -> (BTreeMap<String, Folder>, Vec<Notice>) {
         let mut folders = self.folders.get(&survey.stack).cloned().unwrap_or_default();
         let mut warnings = Vec::new();
         if survey.is_requested {
@@ -483,7 +484,7 @@ impl State {
         path: &str,
         folder: &mut Folder,
         answers: &BTreeMap<NodeId, Finding>,
-    ) -> Vec<String> {
+    ) -> Vec<Notice> {
         // The files on the home of another service are no copy.
         let taken: BTreeSet<NodeId> = folder.writers.values().flat_map(|writer| &writer.nodes).cloned().collect();
         let mut free = answers.iter().filter(|(node, _)| !taken.contains(*node));
@@ -512,9 +513,7 @@ impl State {
             writer.nodes = BTreeSet::from([home.clone()]);
             if self.places_tasks() {
                 let host = self.hostname(home);
-                warnings.push(format!(
-                    "service {service}: {path} is gone from its former node, so it uses {what} on {host}"
-                ));
+                warnings.push(notice::folder_gone_from_node(&service, &path, &what, &host));
             }
         }
         warnings

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 
 use super::legacy;
@@ -118,7 +119,7 @@ impl State {
     }
 
     /// A sentence for each pair of services that write to one path on different nodes, and so do not see each other's files.
-    pub fn split_folders(&self, stack: &str) -> BTreeSet<String> {
+    pub fn split_folders(&self, stack: &str) -> BTreeSet<Notice> {
         let mut sentences = BTreeSet::new();
         let Some(record) = self.stacks.get(stack) else { return sentences };
         for (path, folder) in self.folders.get(stack).into_iter().flatten() {
@@ -137,9 +138,7 @@ impl State {
             {
                 let here = self.hostname(here);
                 let there = self.hostname(there);
-                sentences.insert(format!(
-                    "services {one} and {other} do not share the files of {path}: one runs on {here}, the other on {there}"
-                ));
+                sentences.insert(notice::folder_not_shared(&one, &other, &path, &here, &there));
             }
         }
         sentences

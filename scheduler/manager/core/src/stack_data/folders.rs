@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, MountSpec, VolumeSpec};
 use orch_spec::snapshot::Cause;
@@ -128,7 +129,7 @@ impl State {
         &self,
         records: &mut Records,
         of_file: &BTreeMap<String, String>,
-    ) -> Vec<String> {
+    ) -> Vec<Notice> {
         let Some(Stack { name, data, .. }) = &mut records.stack else { return Vec::new() };
         let present = self.present_folders(name, of_file);
         if let Some(policy) = &mut data.policy {
@@ -140,9 +141,7 @@ impl State {
             if let Some(kept) = present.get(key)
                 && kept != named
             {
-                warnings.push(format!(
-                    "stack {name} keeps its folder {kept}; after `orch down`, a restore fills {named} of this stack file"
-                ));
+                warnings.push(notice::restore_keeps_folder(&name, &kept, &named));
             }
         }
         warnings

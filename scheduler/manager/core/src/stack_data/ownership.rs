@@ -3,6 +3,8 @@
 //! The stack `shop` and its copy `shop-ci` both keep their snapshots under `shop`, so a name such as `seed` can mean the data of either.
 //! The *owner* of a snapshot is the stack that has taken it. The *requester* is the stack that wants to replace or remove it.
 
+use orch_notice::{self as notice, Notice};
+
 use super::latest::is_same_data;
 use super::schedule::late_after;
 use crate::error::{DataFault, Refusal};
@@ -16,7 +18,7 @@ impl State {
     ///
     /// # Errors
     /// When another stack still needs it.
-    pub fn check_replaceable(&self, requester: &str, snapshot: &StackSnapshot) -> Result<Option<String>, Refusal> {
+    pub fn check_replaceable(&self, requester: &str, snapshot: &StackSnapshot) -> Result<Option<Notice>, Refusal> {
         self.check_not_awaited(snapshot)?;
         let owner = snapshot.taker();
         if owner == requester {
@@ -26,7 +28,7 @@ impl State {
         if snapshot.copy.is_none() || owner_lasts {
             return Err(owned_by_another_stack(requester, snapshot).into());
         }
-        Ok(Some(format!("this replaces the snapshot {} of stack {owner}", snapshot.name)))
+        Ok(Some(notice::snapshot_replaced(&snapshot.name, &owner)))
     }
 
     /// Why the backup `new` must not replace `old`, which has the same name and which `old_cluster` has sent; `None` = it may.

@@ -10,6 +10,7 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::Cause;
@@ -324,7 +325,7 @@ impl State {
         restore: &Restore<'_>,
         content: &SnapshotContent,
         records: &Records,
-    ) -> Vec<String> {
+    ) -> Vec<Notice> {
         if legacy::names_only_data(self) {
             return Vec::new();
         }
@@ -371,7 +372,7 @@ impl State {
         }
 
         if source.content.spec.services.is_empty() && matches!(target, RestoreTarget::Stack { data_only: false, .. }) {
-            answer.warnings.push("only the data is restored: the snapshot has no specification".to_owned());
+            answer.warnings.push(notice::snapshot_without_specification());
         }
         Ok(planned)
     }
@@ -438,7 +439,7 @@ impl State {
         source: &StackSnapshot,
         request: &ApplyStack,
         replaced: &[SnapshotPart],
-    ) -> Vec<String> {
+    ) -> Vec<Notice> {
         let released = self.released_stack(&request.spec.name);
         let present = self.stacks.get(&request.spec.name).or(released.as_ref()).map(|stack| self.parts_of(stack));
 
@@ -464,7 +465,7 @@ impl State {
             } else {
                 "loses its container and is in no new snapshot; it stays until `volume prune`"
             };
-            warnings.push(format!("the anonymous volume {service}.{slot}:{path} {fate}"));
+            warnings.push(notice::anonymous_volume_not_restored(&service, &slot, &path, &fate));
         }
         warnings
     }
@@ -477,13 +478,10 @@ impl State {
         records: &Records,
         exchanges: &[Exchange],
         is_whole: bool,
-    ) -> Result<Vec<String>, DataFault> {
+    ) -> Result<Vec<Notice>, DataFault> {
         let Some(stack) = &records.stack else { return Ok(Vec::new()) };
         let kept = self.kept_volumes(source, stack, records, exchanges);
-        let warnings = kept
-            .iter()
-            .map(|volume| format!("volume {} keeps its present data: the snapshot does not have it", volume.name))
-            .collect();
+        let warnings = kept.iter().map(|volume| notice::volume_not_in_snapshot(&volume.name)).collect();
         if legacy::succeeds_without_data(self) {
             return Ok(warnings);
         }
@@ -592,7 +590,7 @@ impl State {
             self.check_users_fit(records, &part.name, part)?;
 
             let SnapshotPart { name: folder, hostname: host, .. } = part;
-            answer.warnings.push(format!("the services of folder {folder} return to its files on {host}"));
+            answer.warnings.push(notice::services_return_to_folder(&folder, &host));
             returns.push(Exchange {
                 key: part.key.clone(),
                 volume: folder.clone(),
@@ -747,7 +745,7 @@ impl State {
         let filled: Vec<&Exchange> = plan.exchanges.iter().chain(&returns).collect();
         self.pin_restored_folders(stack, &filled, &mut kept);
         for SnapshotPart { name, hostname, .. } in &kept.left_folders {
-            plan.answer.warnings.push(format!("the former files of folder {name} stay on {hostname}"));
+            plan.answer.warnings.push(notice::former_files_stay(&name, &hostname));
         }
         kept.restored = self.restore_summary(&kept, &source_id, &plan);
         self.snapshots.insert(id.clone(), kept);
@@ -819,7 +817,8 @@ impl State {
             self.record_new_data(moment, exchange);
         }
         for exchange in &exchanges {
-            self.note_restored_data(&stack, exchange, self.id_of_restored(&stack, exchange), moment.now_ms);
+            let id = self.id_of_data(&stack, &exchange.volume, &exchange.node);
+            self.note_restored_data(&stack, exchange, id, moment.now_ms);
         }
         self.untie_tasks(&stack);
 
@@ -849,13 +848,12 @@ impl State {
         volume.changed = self.index;
     }
 
-    /// The ID of the data that an exchange has put into a volume or folder.
-    fn id_of_restored(&self, stack: &str, exchange: &Exchange) -> Option<String> {
-        let volume = self.volumes.get(&exchange.volume).filter(|volume| volume.pinned.as_ref() == Some(&exchange.node));
-        match volume.and_then(|volume| volume.data.as_ref()) {
-            Some(data) => Some(data.id.clone()),
-            None => self.part_of(stack, exchange.key.clone(), &exchange.volume, &exchange.node).data,
+    /// The ID of the data in a volume or folder on a node, also before that node has confirmed it.
+    pub(crate) fn id_of_data(&self, stack: &str, name: &str, node: &NodeId) -> Option<String> {
+        if let Some(volume) = self.volumes.get(name).filter(|volume| volume.pinned.as_ref() == Some(node)) {
+            return Some(volume.data.as_ref()?.id.clone());
         }
+        self.known_folders(stack, name).find(|(other, _)| *other == node).map(|(_, folder)| folder.id.clone())
     }
 
     /// Frees the placed tasks that a restore has tied to the nodes of their data. A task of a global service stays bound to its node.

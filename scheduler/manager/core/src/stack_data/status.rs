@@ -64,7 +64,8 @@ impl State {
         let missing = self.missing_mounts(stack, &policy, newest.as_ref());
         let noun = if policy.repo.is_some() { "backup" } else { "snapshot" };
 
-        let since = newest.as_ref().map_or(stack.scheduled_since(), |backup| backup.created_at);
+        // A schedule that an `up` has just set has not had its turn.
+        let since = stack.scheduled_since().max(newest.as_ref().map_or(0, |backup| backup.created_at));
         let is_late = late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
         let awaited_until = since.saturating_add(FIRST_RUN_MS);
         let is_lacking = newest.is_none()

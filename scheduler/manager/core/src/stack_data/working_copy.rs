@@ -8,7 +8,8 @@ use super::folder_survey::project_of;
 use crate::state::State;
 
 impl State {
-    /// Whether a service mounts the folder of its stack file, or its build context.
+    /// Whether a service mounts the folder of its stack file, or code from its build context. Configuration is mostly read-only, and data
+    /// is written.
     pub fn is_working_copy(&self, stack: &str, service: &str) -> bool {
         let Some(stack) = self.stacks.get(stack) else { return false };
         let Some(record) = stack.services.get(service) else { return false };
@@ -19,7 +20,10 @@ impl State {
         let context = build.as_ref().map(|build| Path::new(&build.context));
 
         spec.volumes.iter().any(|mount| match &mount.source {
-            MountSource::Bind { path, .. } => [project, context].contains(&Some(Path::new(path))),
+            MountSource::Bind { path, .. } if [project, context].contains(&Some(Path::new(path))) => true,
+            MountSource::Bind { path, .. } if context.is_some_and(|context| Path::new(path).starts_with(context)) => {
+                !mount.read_only && !self.is_data_folder(&stack.name, path)
+            }
             _ => false,
         })
     }

@@ -1,5 +1,6 @@
 //! A problem, as listings show it and notifications keep it.
 
+use orch_notice::Notice;
 use serde::{Deserialize, Serialize};
 
 /// The kinds of [`Problem`], the most urgent first.
@@ -83,21 +84,30 @@ pub struct Problem {
     pub hint: String,
     /// The host name of the node whose loss has caused it.
     pub lost_node: Option<String>,
+    /// It follows from a node that a person has drained a short while ago. It gets no message, so the log never has this.
+    #[serde(skip)]
+    pub is_planned: bool,
 }
 
 impl Problem {
     /// A problem without a known beginning or cause.
-    pub fn new(kind: ProblemKind, stack: &str, object: &str, message: String, hint: String) -> Self {
-        let stack = stack.to_owned();
-        let object = object.to_owned();
-        Self { kind, stack, object, services: Vec::new(), since: None, message, hint, lost_node: None }
+    pub fn new(kind: ProblemKind, stack: &str, object: &str, notice: Notice) -> Self {
+        Self {
+            kind,
+            stack: stack.to_owned(),
+            object: object.to_owned(),
+            services: Vec::new(),
+            since: None,
+            hint: notice.next_step().to_owned(),
+            message: notice.into(),
+            lost_node: None,
+            is_planned: false,
+        }
     }
 
-    /// A problem of a service, about which `why` knows more.
-    pub fn of_service(kind: ProblemKind, stack: &str, service: &str, what: &str) -> Self {
-        let message = format!("service {service} of stack {stack} {what}");
-        let hint = why(stack, service);
-        Self { services: vec![service.to_owned()], ..Self::new(kind, stack, service, message, hint) }
+    /// A problem of a service.
+    pub fn of_service(kind: ProblemKind, stack: &str, service: &str, notice: Notice) -> Self {
+        Self { services: vec![service.to_owned()], ..Self::new(kind, stack, service, notice) }
     }
 
     /// What stays the same for as long as it lasts.
@@ -112,16 +122,22 @@ impl Problem {
         format!("{}/{}/{}{release}", self.kind.as_str(), self.stack, self.object)
     }
 
-    /// Whether its trouble goes on as another problem: a service that has stopped crashing by staying down is not well.
+    /// Whether its trouble goes on as another problem. A service that has stopped crashing by staying down is not well, and neither is one
+    /// that the problem of its database or of a release names now.
     pub fn goes_on_as(&self, other: &Self) -> bool {
-        use ProblemKind::{CrashLoop, OutOfMemory, ServiceUnavailable};
-        let is_of_replicas = |problem: &Self| matches!(problem.kind, CrashLoop | OutOfMemory | ServiceUnavailable);
-        (self.kind == other.kind || is_of_replicas(self) && is_of_replicas(other))
-            && (&self.stack, &self.object) == (&other.stack, &other.object)
-    }
-}
+        use ProblemKind::{CrashLoop, JobFailed, OutOfMemory, ReleaseFailed, ServiceUnavailable};
+        if self.stack != other.stack {
+            return false;
+        }
+        if self.kind == other.kind && self.object == other.object {
+            return true;
+        }
 
-/// The command that explains a service.
-pub(crate) fn why(stack: &str, service: &str) -> String {
-    format!("orch -p {stack} why {service}")
+        let is_of_containers = |problem: &Self| {
+            matches!(problem.kind, CrashLoop | OutOfMemory | ServiceUnavailable | JobFailed | ReleaseFailed)
+        };
+        is_of_containers(self)
+            && is_of_containers(other)
+            && self.services.iter().any(|name| other.services.contains(name))
+    }
 }

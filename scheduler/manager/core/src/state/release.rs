@@ -85,6 +85,9 @@ pub struct Release {
     pub consequences: Vec<Consequence>,
     /// How it has ended.
     pub result: ReleaseResult,
+    /// It was ready, and has failed at this time of the log for its server errors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revised_at: Option<u64>,
     /// The version of each service.
     pub services: BTreeMap<String, PreviousVersion>,
     /// Their networks, by key.

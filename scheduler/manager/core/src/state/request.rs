@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use orch_notice::Notice;
 use orch_spec::id::TaskId;
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +51,7 @@ struct Done {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     images: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
+    warnings: Vec<Notice>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plan: Option<Arc<KeptPlan>>,
 }
@@ -64,7 +65,7 @@ struct KeptPlan {
     settings: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     consequences: Vec<crate::consequence::Consequence>,
-    notes: Vec<String>,
+    notes: Vec<Notice>,
     targets: Option<Targets>,
     is_whole: bool,
 }
@@ -153,7 +154,7 @@ impl Requests {
     }
 
     /// Remembers a request and drops old ones. `now` is the log's time, milliseconds.
-    pub(crate) fn note(&mut self, request: u64, now: u64, answer: &Answer, warnings: Vec<String>) {
+    pub(crate) fn note(&mut self, request: u64, now: u64, answer: &Answer, warnings: Vec<Notice>) {
         let (v4, v6) = answer.addresses;
         self.done.insert(
             request,
@@ -230,7 +231,7 @@ mod tests {
     fn oldest_plans_make_room_and_expired_ones_leave_nothing() {
         let mut requests = Requests::default();
         let mut apply = |request, now, size| {
-            let answer = Answer { notes: vec![String::new(); size], ..Answer::default() };
+            let answer = Answer { notes: vec![Notice::relayed(""); size], ..Answer::default() };
             requests.note(request, now, &answer, Vec::new());
             requests.keep_plan(request, &answer);
             let has_plan = |number: &u64| requests.answer(*number).is_some_and(|it| !it.notes.is_empty());
@@ -270,7 +271,7 @@ mod tests {
             7,
             1000,
             &Answer { task: Some(TaskId::from("t")), ..Answer::default() },
-            vec!["careful".to_owned()],
+            vec![Notice::relayed("careful")],
         );
         assert_eq!(requests.answer(7).unwrap().warnings, ["careful"]);
         assert_eq!(requests.answer(7).and_then(|answer| answer.task), Some(TaskId::from("t")));

@@ -27,6 +27,9 @@ pub struct Stack {
     pub name: String,
     /// Paths of the files it was applied from.
     pub files: Vec<String>,
+    /// [`UpOptions::repository`](crate::UpOptions::repository) of its last `up`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
     /// The services, by name.
     pub services: BTreeMap<String, Service>,
     /// The services and aliases of its last file, whether they are deployed or not. They hide the same names of other stacks.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use orch_notice::Notice;
 use orch_spec::RemovedVolume;
 use orch_spec::copy::CopyOf;
 use orch_spec::id::NodeId;
@@ -217,7 +218,7 @@ pub struct RestoreSummary {
     /// The volumes that get data, by key.
     pub filled: BTreeMap<String, String>,
     /// The warnings of its plan.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Notice>,
     /// For how long containers may have written to the data that it has replaced, milliseconds; `None` = unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_age_ms: Option<u64>,

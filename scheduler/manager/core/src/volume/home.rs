@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::task::DesiredTask;
 use orch_stamp::{Claim, Expected, LocalCopy, Phase, Stamp};
@@ -422,20 +423,17 @@ impl State {
     }
 
     /// Warnings about what the removal of a volume leaves.
-    pub(crate) fn volume_leftovers(&self, name: &str) -> Vec<String> {
+    pub(crate) fn volume_leftovers(&self, name: &str) -> Vec<Notice> {
         let Some(volume) = self.volumes.get(name) else { return Vec::new() };
         let mut warnings = Vec::new();
         for node in volume.nodes.iter().filter(|node| self.node_state(node) == NodeState::Down) {
             let host = self.hostname(node);
-            warnings
-                .push(format!("volume {name} is not removed until {host} is back; an `up` before that keeps its data"));
+            warnings.push(notice::removal_awaits_node(&name, &host));
         }
         for (node, stamp) in self.stamps(name) {
             if !volume.nodes.contains(node) && !volume.includes(stamp) {
                 let host = self.hostname(node);
-                warnings.push(format!(
-                    "{host} keeps another copy of volume {name}; `orch volume rm --node {host} {name}` removes it"
-                ));
+                warnings.push(notice::other_copy_stays(&host, &name));
             }
         }
         warnings

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use orch_core::{Message, NotificationSettings, Problem, ProblemKind, State};
+use orch_notice::Notice;
 use orch_template::{Form, Template};
 use serde_json::{Value, json};
 
@@ -69,7 +70,7 @@ pub(crate) fn render(
 
 fn fields(event: &Event, id: &str, sender: &Sender) -> Value {
     // Templates read the same fields in every message.
-    let none = |message: &str| Problem::new(ProblemKind::ServiceUnavailable, "", "", message.to_owned(), String::new());
+    let none = |message: &str| Problem::new(ProblemKind::ServiceUnavailable, "", "", Notice::relayed(message));
     let (name, problem, sentence) = match event {
         Event::Problem(Message { is_end: false, problem, .. }) => {
             ("begin", problem.clone(), format!("{}. Next: {}", shorten(&problem.message), problem.hint))
@@ -144,7 +145,12 @@ mod tests {
             stacks: [].into(),
             heartbeat_ms: None,
         };
-        let problem = Problem::of_service(ProblemKind::CrashLoop, "my_shop", "web", what);
+        let problem = Problem::of_service(
+            ProblemKind::CrashLoop,
+            "my_shop",
+            "web",
+            orch_notice::crash_loop(&"web", &"my_shop", &what),
+        );
         let event = Event::Problem(Message { id: "7".to_owned(), is_end: false, problem });
         render(&settings, &event, &event.id(), &Sender { cluster: "c".to_owned(), host: "host1".to_owned() })
     }
@@ -153,14 +159,19 @@ mod tests {
     fn foreign_text_is_neither_mention_nor_markup() {
         let sent: Value =
             serde_json::from_str(&body(None, "says @all <!here> *a* _b_ [c](d)\n\"e\"").unwrap()).unwrap();
-        let text = "orch on host1: service web of stack my_shop says ＠all ‹!here› ∗a∗ ＿b＿ (c)(d) 'e'. Next: orch -p my_shop why web";
+        let text = "orch on host1: service web of stack my_shop keeps failing: says ＠all ‹!here› ∗a∗ ＿b＿ (c)(d) 'e'. Next: orch -p my_shop why web";
         assert_eq!([&sent["text"], &sent["content"], &sent["event"], &sent["id"]], [text, text, "begin", "7"]);
         assert_eq!(sent["problem"]["kind"], "crash-loop");
     }
 
     #[test]
     fn problem_of_a_removed_stack_is_not_called_solved() {
-        let problem = Problem::of_service(ProblemKind::CrashLoop, "shop", "web", "fails");
+        let problem = Problem::of_service(
+            ProblemKind::CrashLoop,
+            "shop",
+            "web",
+            orch_notice::crash_loop(&"web", &"shop", &"it exits"),
+        );
         let event = Event::of(&State::new("c"), Message { id: "7".to_owned(), is_end: true, problem });
         let sent = fields(&event, "7", &Sender::default());
         assert_eq!((&sent["event"], &sent["solved"]), (&json!("end"), &json!(false)));
@@ -178,7 +189,7 @@ mod tests {
     fn template_gives_valid_json_whatever_the_text_is() {
         let template = r#"{"chat_id": 1, "text": "{{.text}}", "about": {{json .problem.message}}}"#;
         let sent: Value = serde_json::from_str(&body(Some(template), "says \"a\\\n").unwrap()).unwrap();
-        assert_eq!(sent["about"], "service web of stack my_shop says \"a\\\n");
+        assert_eq!(sent["about"], "service web of stack my_shop keeps failing: says \"a\\\n");
         assert_eq!(body(Some("{{.txet}}"), "").unwrap_err(), "a message has no field `txet`");
     }
 }

@@ -70,13 +70,13 @@ impl Watch {
     }
 }
 
-/// The problems that a notification wants. The loss of a node stands for all that it has caused.
+/// The problems that a notification wants. The loss of a node stands for all that it has caused, and planned work is no news.
 fn of_interest<'p>(state: &State, notification: &Notification, all: &'p [Problem]) -> BTreeMap<String, &'p Problem> {
     let nodes_down = all.iter().filter(|problem| problem.kind == ProblemKind::NodeDown);
     let lost: BTreeMap<&String, &Problem> = nodes_down.map(|problem| (&problem.object, problem)).collect();
 
     let mut wanted = BTreeMap::new();
-    for problem in all.iter().filter(|problem| state.is_for(notification, problem)) {
+    for problem in all.iter().filter(|problem| !problem.is_planned && state.is_for(notification, problem)) {
         let cause = problem.lost_node.as_ref().and_then(|node| lost.get(node).copied()).unwrap_or(problem);
         wanted.insert(cause.key(), cause);
     }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn service(kind: ProblemKind, stack: &str, name: &str) -> Problem {
-        Problem::of_service(kind, stack, name, "fails")
+        Problem::of_service(kind, stack, name, orch_notice::crash_loop(&name, &stack, &"it exits"))
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
                 lost_node: Some("host2".to_owned()),
                 ..service(ProblemKind::ServiceUnavailable, "shop", &format!("s{number}"))
             };
-            let node = Problem::new(ProblemKind::NodeDown, "", "host2", String::new(), String::new());
+            let node = Problem::new(ProblemKind::NodeDown, "", "host2", orch_notice::node_down(&"host2"));
             (0..50).map(victim).chain([node]).collect()
         };
         assert_eq!(messages(&[], 100, problems), ["5 begin node-down//host2"]);

@@ -6,6 +6,7 @@ use orch_api::cluster::{JoinRequest, Joined, KnownManagers};
 use orch_api::error::{ErrorCode, ErrorDetail, chain};
 use orch_api::tls::{MANAGER_NAME, digest};
 use orch_identity::token::JoinToken;
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 
 use super::discovery::contact_managers;
@@ -41,16 +42,16 @@ async fn ask(
     peers: &Peers,
     known: &KnownManagers,
     request: &JoinRequest,
-) -> Result<(Vec<Answer>, Vec<String>), ErrorDetail> {
+) -> Result<(Vec<Answer>, Vec<Notice>), ErrorDetail> {
     let given = [&request.manager].into_iter().chain(&request.others);
     let addresses: Vec<_> = given.map(|text| place(text, "the manager's address")).collect::<Result<_, _>>()?;
     let asking = addresses.iter().map(async |address| {
         let address = address.to_string();
         let answer = exchange::exchange(peers, &address, MANAGER_NAME, known).await;
         match answer {
-            Ok(known) if known.node == peers.node().0 => Err(format!("{address} is this node's own address")),
+            Ok(known) if known.node == peers.node().0 => Err(notice::own_address_given(&address)),
             Ok(known) => Ok(Answer { address, known }),
-            Err(error) => Err(format!("no manager of the cluster answers at {address}: {}", chain(&error))),
+            Err(error) => Err(notice::no_manager_at_address(&address, &chain(&error))),
         }
     });
     let (mut answers, mut warnings) = (Vec::new(), Vec::new());
@@ -87,7 +88,7 @@ fn change_address(peers: &Peers, advertise: &str) -> Result<bool, ErrorDetail> {
     Ok(is_new)
 }
 
-fn joined(peers: &Peers, warnings: Vec<String>) -> Joined {
+fn joined(peers: &Peers, warnings: Vec<Notice>) -> Joined {
     let (cluster, role) = match &*peers.membership().borrow() {
         Some(known) => (known.cluster.clone(), known.role.to_string()),
         None => Default::default(),

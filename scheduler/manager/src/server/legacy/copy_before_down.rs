@@ -6,6 +6,7 @@ use orch_api::clock::now_ms;
 use orch_api::error::{ErrorDetail, Reason};
 use orch_api::snapshot::SnapshotView;
 use orch_core::{Command, Naming, SkipReason, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::request::Effect;
 
 use crate::stack_data::{Capture, Data, LastSave, Stopped, failure_of_removal};
@@ -31,7 +32,7 @@ pub(in crate::server) async fn take_snapshot(
     stack: &str,
     command: &Command,
     stopped: &mut Stopped,
-) -> Result<(Vec<SnapshotView>, Vec<String>), ErrorDetail> {
+) -> Result<(Vec<SnapshotView>, Vec<Notice>), ErrorDetail> {
     let control = data.control();
     data.await_earlier_down(stack).await;
 
@@ -47,7 +48,7 @@ pub(in crate::server) async fn take_snapshot(
     // Otherwise the snapshot fails, and says why.
     if let Ok(planned) = control.read(|state| state.plan_snapshot(stack, Some(&naming), now_ms())) {
         let lost = planned.content.skipped.iter().filter(|(_, why)| **why == SkipReason::Unreachable);
-        warnings.extend(lost.map(|(name, _)| format!("{name} cannot be read, and so is in no new snapshot")));
+        warnings.extend(lost.map(|(name, _)| notice::volume_unreadable(&name)));
         if planned.parts.is_empty() {
             return Ok((Vec::new(), warnings));
         }
@@ -73,8 +74,7 @@ pub(in crate::server) async fn take_snapshot(
         }
     };
 
-    let warning =
-        |name| format!("snapshot {name} is removed for newer ones; it had the data of an earlier `down -v` or `rm -v`");
+    let warning = |name| notice::removed_data_removed(&name);
     let left = control.read(|state| snapshots_of_downs(state, stack));
     warnings.extend(earlier.difference(&left).map(warning));
     Ok((snapshots, warnings))
@@ -88,7 +88,7 @@ fn go_without_snapshot(
     naming: &Naming,
     command: &Command,
     error: &ErrorDetail,
-) -> Option<String> {
+) -> Option<Notice> {
     let is_down = match command {
         Command::RemoveStack(_) => true,
         Command::Change { change, .. } => matches!(change.effect, Effect::Down(_)),
@@ -100,5 +100,5 @@ fn go_without_snapshot(
 
     let planned = state.plan_snapshot(stack, Some(naming), now_ms()).ok()?;
     let earlier = state.earlier_copy_of(&planned, now_ms())?;
-    Some(format!("the disk is full, so the data is removed without a new snapshot; what stays is {earlier}"))
+    Some(notice::no_room_for_snapshot(&earlier))
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_core::{BorrowedImage, Command};
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::ServiceSpec;
 
 use crate::control::request;
 use crate::server::{Refused, Server};
 
 /// Checks the image names that a stack begins to use. Returns warnings.
-pub(super) async fn check(server: &Server, command: &Command) -> Result<Vec<String>, Refused> {
+pub(super) async fn check(server: &Server, command: &Command) -> Result<Vec<Notice>, Refused> {
     let (stack, original, services): (_, _, Vec<&ServiceSpec>) = match command {
         Command::ApplyStack(up) => {
             let selected = up.spec.services.values().filter(|service| up.images.contains_key(&service.image));
@@ -39,9 +40,7 @@ pub(super) async fn check(server: &Server, command: &Command) -> Result<Vec<Stri
             continue;
         }
 
-        let text = format!(
-            "image {image} is not from a registry, and a client that is bound to stack {owner} may have built it"
-        );
+        let text = notice::image_of_bound_client(&image, &owner);
         if looks_public {
             let hint = format!(
                 "`orch image pull {image}` gets the public image; to run this one, give it another name with `orch image tag`"

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::step::Step;
 use orch_core::{SnapshotContent, StackSnapshot};
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::{MountSource, StackSpec, VolumeSpec};
 
 use super::failed;
@@ -17,43 +18,40 @@ const SYSTEM_PATHS: [&str; 9] =
     ["/dev", "/proc", "/sys", "/run", "/var/run", "/etc/localtime", "/etc/timezone", "/etc/os-release", "/lib/modules"];
 
 /// A warning for each thing that a person must give a new server.
-pub(super) fn needs(snapshot: &StackSnapshot, extras: &Extras) -> Vec<String> {
+pub(super) fn needs(snapshot: &StackSnapshot, extras: &Extras) -> Vec<Notice> {
     let content = &snapshot.content;
     let mut warnings = Vec::new();
 
     if extras.stored_images.is_none() {
-        let text = "an older orch has made this backup, without images: a new server needs their registries or sources";
+        let text = notice::backup_without_images();
         warnings.push(text.to_owned());
         if content.sent_files().any(|name| !extras.sent_files.contains(name)) {
-            let text = "the files that were sent from the project are not in the backup: on new hosts, run \
-                        `orch up --from NAME` in the project's folder";
+            let text = notice::backup_without_sent_files();
             warnings.push(text.to_owned());
         }
     }
 
     for path in host_paths(snapshot) {
-        warnings.push(format!(
-            "a new server needs {path}, which is not in the backup: list its folder in `x-snapshots.include`, or use `configs`"
-        ));
+        warnings.push(notice::new_server_needs_files(&path));
     }
     for path in required_paths(snapshot) {
-        warnings.push(format!("a new server needs {path} before the restore: orch does not create it"));
+        warnings.push(notice::new_server_needs_path(&path));
     }
 
     for (kind, objects) in [("secret", &content.spec.secrets), ("config", &content.spec.configs)] {
         for object in objects.values().filter(|object| object.external && object.content.is_none()) {
-            warnings.push(format!("a new server needs the external {kind} {}: `orch {kind} create`", object.name));
+            warnings.push(notice::new_server_needs_object(&kind, &object.name));
         }
     }
     for network in content.spec.networks.values().filter(|network| network.external) {
-        warnings.push(format!("a new server needs the external network {}: `orch network create`", network.name));
+        warnings.push(notice::new_server_needs_network(&network.name));
     }
 
     for (name, service) in &content.spec.services {
         let keys: BTreeSet<&str> =
             service.deploy.placement.constraints.iter().map(|constraint| constraint.key.as_str()).collect();
         for key in keys.into_iter().filter(|key| *key != "node.role" && *key != "node.platform.os") {
-            warnings.push(format!("a new server must meet the constraint of service {name} on {key}"));
+            warnings.push(notice::new_server_needs_label(&name, &key));
         }
     }
     warnings
@@ -131,7 +129,7 @@ impl Repository<'_> {
         &self,
         backup: &str,
         snapshot: &StackSnapshot,
-    ) -> Result<Vec<String>, ErrorDetail> {
+    ) -> Result<Vec<Notice>, ErrorDetail> {
         let content = &snapshot.content;
         let lacking: Vec<_> = lacking_images(content, &self.extras).into_iter().collect();
         if !lacking.is_empty() {
@@ -159,7 +157,7 @@ impl Repository<'_> {
                     failed(text).with_hint("if the registry has lost the image, `orch image push` sends it again")
                 );
             }
-            warnings.push(format!("image {reference} is not checked: a new server needs `orch login` to pull it"));
+            warnings.push(notice::new_server_needs_login(&reference));
         }
         Ok(warnings)
     }

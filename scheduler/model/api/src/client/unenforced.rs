@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::ServiceSpec;
 
 use crate::client::Client;
@@ -53,13 +54,13 @@ pub fn limits_of_update(update: &ContainerUpdate) -> impl Iterator<Item = &'stat
 }
 
 /// A sentence for each of these limits that the called node does not enforce. Asks the node only if there are any.
-pub async fn warnings(client: &Client, limits: impl IntoIterator<Item = &'static str>) -> Vec<String> {
+pub async fn warnings(client: &Client, limits: impl IntoIterator<Item = &'static str>) -> Vec<Notice> {
     let limits = BTreeSet::from_iter(limits);
     if limits.is_empty() {
         return Vec::new();
     }
     // Without permission or with an older agent there are no warnings.
     let unenforced = client.call(&routes::UNENFORCED, [], &()).await.unwrap_or_default();
-    let warning = |limit| Some(format!("{limit} has no effect on this host: {}", unenforced.get(limit)?));
+    let warning = |limit| Some(notice::limit_without_effect(&limit, &unenforced.get(limit)?));
     limits.into_iter().filter_map(warning).collect()
 }

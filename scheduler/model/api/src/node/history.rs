@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use orch_notice::Notice;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::word::words;
@@ -42,7 +43,8 @@ pub struct FormerLine {
     pub log: String,
     /// Why the lines of a node are missing. The other fields are empty then.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub warning: Option<Notice>,
 }
 
 /// Selects samples of a stack.
@@ -88,7 +90,8 @@ pub struct Usage {
     /// By service, then by time. A period in which a service has had no container and no request is missing.
     pub periods: Vec<UsagePeriod>,
     /// Why the samples of nodes are missing.
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
 }
 
 /// What all containers of a service have used in a period.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use orch_notice::Notice;
 use serde::{Deserialize, Serialize};
 
 /// What the machine is.
@@ -49,7 +50,8 @@ pub struct Info {
     pub images: u32,
     /// Problems of this host that affect containers, with their remedy.
     #[serde(default)]
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
     /// Devices that can be handed to containers, by their CDI names; `None` of an agent that hands none out.
     #[serde(default)]
     pub cdi_devices: Option<Vec<String>>,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice::Notice;
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
 use serde::{Deserialize, Serialize};
@@ -126,7 +127,8 @@ pub struct FolderMoved {
     /// Bytes of all files.
     pub bytes: u64,
     /// What the services have left on the former node.
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
 }
 
 /// What a node has in a folder.

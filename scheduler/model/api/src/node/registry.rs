@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use orch_notice::Notice;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::error::ErrorDetail;
@@ -163,7 +164,8 @@ pub struct TransferEvent {
     pub note: String,
     /// Warnings for people, each sent once.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
     /// At the end: the image's id, `sha256:…` of its configuration.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,

@@ -17,6 +17,8 @@ routes! {
     INFO: GET "/v1/info", () => Info, Read, Closed, CalledNode;
     /// The limits that have no effect on the node, each with the reason.
     UNENFORCED: GET "/v1/unenforced", () => std::collections::BTreeMap<String, String>, Read, Closed, CalledNode;
+    /// The published TCP ports that clients reach, although the node's firewall refuses them to its own programs.
+    PORTS_PAST_FIREWALL: GET "/v1/ports-past-firewall", () => Vec<u16>, Read, Closed, CalledNode;
     /// Those of the given paths that do not exist on the node.
     MISSING_PATHS: POST "/v1/missing-paths", Json<Vec<String>> => Vec<String>, Admin, Closed, CalledNode;
     /// Those of the given paths that are missing on the node, or are empty folders.

@@ -1,5 +1,6 @@
 //! Changes of a deployed stack, and what becomes of a request.
 
+use orch_notice::Notice;
 use orch_spec::Holder;
 use orch_spec::request::{Change, Goal, RequestResult};
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,8 @@ pub struct ChangeResponse {
     /// No service is left out.
     pub is_whole: bool,
     /// Why something that the user may have meant is left alone.
-    pub notes: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub notes: Vec<Notice>,
     /// The images that `down` was asked to name. The client asks its node to remove them.
     pub images: Vec<String>,
     /// For a plan with images: the holders of images that would end with the change.

@@ -14,6 +14,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use orch_notice::Notice;
 use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::task::{DesiredTask, PortAssignment, TaskState, TaskStatus};
 use serde::{Deserialize, Serialize};
@@ -85,7 +86,8 @@ pub struct ApplyResponse {
     /// The operations.
     pub plan: PlanView,
     /// Warnings: orphans, optional dependencies that are missing.
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
     /// The ID of its record, if it has a goal: `GET /v1/stacks/{name}/requests/{id}` waits for the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<u64>,
@@ -291,7 +293,8 @@ pub struct RunResponse {
     /// What else was done for it.
     pub plan: PlanView,
     /// See [`ApplyResponse::warnings`].
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
     /// See [`ApplyResponse::request`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<u64>,
@@ -348,6 +351,10 @@ pub struct StackSummary {
     /// Whether its data is in a backup; only for a stack with a schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupView>,
+    /// What is worth knowing about the stack, and is no problem yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
 }
 
 /// Whether the data of a stack is in a backup.
@@ -393,6 +400,26 @@ pub struct StackView {
     pub volumes: Vec<VolumeView>,
     /// `down` is under way.
     pub removing: bool,
+    /// One for each service that has a container in trouble at this moment. Streams of changes leave them out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub causes: Vec<CauseView>,
+}
+
+/// Why a container does not do its work. Problems have the same sentences, once the trouble has lasted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct CauseView {
+    /// The service of the container.
+    pub service: String,
+    /// The service that has the first trouble: that one, or one that it needs.
+    pub first_service: String,
+    /// One sentence.
+    pub text: String,
+    /// The state of the container does not show it.
+    pub is_hidden: bool,
+    /// The present release has not brought it, so no rollback helps.
+    pub is_beyond_release: bool,
 }
 
 /// A service.

@@ -1,5 +1,6 @@
 //! Jobs, their schedules and runs.
 
+use orch_notice::Notice;
 use serde::{Deserialize, Serialize};
 
 /// The progress of a job. Its number of tasks is `ServiceView::desired`.
@@ -66,5 +67,6 @@ pub struct JobRunResponse {
     /// Id of the service that is the run.
     pub id: String,
     /// Warnings for the user.
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use orch_notice::Notice;
 use orch_spec::model::ContentBytes;
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +76,8 @@ pub struct ObjectView {
     pub changed: u64,
     /// Warnings of a change, such as of services that keep the former content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
     /// A config's content, as base64, when one was asked for by its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]

@@ -4,6 +4,7 @@ pub mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice::Notice;
 use serde::{Deserialize, Serialize};
 
 use crate::stack::control::{ApplyRequest, ApplyResponse};
@@ -176,7 +177,8 @@ pub struct WorkResult {
     /// The snapshots that it has taken, removed, restored, sent, fetched or listed.
     pub snapshots: Vec<SnapshotView>,
     /// Damage that it has passed over.
-    pub warnings: Vec<String>,
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<Notice>,
     /// There was nothing to do.
     pub is_unchanged: bool,
     /// The snapshot with the data that a restore has replaced.

@@ -67,3 +67,10 @@ pub struct SkippedMount {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unwritten: bool,
 }
+
+impl SkippedMount {
+    /// Whether the stack file leaves it out, by `x-snapshot: false`.
+    pub fn is_excluded(&self) -> bool {
+        matches!(self.reason.as_str(), "excluded")
+    }
+}

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use orch_notice::{self as notice, Notice};
+
 /// The UDP port of WireGuard on every node, next to that of the VXLANs.
 pub const ENCRYPTION_PORT: u16 = 14_790;
 
@@ -41,9 +43,9 @@ pub fn without_effect(driver: &str, key: &str, value: &str) -> Option<&'static s
 }
 
 /// A sentence for each option that has no effect.
-pub fn warnings(driver: &str, options: &BTreeMap<String, String>) -> Vec<String> {
+pub fn warnings(driver: &str, options: &BTreeMap<String, String>) -> Vec<Notice> {
     let warning = |(key, value): (&String, &String)| {
-        Some(format!("the network option {key} has no effect: {}", without_effect(driver, key, value)?))
+        Some(notice::network_option_without_effect(&key, &without_effect(driver, key, value)?))
     };
     options.iter().filter_map(warning).collect()
 }

@@ -77,6 +77,15 @@ pub struct UpOptions {
     /// The commit of the project's checkout, for the release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
+    /// The git repository and the folder in it that have the stack file, such as `example.com/acme/shop#deploy`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
+    /// Whether the file that the stack was last applied from still exists; `None` = the client is on another machine, or has not looked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_former_file: Option<bool>,
+    /// The project's files name the stack, and no option does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_named_by_file: bool,
     /// The sources of bind mounts that are no longer what a task has mounted. The leader sets it, whatever a client has sent.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schemars(skip))]

@@ -151,6 +151,9 @@ pub struct TaskStatus {
     /// The volumes that hide newer files of its image, as found at its last requested start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden_files: Vec<HiddenFiles>,
+    /// The TCP ports that its program serves only on loopback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loopback: Option<Loopback>,
     /// The TCP ports that its image exposes, if a route needs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_ports: Option<Vec<u16>>,
@@ -164,6 +167,16 @@ pub struct TaskStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(skip))]
     pub confirmed_stop: Option<u64>,
+}
+
+/// See [`TaskStatus::loopback`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Loopback {
+    /// The first few sockets.
+    pub addresses: Vec<std::net::SocketAddr>,
+    /// The container listens nowhere else.
+    pub is_all: bool,
 }
 
 /// See [`TaskStatus::hidden_files`].

@@ -12,6 +12,7 @@ use orch_api::stream::{Frame, Kind, write_frame};
 use orch_engine::config::ContainerId;
 use orch_engine::container::Phase;
 use orch_engine::engine::ExecSession;
+use orch_notice::{self as notice, Notice};
 
 use super::session::{exec_options, not_started, pump_exec, switching, upgrade};
 use super::{Refusal, blocking, find};
@@ -24,7 +25,7 @@ struct Begun {
     session: ExecSession,
     stand_in: Option<StandIn>,
     /// Lines for the user, before the command's output.
-    notes: Vec<String>,
+    notes: Vec<Notice>,
 }
 
 pub(super) async fn debug(
@@ -48,7 +49,8 @@ pub(super) async fn debug(
         if let Ok(upgraded) = on.await {
             let mut connection = TokioIo::new(upgraded);
             for note in notes {
-                let _ = write_frame(&mut connection, &Frame::new(Kind::Stderr, (note + line_end).into_bytes())).await;
+                let _ = write_frame(&mut connection, &Frame::new(Kind::Stderr, (note.line() + line_end).into_bytes()))
+                    .await;
             }
             pump_exec(connection, session).await;
         }
@@ -78,9 +80,8 @@ fn begin(shared: &Arc<Shared>, container: &ContainerId, request: ExecRequest) ->
     let session = shared.engine.debug(&stand_in.id, options).map_err(|e| not_started(&e))?;
 
     let name = &info.config.name;
-    let mut notes =
-        vec![format!("{name} {obstacle}, so this is a copy of it; only changes to volumes and bind mounts stay")];
-    notes.extend(stand_in.offline.as_ref().map(|why| format!("warning: the copy has no network: {why}")));
+    let mut notes = vec![notice::stand_in_used(&name, &obstacle)];
+    notes.extend(stand_in.offline.as_ref().map(|why| notice::stand_in_offline(&why)));
     Ok(Begun { session, stand_in: Some(stand_in), notes })
 }
 

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
@@ -16,7 +15,6 @@ use orch_engine::config::ContainerId;
 use orch_engine::logs::Stream;
 use orch_engine::logs::entry::format_time;
 use orch_engine::logs::reader::{LogQuery, LogReader};
-use orch_netd::{Namespace, tcp};
 use tokio::sync::mpsc;
 
 use super::log::{LOG_CHUNK_BYTES, time};
@@ -24,9 +22,6 @@ use super::{Answer, Refusal, blocking, find};
 use crate::history::logs::KeptLog;
 use crate::monitoring::{last_exit, sampler};
 use crate::{Shared, now_ms};
-
-/// orch's name server listens here in every container.
-const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 pub(super) fn routes() -> Router<Arc<Shared>> {
     Router::new()
@@ -135,7 +130,7 @@ async fn diagnosis(State(shared): State<Arc<Shared>>, Path(id): Path<String>) ->
         let mut diagnosis = Diagnosis::default();
         let pid = shared.engine.inspect(&container)?.state.pid;
         if pid > 0 {
-            diagnosis.listeners = listeners(pid);
+            diagnosis.listeners = crate::health::loopback::listeners(pid);
         }
 
         let Some(task) = shared.lock().task_of(&container).cloned() else { return Ok(Json(diagnosis)) };
@@ -149,18 +144,4 @@ async fn diagnosis(State(shared): State<Arc<Shared>>, Path(id): Path<String>) ->
         Ok(Json(diagnosis))
     })
     .await
-}
-
-/// The TCP addresses that listen in the network namespace of a process; `None` if that is the host's, which has other programs too.
-fn listeners(pid: i32) -> Option<Vec<SocketAddr>> {
-    let path = std::path::PathBuf::from(format!("/proc/{pid}/ns/net"));
-    if std::fs::read_link(&path).ok()? == std::fs::read_link("/proc/self/ns/net").ok()? {
-        return None;
-    }
-
-    let mut all = Namespace::open(&path).and_then(|namespace| namespace.run(tcp::listeners)).ok()?;
-    all.retain(|address| address.ip() != NAME_SERVER);
-    all.sort();
-    all.dedup();
-    Some(all)
 }

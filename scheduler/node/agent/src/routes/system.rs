@@ -12,6 +12,7 @@ use orch_api::node::{DiskSize, DiskUse, Info, SpaceUse};
 use orch_api::{routes, unenforced};
 use orch_engine::holds::Holder;
 use orch_engine::privilege::Privilege;
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 
 use super::{Answer, blocking};
@@ -117,7 +118,7 @@ pub(super) async fn missing_paths(
 }
 
 /// Warnings about other firewalls that block container traffic.
-fn obstacles(shared: &Shared) -> Vec<String> {
+fn obstacles(shared: &Shared) -> Vec<Notice> {
     // The host's firewall sees only the relay's sockets.
     if shared.config.relay.is_some() {
         return Vec::new();
@@ -126,7 +127,18 @@ fn obstacles(shared: &Shared) -> Vec<String> {
         tracing::warn!(error = crate::chain(&e), "failed to check for other firewalls");
         Vec::new()
     });
-    found.into_iter().map(|obstacle| format!("{obstacle}; to allow it: {}", obstacle.remedy)).collect()
+    found.into_iter().map(|obstacle| notice::other_firewall(&obstacle, &obstacle.remedy)).collect()
+}
+
+pub(super) async fn ports_past_firewall(State(shared): State<Arc<Shared>>) -> Answer<Vec<u16>> {
+    blocking(move || {
+        let ports = shared.netd.ports_past_firewall().unwrap_or_else(|e| {
+            tracing::debug!(error = crate::chain(&e), "failed to read the rules of a firewall");
+            Default::default()
+        });
+        Ok(Json(ports.into_iter().collect()))
+    })
+    .await
 }
 
 pub(super) async fn unenforced_limits(State(shared): State<Arc<Shared>>) -> Answer<BTreeMap<String, String>> {

@@ -215,6 +215,8 @@ pub struct ObservedTask {
     pub stop_timeout_at: Option<u64>,
     /// Why its readiness condition is not met yet.
     pub not_ready: String,
+    /// What its program serves only on loopback, with the start of that run.
+    pub loopback: Option<(Option<u64>, orch_spec::task::Loopback)>,
     /// Why it cannot sleep.
     pub sleep_problem: String,
     /// Its current record.
@@ -477,6 +479,10 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         confirmed_stop: desired.unconfirmed_stop,
         image_ports: seen.image_ports.clone(),
         hidden_files: seen.hidden_files.clone(),
+        loopback: match (&seen.loopback, container) {
+            (Some((run, found)), Some(container)) if running && *run == container.started_at => Some(found.clone()),
+            _ => None,
+        },
         health_output: seen.failed_probe().map_or(&seen.not_ready, |probe| &probe.output).clone(),
         restarts: record.restarts,
         restart_generation: record.restart_generation,

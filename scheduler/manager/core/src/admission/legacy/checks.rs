@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice::Notice;
+
 use super::rights::Bound;
 use super::route_warnings::route_warnings;
 use super::{consequences, data, levels, ports, protection};
@@ -19,20 +21,25 @@ pub(super) fn check_and_judge(
     bound: Option<&Bound>,
     mut planned: Planned,
 ) -> Result<Planned, Refusal> {
-    planned.answer.warnings.extend(data::check_data_of_others(state, &planned.records)?);
+    planned
+        .answer
+        .warnings
+        .extend(data::check_data_of_others(state, &planned.records)?.into_iter().map(Notice::relayed));
     if levels::compares_no_situations(state) {
         return check_and_warn_of_routes(state, origin, bound, planned);
     }
     let Planned { mut answer, mut records } = planned;
 
     // This changes the records, so it comes before their checks.
-    answer.warnings.extend(consequences::keep_present(state, origin, &mut records));
+    answer.warnings.extend(consequences::keep_present(state, origin, &mut records).into_iter().map(Notice::relayed));
 
     // Before the consequences: a client without the rights must not learn them.
     check(Effects { state, records: &records }, origin, bound)?;
 
     consequences::judge(state, origin, &mut records)?;
-    answer.warnings.splice(0..0, records.consequences.iter().map(ToString::to_string));
+    answer
+        .warnings
+        .splice(0..0, records.consequences.iter().map(|consequence| Notice::relayed(consequence.to_string())));
     answer.plan.consequences.clone_from(&records.consequences);
     Ok(Planned { answer, records })
 }
@@ -113,7 +120,7 @@ fn check_and_warn_of_routes(
 ) -> Result<Planned, Refusal> {
     let effects = Effects { state, records: &planned.records };
     check(effects, origin, bound)?;
-    planned.answer.warnings.extend(route_warnings(effects, origin));
+    planned.answer.warnings.extend(route_warnings(effects, origin).into_iter().map(Notice::relayed));
     Ok(planned)
 }
 

@@ -1,5 +1,6 @@
 //! How former rules resolved a selection.
 
+use orch_notice::Notice;
 use orch_spec::request::{DownOptions, Effect, Selected, SelectionFault};
 
 use crate::rules::Level;
@@ -10,7 +11,7 @@ pub(super) fn warning_of_other_project(state: &State, fault: &SelectionFault) ->
     if !state.predates(Level::V0_4) || !matches!(fault, SelectionFault::OtherProject { .. }) {
         return None;
     }
-    Some(Selected { warnings: vec![format!("{fault}; {}", fault.hint())], ..Selected::default() })
+    Some(Selected { warnings: vec![Notice::relayed(format!("{fault}; {}", fault.hint()))], ..Selected::default() })
 }
 
 /// Before 0.3, the client resolved a selection, and sent `down` or an action.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use orch_assignment::FileAssignment;
+use orch_notice::{self as notice, Notice};
 use orch_spec::model::ContentBytes;
 use orch_spec::task::DesiredTask;
 
@@ -37,7 +38,7 @@ pub(crate) fn keep_secrets(
     service: ServiceRef<'_>,
     revision: &mut Revision,
     going_back: PreviousSecrets,
-) -> Vec<String> {
+) -> Vec<Notice> {
     if going_back == PreviousSecrets::All || legacy::takes_secrets_back(state) {
         return Vec::new();
     }
@@ -53,12 +54,10 @@ pub(crate) fn keep_secrets(
         } else if let Some(present) = user.present_content(file, true) {
             if set_content(file, present) {
                 needs_new_hash = true;
-                warnings.push(format!("service {service} keeps the present content of secret {name}"));
+                warnings.push(notice::secret_not_rolled_back(&service, &name));
             }
         } else if file.external {
-            warnings.push(format!(
-                "service {service} gets the former content of secret {name}, which does not exist now; the next `up` needs `orch secret create {name} FILE`"
-            ));
+            warnings.push(notice::removed_secret_returns(&service, &name));
         }
     }
 

@@ -1,5 +1,6 @@
 //! Holds: a stack copy, or a stack that was restored from another cluster, does no unattended work.
 
+use orch_notice as notice;
 use orch_spec::snapshot::{self, Policy};
 
 use super::legacy;
@@ -35,20 +36,8 @@ pub(super) fn announce_hold_of_copy(draft: &mut Draft<'_>) {
         hints = format!("; `orch --copy {} job run JOB` runs a job once", copy.name);
     }
 
-    // A copy with a time to live lasts for a test, so no user expects snapshots or notifications of it.
-    if present.is_none() && draft.stack.data.expires_at.is_none() {
-        if state.stacks.get(&copy.original).is_some_and(|original| original.data.scheduled().is_some()) {
-            work.push("takes no scheduled snapshots".to_owned());
-        }
-        let mut settings = state.notifications.values().map(|notification| &notification.settings);
-        if settings.any(|settings| settings.stacks.is_empty() && settings.heartbeat_ms.is_none()) {
-            work.push("sends no notifications".to_owned());
-            hints += &format!("; `orch notify add --stack {}` reports its problems", copy.stack());
-        }
-    }
-
     if !work.is_empty() {
-        draft.warn(format!("stack {} is a copy, so it {}{hints}", copy.stack(), work.join(", and ")));
+        draft.warn(notice::copy_holds_work(&copy.stack(), &work.join(", and "), &hints));
     }
 }
 

@@ -1,5 +1,6 @@
 //! A stack's `x-snapshots`: its schedule, its repository and the secrets of that.
 
+use orch_notice as notice;
 use orch_spec::model::StackSpec;
 use orch_spec::snapshot::{self, Policy, When};
 
@@ -136,14 +137,10 @@ fn record_progress_of_schedule(draft: &mut Draft<'_>, spec: &StackSpec, old: &Po
 /// Warns of a schedule that has no effect, or that ends.
 fn warn_of_idle_schedule(draft: &mut Draft<'_>, spec: &StackSpec, old: &Policy, new: &Policy) {
     if new.schedule.is_some() && draft.stack.data.expires_at.is_some() {
-        draft.warn(format!("`{}.schedule` has no effect in a stack with a time to live", snapshot::KEY));
+        draft.warn(notice::schedule_in_expiring_stack());
     }
     if old.schedule.is_some() && new.schedule.is_none() && legacy::warns_only_of_schedule(draft.state) {
-        draft.warn(format!(
-            "the scheduled snapshots of stack {} end: its file has no `{}.schedule`",
-            spec.name,
-            snapshot::KEY
-        ));
+        draft.warn(notice::schedule_ends(&spec.name));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The time after which a stack is removed with its volumes.
 
+use orch_notice as notice;
 use orch_spec::model::StackSpec;
 
 use crate::log::command::UpOptions;
@@ -16,7 +17,7 @@ pub(super) fn record_time_to_live(draft: &mut Draft<'_>, spec: &StackSpec, optio
         }
         None if has_ttl && (options.ignore_ttl || draft.is_way_back()) => {}
         None if has_ttl => {
-            draft.warn(format!("stack {} keeps its time to live, and is then removed with its volumes", spec.name));
+            draft.warn(notice::stack_still_expires(&spec.name));
         }
         None => {}
     }

@@ -1,5 +1,6 @@
 //! Which volumes have a replica, and which the snapshots leave out.
 
+use orch_notice as notice;
 use orch_spec::model::StackSpec;
 
 use super::legacy;
@@ -34,7 +35,7 @@ pub(in crate::plan) fn record_replication(draft: &mut Draft<'_>, spec: &StackSpe
 pub(super) fn warn_of_few_managers(draft: &mut Draft<'_>, spec: &StackSpec) {
     let managers = draft.state.members.managers.len();
     if draft.state.is_cluster() && managers < 3 && spec.volumes.values().any(|volume| volume.replication().is_some()) {
-        draft.warn(format!("services with replicated volumes stop when the cluster has no leader; it has {managers} of the 3 managers that survive the loss of one"));
+        draft.warn(notice::replication_needs_managers(&managers));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice as notice;
 use orch_spec::model::StackSpec;
 
 use crate::plan::draft::{Draft, PreviousSecrets, RestoreScope};
@@ -38,9 +39,7 @@ pub(in crate::plan) fn begin_restore(draft: &mut Draft<'_>, spec: &StackSpec, re
         if state.service_tasks(&spec.name, name).any(Task::is_kept_stopped) {
             continue;
         }
-        draft.warn(format!(
-            "service {name} had failed or was interrupted, and is not started; `orch start {name}` runs it"
-        ));
+        draft.warn(notice::failed_tool_not_started(&name));
     }
 
     // A job whose mounts others inherit needs a container. That job runs again, as with each `up`.

@@ -1,5 +1,7 @@
 //! `up` and `service update` under former rules.
 
+use orch_notice::{self as notice, Notice};
+
 use crate::rules::Level;
 use crate::state::State;
 
@@ -86,4 +88,17 @@ pub(super) fn records_no_defined_names(state: &State) -> bool {
 /// Before 0.4, `create` asked for the restart of dependents, which then failed for lack of their dependency.
 pub(super) fn create_restarts_followers(state: &State) -> bool {
     state.predates(Level::V0_4)
+}
+
+/// Before 0.5, a stack had no record of its git repository.
+pub(super) fn knows_no_repositories(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
+/// So each other path of its first file got a warning.
+pub(super) fn warning_of_other_file(stack: &crate::state::Stack, files: &[String]) -> Option<Notice> {
+    if stack.files.is_empty() || stack.files.first() == files.first() {
+        return None;
+    }
+    Some(notice::removal_from_other_file(&stack.name, &stack.files.join(", ")))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use orch_notice as notice;
 use orch_spec::model::{ServiceSpec, StackSpec};
 
 use super::{check_placement, dependency_order, enter, legacy, plan_unselected};
@@ -74,7 +75,7 @@ pub(crate) fn plan_files(
     let revision = revision::refresh_files(state, state.revision(present.revision), object);
 
     if draft.keep_ended(name) {
-        draft.warn(format!("service {name} of stack {stack} has ended, and gets the new content with its next start"));
+        draft.warn(notice::content_awaits_start(&name, &stack));
     }
     replan(&mut draft, name, revision, present.replicas, &present.image_id, false)?;
     stack_data::complete_jobs(&mut draft);

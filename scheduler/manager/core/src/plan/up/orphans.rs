@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice as notice;
 use orch_spec::id::TaskId;
 use orch_spec::model::{ServiceSpec, StackSpec};
 use orch_spec::task::TaskState;
@@ -36,9 +37,7 @@ pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
 
     if !left.is_empty() && !draft.ignores_orphans {
         let list = left.join(", ");
-        draft.warn(format!(
-            "orphaned containers, whose services are no longer in the file: {list}; --remove-orphans removes them"
-        ));
+        draft.warn(notice::orphans(&list));
     }
     exited_one_offs(draft, remove);
 
@@ -123,10 +122,7 @@ fn exited_one_offs(draft: &mut Draft<'_>, remove: bool) {
             draft.task_operation(Verb::Remove, id, "its command has exited");
         }
     } else if !ids.is_empty() && !draft.ignores_orphans {
-        draft.warn(format!(
-            "orphan containers of `run` that have exited: {}; --remove-orphans removes them",
-            names.join(", ")
-        ));
+        draft.warn(notice::exited_one_offs(&names.join(", ")));
     }
 }
 

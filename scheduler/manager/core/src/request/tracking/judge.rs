@@ -117,8 +117,11 @@ fn overdue(subject: Subject<'_>, task: &Task, now_ms: u64) -> Option<Fault> {
         return None;
     }
 
+    let check = state.revision(task.revision).spec.healthcheck.as_ref();
+    let start_period = check.and_then(|check| check.start_period).unwrap_or_default();
     let since = match state.prospect(task) {
-        Prospect::Runs => task.status.started_at?,
+        // The file says that the start may take so long.
+        Prospect::Runs => task.status.started_at?.saturating_add(u64::try_from(start_period.as_millis()).ok()?),
         Prospect::Waits(Awaited::Node) => task.created_at,
         _ => return None,
     };

@@ -1,5 +1,6 @@
 //! Which volume or folder gets each part of a snapshot.
 
+use orch_notice as notice;
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::snapshot::Cause;
 use orch_stamp::LocalCopy;
@@ -36,10 +37,7 @@ impl State {
 
             let Some((volume, present)) = self.target_of(restore, records, part, &exchanges)? else {
                 if !is_fill {
-                    answer.warnings.push(format!(
-                        "volume {} of the snapshot is not restored: the stack does not write to it, or leaves it out",
-                        part.key
-                    ));
+                    answer.warnings.push(notice::part_not_restored(&part.key));
                 }
                 continue;
             };

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use orch_notice::{self as notice, Notice};
+
 use super::{Restore, legacy};
 use crate::log::command::Spared;
 use crate::plan::{Records, are_other_images, changed_keys};
@@ -11,15 +13,12 @@ use crate::state::{Exchange, ServiceRef, SnapshotContent, SnapshotPart, StackSna
 const MAX_NAMED_KEYS: usize = 6;
 
 /// The warning for a part whose former data is on a node that is down.
-pub(super) fn of_awaited(source: &StackSnapshot, part: &SnapshotPart) -> String {
+pub(super) fn of_awaited(source: &StackSnapshot, part: &SnapshotPart) -> Notice {
     let SnapshotPart { name, hostname, .. } = part;
-    format!(
-        "{name} keeps its present data: its former data is on {hostname}; `orch snapshot restore {}` brings it back once that node is up",
-        source.name
-    )
+    notice::former_data_on_down_node(&name, &hostname, &source.name)
 }
 
-fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
+fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<Notice> {
     let all = format!("`orch snapshot restore --all {}`", source.name);
     let mut warnings = Vec::new();
     let mut healthy = BTreeSet::new();
@@ -30,9 +29,7 @@ fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
             Some(Spared::Healthy) => {
                 healthy.insert(name.as_str());
             }
-            Some(Spared::OfStack(owner)) => warnings.push(format!(
-                "volume {name} keeps its present data, which is that of stack {owner}; {all} takes it back, too"
-            )),
+            Some(Spared::OfStack(owner)) => warnings.push(notice::volume_of_other_stack_spared(&name, &owner, &all)),
             Some(Spared::Unremoved) => {
                 unremoved.insert(if part.anonymous().is_some() {
                     format!("anonymous volume {name}")
@@ -46,22 +43,18 @@ fn of_spared(Restore { source, spared, .. }: &Restore<'_>) -> Vec<String> {
 
     if !unremoved.is_empty() {
         let names = unremoved.into_iter().collect::<Vec<_>>().join(", ");
-        warnings.push(format!(
-            "only the removed data is restored: the data of {names} stays as it is; {all} takes everything back"
-        ));
+        warnings.push(notice::only_removed_data_restored(&names, &all));
     }
     if !healthy.is_empty() {
         let names = healthy.into_iter().collect::<Vec<_>>().join(", ");
-        warnings.push(format!(
-            "only the lost data is restored: settings, images and the data of {names} stay as they are; {all} takes everything back"
-        ));
+        warnings.push(notice::only_lost_data_restored(&names, &all));
     }
     warnings
 }
 
 impl State {
     /// A removed volume comes back on its former node, and its services follow it. Their other anonymous volumes stay behind.
-    pub(super) fn warnings_of_followers(&self, stack: &str, exchanges: &[Exchange]) -> Vec<String> {
+    pub(super) fn warnings_of_followers(&self, stack: &str, exchanges: &[Exchange]) -> Vec<Notice> {
         let Some(record) = self.stacks.get(stack) else { return Vec::new() };
 
         let mut warnings = Vec::new();
@@ -83,7 +76,7 @@ impl State {
 
     /// Copies share the names of snapshots with their original, so a name may lead to test data, or to that of a job that runs at the
     /// same time.
-    pub(super) fn warning_of_other_copy(&self, restore: &Restore<'_>, is_reset: bool) -> Option<String> {
+    pub(super) fn warning_of_other_copy(&self, restore: &Restore<'_>, is_reset: bool) -> Option<Notice> {
         let Restore { source, request, .. } = restore;
         let taker = source.taker();
         if source.copy.is_none() || taker == request.spec.name {
@@ -92,14 +85,12 @@ impl State {
 
         let name = &source.name;
         if is_reset && self.stacks.contains_key(&taker) {
-            return Some(format!(
-                "snapshot {name} has the data of stack {taker}; give the snapshot of each copy a name of its own"
-            ));
+            return Some(notice::snapshot_of_other_copy(&name, &taker));
         }
         if request.spec.copy.is_some() || restore.is_fill || legacy::names_no_gone_copy(self) {
             return None;
         }
-        Some(format!("snapshot {name} has the data of the copy {taker}"))
+        Some(notice::snapshot_of_copy(&name, &taker))
     }
 
     /// The warnings of a restore that gives a stack the version `content`, by the planned `records`.
@@ -108,26 +99,20 @@ impl State {
         restore: &Restore<'_>,
         content: &SnapshotContent,
         records: &Records,
-    ) -> Vec<String> {
+    ) -> Vec<Notice> {
         let source = restore.source;
         let mut warnings = of_spared(restore);
         warnings.extend(source.awaited.iter().map(|part| of_awaited(source, part)));
         for service in &content.left_out {
-            warnings.push(format!(
-                "service {service} gets no container, because it depends on a removed service; `orch up` brings both back"
-            ));
+            warnings.push(notice::service_lacks_source(&service));
         }
 
         let changes = if restore.is_whole { self.changes_of_services(source, content, records) } else { Vec::new() };
         if !changes.is_empty() && source.is_of_removed_volumes() {
-            warnings.push(format!("settings and images go back, too ({})", changes.join("; ")));
+            warnings.push(notice::settings_go_back(&changes.join("; ")));
         } else if !changes.is_empty() {
             let first = if self.stacks.contains_key(&restore.request.spec.name) { "" } else { "after an `orch up`, " };
-            warnings.push(format!(
-                "settings and images go back, too ({}); {first}`orch snapshot restore --data-only {}` restores only the data",
-                changes.join("; "),
-                source.name
-            ));
+            warnings.push(notice::settings_go_back_with_data(&changes.join("; "), &first, &source.name));
         }
         warnings
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::path::Path;
 
+use orch_notice::{self as notice, Notice};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
@@ -37,7 +38,7 @@ pub fn seal(
     copy: &CopyOf,
     left_out: &BTreeSet<String>,
     look: impl Fn(&str) -> HostPath,
-) -> Vec<String> {
+) -> Vec<Notice> {
     let (stack, included, mut warnings) = (copy.stack(), spec.snapshot_policy().include, Vec::new());
     let containers = spec.services.iter().map(|(name, service)| {
         (service.container_name.clone().unwrap_or_else(|| format!("{}-{name}-1", spec.name)), name.clone())
@@ -60,7 +61,7 @@ pub fn seal(
             spec.networks.entry(DEFAULT_NETWORK.to_owned()).or_default();
         }
         if !dropped.is_empty() {
-            warnings.push(format!("service {name} is verified without {}", dropped.join(", ")));
+            warnings.push(notice::verified_without(&name, &dropped.join(", ")));
         }
     }
     for (key, network) in &mut spec.networks {

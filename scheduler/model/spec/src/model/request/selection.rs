@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_notice::{self as notice, Notice};
 use serde::{Deserialize, Serialize};
 
 use super::{Action, DownOptions, Effect, Images};
@@ -159,9 +160,9 @@ pub struct Selected {
     /// The images to remove.
     pub images: BTreeSet<String>,
     /// Why something that the user may have meant is left out.
-    pub notes: Vec<String>,
+    pub notes: Vec<Notice>,
     /// Names that were ignored.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Notice>,
 }
 
 /// Why a selection is refused.
@@ -262,9 +263,7 @@ impl Selection {
                 let file = file.files[0].clone();
                 return Err(SelectionFault::OtherProject { stack: name.to_owned(), applied_from: files, file });
             }
-            selected
-                .warnings
-                .push(format!("stack {name} was last applied from {files}; is this another stack with the same name?"));
+            selected.warnings.push(notice::removal_from_other_file(&name, &files));
         }
         selected.services = match &self.services {
             Services::All => {
@@ -272,7 +271,7 @@ impl Selection {
                     names(&is_inactive).into_iter().filter(|it| in_file(it).is_some()).collect();
                 if !inactive.is_empty() {
                     let list = inactive.join(", ");
-                    selected.notes.push(format!("the profile of {list} is off; `--profile '*'` includes all services"));
+                    selected.notes.push(notice::profile_off(&list));
                 }
                 names(&|it| !is_inactive(it) && !is_orphan(it))
             }
@@ -280,7 +279,7 @@ impl Selection {
             Services::Present(named) => {
                 let (present, absent) = named.iter().cloned().partition(|it| stack.with_tasks.contains(it.as_str()));
                 let absent: BTreeSet<String> = absent;
-                selected.warnings.extend(absent.iter().map(|name| format!("service {name} has no container")));
+                selected.warnings.extend(absent.iter().map(|name| notice::service_without_container(&name)));
                 present
             }
             Services::Orphans => names(&|it| it.is_orphan || is_orphan(it)),
@@ -381,7 +380,7 @@ impl Selection {
                     continue;
                 }
             };
-            selected.notes.push(format!("volume {name} is kept{why}"));
+            selected.notes.push(notice::volume_kept(&name, &why));
         }
     }
 

@@ -1,5 +1,6 @@
 //! A change by the routes of orch 0.2.0, whose requests name their services. The client has to resolve the selection itself.
 
+use orch_notice::{self as notice, Notice};
 use orch_spec::request::{
     Action, Change, Deployed, DeployedService, DownOptions, Effect, Goal, Precondition, Selected, Services,
 };
@@ -176,7 +177,7 @@ async fn down(
     view: &StackView,
     (selected, volumes): (&Selected, &[VolumeView]),
     options: &DownOptions,
-    notes: &mut Vec<String>,
+    notes: &mut Vec<Notice>,
 ) -> Result<Option<ApplyResponse>, ClientError> {
     let request = |services, volumes| DownRequest { volumes, services, timeout: options.timeout, remove_orphans: true };
     let takes_all = selected.keep_volumes.is_empty() && selected.volumes.len() == volumes.len();
@@ -211,10 +212,10 @@ async fn down(
 }
 
 /// Removes a volume that has not gone with its stack.
-async fn remove_volume(client: &Client, name: &str, notes: &mut Vec<String>) -> Result<(), ClientError> {
+async fn remove_volume(client: &Client, name: &str, notes: &mut Vec<Notice>) -> Result<(), ClientError> {
     match client.call(&routes::VOLUME, [name], &()).await {
         Ok(volume) if volume.declared || !volume.users.is_empty() => {
-            notes.push(format!("volume {name} is kept for another service"));
+            notes.push(notice::volume_kept(&name, &" for another service"));
             return Ok(());
         }
         Ok(volume) if volume.removing => return Ok(()),
