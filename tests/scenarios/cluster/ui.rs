@@ -64,7 +64,7 @@ fn page_shows_and_changes_a_stack_and_finds_its_agent_again() {
     assert_eq!(page.evaluate("document.querySelectorAll('.bars.memory rect').length > 0"), true);
     assert_eq!(page.evaluate("document.querySelectorAll('.bars.memory line.release').length"), 1);
     page.press("w");
-    page.shows(&["service web of stack shop: 1 of 1 replicas ready; no problems", "last release: 1"], &[]);
+    page.shows(&["service web of stack shop: 1 of 1 replicas ready; no problems"], &["last release"]);
     page.press("l");
 
     host.kill_agent();

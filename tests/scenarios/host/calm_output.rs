@@ -59,7 +59,7 @@ fn taken_port_gets_a_hint_about_the_port() {
     let _taken = host.inside(Place::Host, || TcpListener::bind("0.0.0.0:8081")).unwrap();
     publish(8081);
     let up = host.orch(&["up", "-d"]).fails().says(&["port 8081/tcp is in use", "hint: free the port"]);
-    let status = host.orch(&["status"]).code(1).prints(&["release-failed", "next: orch -p s why web"]);
+    let status = host.orch(&["status"]).code(1).prints(&["service-unavailable", "next: orch -p s why web"]);
     for output in [up, status, host.orch(&["ps"]).ok(), host.orch(&["why", "web"]).ok()] {
         assert!(!output.transcript().contains("rollback"), "{}", output.transcript());
     }
@@ -88,13 +88,14 @@ fn several_problems_are_one_line_of_ps_and_why_keeps_to_its_service() {
 services:
   a: {{image: busybox, command: [first-missing], networks: [back]}}
   b: {{image: busybox, command: [second-missing], networks: [back]}}
+  c: {{image: busybox, command: [third-missing], networks: [back]}}
   web: {{{IDLE}, networks: [front]}}
 networks: {{back: {{}}, front: {{}}}}"
     ));
     host.orch(&["up", "-d", "--wait"]).fails();
-    until(WAIT_TIMEOUT, "both services have failed", || {
+    until(WAIT_TIMEOUT, "three services have failed", || {
         let problems = host.orch(&["why", "--format", "json"]).ok().json_lines();
-        problems.iter().filter(|problem| problem["kind"] == "service-unavailable").count() == 2
+        problems.iter().filter(|problem| problem["kind"] == "service-unavailable").count() == 3
     });
     let ps = host.orch(&["ps"]).ok().says(&["problems, with a, b", "see `orch status`"]);
     assert_eq!(ps.stderr.lines().count(), 1, "{}", ps.transcript());

@@ -73,7 +73,7 @@ fn reset_takes_back_the_data_and_keeps_everything_else() {
         host.exec("db", "echo tested >>/data/rows; mkdir /data/new; rm /anonymous/f; touch /layer");
         host.orch(&["reset", "--dry-run", "seeded"]).ok().prints(&["reset volume shop_data"]);
         assert_eq!(rows(&host), "seeded tested");
-        host.orch(&["reset", "seeded"]).ok().says(&["Discarded"]);
+        host.orch(&["reset", "seeded"]).ok().says(&["Reset to snapshot"]);
         assert_eq!(host.container("db")["health"], "healthy");
         assert_eq!(
             host.exec("db", "echo $(ls /data; cat /data/rows /anonymous/f; ls /layer 2>/dev/null)"),

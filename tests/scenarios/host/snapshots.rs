@@ -141,7 +141,8 @@ secrets: {password: {file: ./password}}",
     write("1");
     assert!(!host.orch(&["snapshot", "create", "--dry-run", "a"]).ok().stderr.contains("uploads"));
     host.exec("db", "echo photo >/uploads/new");
-    host.orch(&["snapshot", "create", "a"]).ok().says(&["uploads (bind mount)", "shop_cache (x-snapshot: false)"]);
+    let created = host.orch(&["snapshot", "create", "a"]).ok().says(&["uploads (bind mount)"]);
+    assert!(!created.stderr.contains("shop_cache"), "the file has left it out: {created:?}");
     assert!(!host.orch(&["snapshot", "inspect", "a"]).ok().text().contains("hunter"));
     write("2");
     let process = host.running();

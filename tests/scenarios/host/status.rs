@@ -132,7 +132,7 @@ fn why_shows_the_output_of_a_failing_health_check() {
         "healthcheck: {test: 'echo disk is gone; false', interval: 200ms, retries: 1}",
     ));
     host.orch(&["up", "-d", "--wait"]).fails();
-    problem(&host, "release-failed");
+    problem(&host, "service-unavailable");
     host.orch(&["why", "shop/web"]).ok().prints(&["0 of 1 replicas ready", "unhealthy", "| disk is gone"]);
     host.orch(&["service", "ls"]).ok().prints(&["0/1"]);
     host.orch(&["why", "db"]).fails().says(&["stack shop has no service db", "its services: web"]);

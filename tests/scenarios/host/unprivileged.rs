@@ -157,7 +157,7 @@ threading.Thread(target=time.sleep, args=(1000,)).start()
 os.setuid(70)
 if 'EXITS' in os.environ: os._exit(0)";
     host.write("limits/drop.py", drops_root);
-    host.write("limits/Dockerfile", "FROM busybox\nRUN mkdir /data && chown 1000:1000 /data\n");
+    host.write("limits/Dockerfile", "FROM busybox\nRUN mkdir /data && chown 1000:1000 /data && su -c true nobody\n");
     let stack = "services:
   web: {image: busybox, user: '1000', command: httpd -f -p 80}
   threads:
@@ -168,7 +168,7 @@ if 'EXITS' in os.environ: os._exit(0)";
     host.bash("chmod -R a+rX limits").run().ok();
     start_job(&host, "-v /usr:/python/usr:ro");
     in_job(&host, "orch image load -i /images/busybox.tar").ok();
-    in_job(&host, "orch image build limits").fails().says(&["no subordinate ids", "COPY --chown"]);
+    in_job(&host, "orch image build limits").fails().says(&["no subordinate ids", "`USER` works"]);
     in_job(&host, "cd limits; orch up -d --wait web").fails().says(&["note: /proc is masked here"]);
     in_job(&host, "cd limits; orch up -d threads").ok();
     in_job(&host, "cd limits; orch run --rm -T -e EXITS=1 threads").ok().says(&["stays root"]);

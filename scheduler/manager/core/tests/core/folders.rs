@@ -36,7 +36,7 @@ fn record(fleet: &mut Fleet, path: &str, (nodes, finding): (&[&str], Finding), i
     let survey = FolderSurvey { stack: "web".to_owned(), found, is_requested, ..Default::default() };
     let answer = fleet.apply(Command::RecordFolders(survey)).result.expect("a survey is never refused");
     fleet.settle();
-    answer.warnings
+    answer.warnings.into_iter().map(String::from).collect()
 }
 
 /// The survey of a request, in which only these nodes have files at the path.

@@ -101,7 +101,10 @@ fn every_way_back_keeps_a_new_password() {
         go_back(&mut fleet, way).expect("there is a former version");
         assert_eq!(deployed(&fleet), "web:1 fresh", "{way:?}");
         let warnings = restore(&mut fleet, "monday").warnings;
-        assert!(warnings.contains(&"service web keeps the present content of secret word".to_owned()), "{warnings:?}");
+        assert!(
+            warnings.iter().any(|warning| *warning == "service web keeps the present content of secret word"),
+            "{warnings:?}"
+        );
         assert_eq!((deployed(&fleet).as_str(), outdated(&fleet).len()), ("web:1 fresh", 0), "{way:?}");
         fleet.replay();
     }

@@ -6,6 +6,7 @@ use orch_core::{
     Answer, Command, DataCommand, Hold, Naming, NotificationCommand, NotificationSettings, Now, Problem, ProblemKind,
     Refusal, UpOptions,
 };
+use orch_notice::Notice;
 use orch_spec::copy::CopyOf;
 use orch_spec::model::ContentBytes;
 use orch_spec::snapshot::Cause;
@@ -63,12 +64,15 @@ fn copy_says_once_what_it_holds_and_reports_only_where_it_is_named() {
     let of_copy = |answer: Answer| Vec::from_iter(answer.warnings.into_iter().filter(|it| it.contains("is a copy")));
     assert_eq!(of_copy(up(&mut fleet, SHOP)), [""; 0]);
     let first = of_copy(up_copy(&mut fleet, "fix", None));
-    assert!(first[0].contains("no scheduled runs of mail, and sends no notifications"), "{first:?}");
+    assert!(first[0].contains("no scheduled runs of mail"), "{first:?}");
     assert_eq!(of_copy(up_copy(&mut fleet, "fix", None)), [""; 0]);
     let state = &fleet.state;
     assert_eq!(["web", "web-fix"].map(|it| state.stacks[it].data.held_as()), [None, Some(Hold::Copy)]);
     let gets = |name: &str, stack| {
-        state.is_for(&state.notifications[name], &Problem::of_service(ProblemKind::CrashLoop, stack, "db", "fails"))
+        state.is_for(
+            &state.notifications[name],
+            &Problem::of_service(ProblemKind::CrashLoop, stack, "db", Notice::relayed("fails")),
+        )
     };
     assert_eq!([gets("team", "web"), gets("team", "web-fix"), gets("me", "web-fix")], [true, false, true]);
     assert_eq!(held(&fleet), [""; 0]);
@@ -125,9 +129,9 @@ fn force_replaces_no_snapshot_that_another_stack_needs() {
 fn problem_that_loses_its_subject_is_not_solved() {
     let mut fleet = fleet();
     up(&mut fleet, &format!("x-snapshots: {{schedule: 24h}}\n{SHOP}"));
-    let of = |kind, stack: &str, object: &str| Problem::new(kind, stack, object, String::new(), String::new());
+    let of = |kind, stack: &str, object: &str| Problem::new(kind, stack, object, Notice::relayed(""));
     let backup = of(ProblemKind::Backup, "web", "web");
-    let crash = Problem::of_service(ProblemKind::CrashLoop, "web", "db", "fails");
+    let crash = Problem::of_service(ProblemKind::CrashLoop, "web", "db", Notice::relayed("fails"));
     let node = of(ProblemKind::NodeDown, "", &fleet.state.nodes[&"n2".into()].facts.hostname.clone());
     assert_eq!([&backup, &crash, &node].map(|it| fleet.state.why_unsolved(it)), [None, None, None]);
     assert!(fleet.state.why_unsolved(&of(ProblemKind::NodeDown, "", "gone")).is_some());

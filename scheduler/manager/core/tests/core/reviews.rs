@@ -23,7 +23,7 @@ fn reviewed(state: &State, entry: Entry) -> Entry {
 }
 
 fn apply(state: &mut State, entry: &Entry) -> Result<Vec<String>, Refusal> {
-    state.apply(state.index + 1, entry).result.map(|answer| answer.warnings)
+    state.apply(state.index + 1, entry).result.map(|answer| answer.warnings.into_iter().map(String::from).collect())
 }
 
 fn bound_client(fleet: &mut Fleet) -> Option<Initiator> {

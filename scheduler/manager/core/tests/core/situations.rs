@@ -35,7 +35,11 @@ fn able_fleet() -> Fleet {
 
 fn said(answer: &Answer) -> Vec<String> {
     let sentences = Vec::from_iter(answer.plan.consequences.iter().map(ToString::to_string));
-    assert!(answer.warnings.starts_with(&sentences), "they come first: {:?}", answer.warnings);
+    assert!(
+        answer.warnings.get(..sentences.len()).is_some_and(|first| *first == *sentences),
+        "they come first: {:?}",
+        answer.warnings
+    );
     sentences
 }
 

@@ -217,7 +217,12 @@ impl Cluster {
         if survey.found.is_empty() || !self.state.is_news(&survey) {
             return Vec::new();
         }
-        self.apply(None, Command::RecordFolders(survey)).expect("a survey is never refused").warnings
+        self.apply(None, Command::RecordFolders(survey))
+            .expect("a survey is never refused")
+            .warnings
+            .into_iter()
+            .map(String::from)
+            .collect()
     }
 
     /// Updates the replicas of volumes. Then all containers write, so each replica lacks something.

@@ -238,7 +238,7 @@ impl Operator {
     /// A person reads an answer.
     fn read(&mut self, result: Result<Answer, Refusal>) -> Option<Answer> {
         let answer = result.inspect_err(|refusal| self.print("refused", &refusal.to_string())).ok()?;
-        self.read_warnings(&answer.warnings, &answer.plan.consequences);
+        self.read_warnings(&Vec::from_iter(answer.warnings.iter().map(ToString::to_string)), &answer.plan.consequences);
         self.announced.extend_from_slice(&answer.plan.consequences);
         Some(answer)
     }
@@ -359,7 +359,7 @@ impl Operator {
         }
         let warnings = answer.into_iter().flat_map(|it| it.warnings);
         for warning in warnings.filter(|warning| !NOT_ORDINARY.iter().any(|it| warning.contains(it))) {
-            self.faults.push(Worse::fault(Kind::Noise, warning));
+            self.faults.push(Worse::fault(Kind::Noise, warning.to_string()));
         }
     }
 
