@@ -12,7 +12,7 @@ from pathlib import Path
 from image import Tree
 from recipes import PATH, SERVER_UID, Recipe, Step, add_user, own
 
-NAMES = ("etcd", "mariadb", "mongo", "patroni", "rabbitmq", "wordpress")
+NAMES = ("etcd", "mariadb", "mongo", "node", "patroni", "rabbitmq", "wordpress")
 
 # What Debian's RabbitMQ asks of a whole machine.
 NOT_FOR_RABBITMQ = ("cron", "cron-daemon-common", "libpam-runtime", "logrotate", "socat")
@@ -73,6 +73,7 @@ def recipes(base: Step, others: list[Recipe], mongod: Path) -> list[Recipe]:
     return [
         replace(known["mariadb"], tags=["11"]),
         replace(known["wordpress"], tags=["6"]),
+        Recipe("node", [base, Step("Node.js", ["nodejs"])], {"Env": [f"PATH={PATH}"], "Cmd": ["node"]}),
         Recipe("patroni", [*postgres.steps, patroni], postgres.config),
         Recipe("quay.io/coreos/etcd", [base, Step("etcd", ["etcd-server", "etcd-client"])], {
             "Env": [f"PATH={PATH}"], "Cmd": ["etcd"], "ExposedPorts": exposed(2379, 2380)}, tags=["v3.5.21"]),

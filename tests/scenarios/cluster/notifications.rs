@@ -70,3 +70,37 @@ fn volume_without_a_replica_has_its_message() {
     host.up();
     assert_eq!(receiver.gets("begin", "replica")["problem"]["object"], "shop_data");
 }
+
+#[test]
+fn drained_node_sends_no_message_and_status_names_the_replicas_that_stay_together() {
+    let hosts = Hosts::cluster(&["worker"]);
+    let manager = hosts.host(1);
+    let receiver = Receiver::start(manager, address(1));
+    hosts.load("busybox");
+    manager.orch(&["notify", "add", "team", "--url", &receiver.url()]).ok();
+    let idle = "image: busybox, init: true, command: sleep infinity";
+    manager.stack(&format!(
+        "name: shop\nservices:
+  db: {{{idle}, volumes: ['data:/data'], deploy: {{placement: {{constraints: [node.hostname==host2]}}}}}}
+  web: {{{idle}, deploy: {{replicas: 2}}}}
+volumes: {{data: {{}}}}"
+    ));
+    manager.up();
+
+    manager.orch(&["node", "drain", "host2"]).ok();
+    let status = manager.orch(&["status"]).fails().prints(&["waits for its data on node host2, which is drained"]);
+    assert!(!status.stdout.contains("rollback"), "{status:?}");
+
+    // A later problem has its message, so the drain has had time for one.
+    manager.write("other.yaml", "services: {app: {image: busybox, restart: always, command: 'false'}}");
+    manager.orch(&["-f", "other.yaml", "-p", "other", "up", "-d"]);
+    receiver.gets("begin", "crash-loop");
+    assert_eq!(receiver.messages().len(), 1, "{:?}", receiver.messages());
+    manager.orch(&["-p", "other", "down"]).ok();
+
+    manager.orch(&["node", "update", "--availability", "active", "host2"]).ok();
+    until(WAIT_TIMEOUT, "the database is back", || manager.orch(&["status"]).code == 0);
+    manager.orch(&["status"]).ok().says(&["all replicas of service web of stack shop are on node host1"]);
+    manager.orch(&["cluster", "rebalance"]).ok();
+    assert_eq!(manager.orch(&["status"]).ok().stderr, "");
+}

@@ -8,6 +8,7 @@ mod backups;
 mod build_contexts;
 mod build_trouble;
 mod calm_output;
+mod causes;
 mod complete_backups;
 mod compose_compatibility;
 mod compose_jobs;

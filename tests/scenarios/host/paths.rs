@@ -104,3 +104,21 @@ fn forwarding_that_a_program_keeps_turning_off_is_restored_and_named_once() {
     assert_eq!(warnings(), 1, "{}", host.agent_log());
     assert!(host.agent_log().contains("turn on net.ipv4.ip_forward"));
 }
+
+#[test]
+fn closed_forwarding_is_a_problem_of_a_stack_whose_only_service_may_sleep() {
+    let host = Host::of_kind(orch_tests::host_kind::HostKind::Root);
+    host.load("busybox");
+    host.stack("services: {web: {image: busybox, init: true, command: httpd -f, ports: ['8080:80'], x-idle: 10m}}");
+    host.up();
+
+    host.sh(
+        Place::Host,
+        "nft 'table inet guard { chain gate { type filter hook forward priority 0; policy drop; }; }'",
+    );
+    until(WAIT_TIMEOUT, "the path is broken", || host.orch(&["status"]).stdout.contains("broken-path"));
+    host.orch(&["why"]).ok().prints(&["broken-path"]);
+    host.orch(&["why", "web"]).ok().prints(&["broken-path", "next: orch system doctor"]);
+    host.orch(&["ps"]).ok().says(&["chain gate"]);
+    host.down();
+}

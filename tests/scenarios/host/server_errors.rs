@@ -30,7 +30,7 @@ x-server: &server
       echo '#!/bin/sh
       case $$QUERY_STRING$$SCRIPT_NAME in *999*|*crash) STATUS=500; esac
       [ -z "$$API" ] || wget -qO /dev/null $$API || STATUS=500
-      printf "HTTP/1.1 $$STATUS Text\r\n\r\n"' | tee cgi-bin/crash >cgi-bin/buy
+      printf "HTTP/1.1 $$STATUS Text\r\n$${RETRY:+Retry-After: 60\r\n}\r\n"' | tee cgi-bin/crash >cgi-bin/buy
       chmod +x cgi-bin/*; sleep $${DELAY:-0}; exec httpd -f
   healthcheck: {test: wget -qO- 127.0.0.1/health, interval: 1s, retries: 30}
 services:
@@ -136,6 +136,45 @@ fn errors_after_a_release_are_a_problem_that_names_it() {
     });
     host.orch(&["rollback"]).ok();
     until(WAIT_TIMEOUT, "the problem is over", || host.orch(&["status"]).code == 0);
+}
+
+fn results(host: &Host) -> Vec<String> {
+    host.orch(&["release", "ls", "--format", "{{.result}}"]).ok().lines().into_iter().map(str::to_owned).collect()
+}
+
+#[test]
+fn later_errors_fail_a_release_and_the_next_one_is_compared_with_the_last_good_one() {
+    let host = shop("STATUS: 200", "");
+    write(&host, "STATUS: 500", "");
+    host.up();
+    with_clients(&host, [CUSTOMER], || {
+        until(WAIT_TIMEOUT, "the verdict is revised", || results(&host) == ["failed", "ready"]);
+        let problems = host.orch(&["status", "--format", "{{.kind}}"]).fails();
+        assert_eq!(problems.lines(), ["server-errors"]);
+
+        write(&host, "STATUS: 500, ATTEMPT: 2", "");
+        host.orch(&["up", "--rollback"]).fails().says(&["release 1"]);
+    });
+    assert_eq!(status(&host, CUSTOMER), 200);
+}
+
+#[test]
+fn renamed_service_is_compared_with_the_former_one_of_its_host() {
+    let host = shop("STATUS: 200", "");
+    host.write("stack.yaml", &format!("{}    environment: {{STATUS: 500}}\n", SHOP.replace("  web:", "  app:")));
+    with_clients(&host, [CUSTOMER], || {
+        host.orch(&["up", "--rollback", "--remove-orphans"]).fails().says(&["service app answers requests"]);
+    });
+    assert_eq!(status(&host, CUSTOMER), 200);
+}
+
+#[test]
+fn maintenance_page_fails_no_release() {
+    let host = shop("STATUS: 200", "");
+    write(&host, "STATUS: 503, RETRY: 1", "");
+    let [failed] = with_clients(&host, [CUSTOMER], || drop(host.orch(&["up", "--rollback"]).ok()));
+    assert!(failed >= 10, "{failed}");
+    host.orch(&["status"]).ok();
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod consistency;
 mod crash;
 mod database;
+mod days;
 mod downgrade;
 mod faults;
 mod full_disk;
