@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -183,7 +183,12 @@ impl Tree {
         if found.path.is_empty() || !self.ignore.excludes(&found.path) {
             return Ok(true);
         }
-        Ok(is_folder(&found.stat) && self.has_visible(&self.open_folder(&found.folder, &found.name)?, &found.path)?)
+        Ok(is_folder(&found.stat) && self.shows_below(&found.folder, &found.name, &found.path)?)
+    }
+
+    /// The same as [`Self::has_visible`] for an entry of `folder`. It stays closed without an exception: its owner may be a database.
+    fn shows_below(&self, folder: &OwnedFd, name: &OsStr, path: &[u8]) -> io::Result<bool> {
+        Ok(self.ignore.may_include_below(path) && self.has_visible(&self.open_folder(folder, name)?, path)?)
     }
 
     /// Whether an excluded folder has something that an exception includes.
@@ -197,7 +202,7 @@ impl Tree {
             if !self.ignore.excludes(&path) {
                 return Ok(true);
             }
-            if is_folder(&child.stat) && self.has_visible(&self.open_folder(folder, &child.name)?, &path)? {
+            if is_folder(&child.stat) && self.shows_below(folder, &child.name, &path)? {
                 return Ok(true);
             }
         }
@@ -208,7 +213,24 @@ impl Tree {
     pub(crate) fn open_folder(&self, folder: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
         let _rights = self.rights.assume()?;
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        Ok(openat(folder, name, flags, Mode::empty())?)
+        match openat(folder, name, flags, Mode::empty()) {
+            Err(Errno::EACCES) => Err(self.closed_folder(folder, name)),
+            opened => Ok(opened?),
+        }
+    }
+
+    /// The error for a folder that the user may not read, such as that of a database.
+    fn closed_folder(&self, folder: &OwnedFd, name: &OsStr) -> io::Error {
+        let place =
+            |folder: &OwnedFd| std::fs::read_link(format!("/proc/self/fd/{}", folder.as_raw_fd())).unwrap_or_default();
+        let above = place(folder);
+        let path = above.strip_prefix(place(&self.root)).unwrap_or(&above).join(name);
+
+        let text = format!(
+            "cannot read the folder {}: permission denied; leave it out by a line in {IGNORE_FILE}",
+            path.display()
+        );
+        io::Error::new(io::ErrorKind::PermissionDenied, text)
     }
 
     /// Opens a file for reading. One that has become a FIFO does not block.
@@ -237,8 +259,7 @@ impl Tree {
         for child in children.drain(..) {
             let path = join(path, child.name.as_bytes());
             let is_excluded = self.ignore.excludes(&path);
-            let has_visible = || self.has_visible(&self.open_folder(folder, &child.name)?, &path);
-            if !is_excluded || (is_folder(&child.stat) && has_visible()?) {
+            if !is_excluded || (is_folder(&child.stat) && self.shows_below(folder, &child.name, &path)?) {
                 visible.push(child);
             }
         }
