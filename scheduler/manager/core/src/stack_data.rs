@@ -263,7 +263,7 @@ impl State {
                 if *is_incomplete {
                     self.hold_incomplete_restore(id);
                 }
-                self.finish_restore(moment, id, kept, changes);
+                self.finish_restore(moment, id, kept, *is_incomplete, changes);
             }
             DataCommand::Collected { id, key, size } => self.record_part(moment, id, key, *size),
             DataCommand::Replicated { replica, from, volumes } => {

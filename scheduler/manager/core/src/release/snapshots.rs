@@ -49,10 +49,12 @@ fn only_recreates(occasion: &Occasion<'_>, before: &StackSnapshot, stack: &Stack
 
 /// Those of these snapshots with removed or replaced data that the trash would still keep. So neither a script that repeats `up` and
 /// `down -v` nor a search through old snapshots pushes out the real data.
-fn unexpired<'s>(spared: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
+fn unexpired<'s>(spared: &[&'s StackSnapshot], exists: impl Fn(&str) -> bool) -> Vec<&'s StackSnapshot> {
     let now = spared.iter().max_by_key(|snapshot| snapshot.named).map_or(0, |snapshot| snapshot.created_at);
     let end_of = |snapshot: &StackSnapshot| {
-        let age_ms = snapshot.restored.as_ref().and_then(|restore| restore.replaced_age_ms);
+        // Without its sources, the snapshot has the only copy of all the older data, too.
+        let restore = snapshot.restored.as_ref().filter(|it| it.replaced_sources.iter().all(|id| exists(id)));
+        let age_ms = restore.and_then(|restore| restore.replaced_age_ms);
         let age = age_ms.map_or(Duration::MAX, Duration::from_millis);
         let stay = u64::try_from(stay_of_removed(age).as_millis()).unwrap_or(u64::MAX);
         snapshot.kept_until.unwrap_or(snapshot.created_at.saturating_add(stay))
@@ -60,20 +62,29 @@ fn unexpired<'s>(spared: &[&'s StackSnapshot]) -> Vec<&'s StackSnapshot> {
     spared.iter().copied().filter(|snapshot| now < end_of(snapshot)).collect()
 }
 
-/// For how long containers may have written to the data that a restore replaces, milliseconds: since an earlier restore has copied it from a
-/// snapshot. `None` = some of it has another origin.
-fn age_of_replaced(
+/// The data that a restore replaces, if earlier restores have copied all of it from snapshots.
+#[derive(Default)]
+pub(crate) struct Replaced {
+    /// For how long containers may have written to it.
+    pub(crate) age_ms: u64,
+    /// The IDs of those snapshots.
+    pub(crate) sources: BTreeSet<String>,
+}
+
+/// `None` = some of the data has another origin.
+fn origin_of_replaced(
     snapshot: &StackSnapshot,
     copied: &BTreeMap<String, CopiedData>,
     id_of: impl Fn(&SnapshotPart) -> Option<String>,
-) -> Option<u64> {
-    let mut age = 0;
+) -> Option<Replaced> {
+    let mut replaced = Replaced::default();
     for part in snapshot.parts.iter().chain(&snapshot.awaited).chain(&snapshot.left_folders) {
         let copy = copied.get(&part.key).filter(|copy| copy.id == id_of(part))?;
         // A clock that was set back says nothing about the age.
-        age = age.max(snapshot.created_at.checked_sub(copy.at)?);
+        replaced.age_ms = replaced.age_ms.max(snapshot.created_at.checked_sub(copy.at)?);
+        replaced.sources.insert(copy.source.clone());
     }
-    Some(age)
+    Some(replaced)
 }
 
 /// Takes the snapshots that `is_spared` selects out of the surplus, unless there are too many of one cause: each has the only copy of the
@@ -82,7 +93,7 @@ fn age_of_replaced(
 fn spare_only_copies<'s>(
     all: &mut Vec<&'s StackSnapshot>,
     is_spared: impl Fn(&StackSnapshot) -> bool,
-    lasting: fn(&[&'s StackSnapshot]) -> Vec<&'s StackSnapshot>,
+    lasting: impl Fn(&[&'s StackSnapshot]) -> Vec<&'s StackSnapshot>,
 ) {
     let kept = all.split_off(all.len().saturating_sub(KEPT_FOR_UNDO));
 
@@ -306,33 +317,40 @@ impl State {
 
         self.note_fresh_snapshot(id, stack);
         let mut all = self.undo_snapshots_by_need(stack);
-        let lasting = if legacy::guesses_real_data(self) { legacy::likely_real_data } else { unexpired };
-        spare_only_copies(&mut all, |snapshot| self.has_replaced_data(snapshot) || snapshot.is_of_down(), lasting);
+        let is_spared = |snapshot: &StackSnapshot| self.has_replaced_data(snapshot) || snapshot.is_of_down();
+        if legacy::guesses_real_data(self) {
+            spare_only_copies(&mut all, is_spared, legacy::likely_real_data);
+        } else {
+            let exists = |id: &str| self.snapshots.get(id).is_some_and(StackSnapshot::is_listed);
+            spare_only_copies(&mut all, is_spared, |spared| unexpired(spared, exists));
+        }
         surplus_ids(&all)
     }
 
-    /// See [`age_of_replaced`]. The snapshot of the restore is not listed yet.
-    pub(crate) fn age_of_replaced_data(&self, snapshot: &StackSnapshot) -> Option<u64> {
+    /// See [`origin_of_replaced`]. The snapshot of the restore is not listed yet.
+    pub(crate) fn origin_of_replaced_data(&self, snapshot: &StackSnapshot) -> Option<Replaced> {
         if legacy::guesses_real_data(self) {
             return None;
         }
         let stack = self.stacks.get(&snapshot.taker())?;
-        age_of_replaced(snapshot, &stack.copied_data, |part| self.id_of_data(&stack.name, &part.name, &part.node))
+        origin_of_replaced(snapshot, &stack.copied_data, |part| self.id_of_data(&stack.name, &part.name, &part.node))
     }
 
-    /// Notes where the data of a store comes from that a restore has filled. `id`: that of the data now.
-    pub(crate) fn note_restored_data(&mut self, stack: &str, exchange: &Exchange, id: Option<String>, now_ms: u64) {
+    /// Notes where the data of a store comes from that a restore has filled. `source`: the ID of the snapshot, if it is certain.
+    pub(crate) fn note_restored_data(&mut self, stack: &str, exchange: &Exchange, source: Option<&str>, now_ms: u64) {
         if legacy::guesses_real_data(self) {
             return;
         }
+        let id = self.id_of_data(stack, &exchange.volume, &exchange.node);
         let Some(stack) = self.stacks.get_mut(stack) else { return };
 
         // A removed volume has moved back, so no snapshot has a copy of its data.
-        if exchange.removed.is_some() {
-            stack.copied_data.remove(&exchange.key);
-        } else {
-            stack.copied_data.insert(exchange.key.clone(), CopiedData { id, at: now_ms });
-        }
+        match source.filter(|_| exchange.removed.is_none()) {
+            Some(source) => {
+                stack.copied_data.insert(exchange.key.clone(), CopiedData { source: source.to_owned(), id, at: now_ms })
+            }
+            None => stack.copied_data.remove(&exchange.key),
+        };
     }
 
     /// Whether a snapshot has the data that a restore has replaced. One that brings back removed volumes often replaces none.
@@ -414,7 +432,7 @@ mod tests {
                 ..StackSnapshot::default()
             });
             let mut all = Vec::from_iter(&listed);
-            spare_only_copies(&mut all, StackSnapshot::is_of_down, unexpired);
+            spare_only_copies(&mut all, StackSnapshot::is_of_down, |spared| unexpired(spared, |_| true));
             let surplus = surplus_ids(&all);
             listed.retain(|snapshot| !surplus.contains(&snapshot.id));
         }
@@ -442,16 +460,19 @@ mod tests {
                 parts: vec![SnapshotPart { key: "data".to_owned(), ..SnapshotPart::default() }],
                 ..StackSnapshot::default()
             };
-            let replaced_age_ms = age_of_replaced(&snapshot, &copied, |_| None);
+            let replaced_age_ms = origin_of_replaced(&snapshot, &copied, |_| None).map(|replaced| replaced.age_ms);
             snapshot.restored = Some(RestoreSummary { replaced_age_ms, ..RestoreSummary::default() });
             copied.clear();
             if moving != Some(named) {
-                copied.insert("data".to_owned(), CopiedData { id: None, at: snapshot.created_at });
+                copied.insert(
+                    "data".to_owned(),
+                    CopiedData { source: "good".to_owned(), id: None, at: snapshot.created_at },
+                );
             }
             listed.push(snapshot);
 
             let mut all = Vec::from_iter(&listed);
-            spare_only_copies(&mut all, |_| true, unexpired);
+            spare_only_copies(&mut all, |_| true, |spared| unexpired(spared, |_| true));
             let surplus = surplus_ids(&all);
             listed.retain(|snapshot| !surplus.contains(&snapshot.id));
         }
@@ -472,18 +493,22 @@ mod tests {
 
     #[test]
     fn age_is_known_only_for_the_very_data_that_a_restore_has_copied() {
-        let copied = BTreeMap::from([("data".to_owned(), CopiedData { id: Some("a-1".to_owned()), at: 1000 })]);
+        let copied = BTreeMap::from([(
+            "data".to_owned(),
+            CopiedData { source: "good".to_owned(), id: Some("a-1".to_owned()), at: 1000 },
+        )]);
         let part = |key: &str, id: &str| SnapshotPart {
             key: key.to_owned(),
             data: Some(id.to_owned()),
             ..SnapshotPart::default()
         };
         let age = |parts, awaited, created_at| {
-            age_of_replaced(
+            origin_of_replaced(
                 &StackSnapshot { parts, awaited, created_at, ..StackSnapshot::default() },
                 &copied,
                 |part| part.data.clone(),
             )
+            .map(|replaced| replaced.age_ms)
         };
 
         assert_eq!(age(vec![part("data", "a-1")], vec![], 5000), Some(4000));

@@ -774,11 +774,13 @@ impl State {
             return None;
         }
 
+        let replaced = self.origin_of_replaced_data(kept);
         Some(RestoreSummary {
             source: source_id.to_owned(),
             filled: plan.exchanges.iter().map(|exchange| (exchange.key.clone(), exchange.volume.clone())).collect(),
             warnings: plan.answer.warnings.clone(),
-            replaced_age_ms: self.age_of_replaced_data(kept),
+            replaced_age_ms: replaced.as_ref().map(|replaced| replaced.age_ms),
+            replaced_sources: replaced.map(|replaced| replaced.sources).unwrap_or_default(),
         })
     }
 
@@ -807,7 +809,14 @@ impl State {
     }
 
     /// Lets the containers of a restore start.
-    pub(super) fn finish_restore(&mut self, moment: Moment, id: &str, kept: &Sizes, changes: &mut Changes) {
+    pub(super) fn finish_restore(
+        &mut self,
+        moment: Moment,
+        id: &str,
+        kept: &Sizes,
+        is_incomplete: bool,
+        changes: &mut Changes,
+    ) {
         let Some(Restoring { stack, exchanges, .. }) = self.restores.remove(id) else { return };
 
         for exchange in &exchanges {
@@ -816,9 +825,12 @@ impl State {
         for exchange in exchanges.iter().filter(|exchange| exchange.is_pinned()) {
             self.record_new_data(moment, exchange);
         }
+
+        // After an incomplete restore, any store may still have its former files.
+        let summary = self.snapshots.get(id).and_then(|snapshot| snapshot.restored.as_ref());
+        let source = summary.filter(|_| !is_incomplete).map(|summary| summary.source.clone());
         for exchange in &exchanges {
-            let id = self.id_of_data(&stack, &exchange.volume, &exchange.node);
-            self.note_restored_data(&stack, exchange, id, moment.now_ms);
+            self.note_restored_data(&stack, exchange, source.as_deref(), moment.now_ms);
         }
         self.untie_tasks(&stack);
 

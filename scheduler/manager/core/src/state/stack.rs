@@ -65,6 +65,8 @@ pub struct Stack {
 /// Data that a restore has copied from a snapshot. Only what containers have written since then exists nowhere else.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedData {
+    /// The ID of that snapshot.
+    pub source: String,
     /// The ID that the restore has given the data; an anonymous volume has none.
     pub id: Option<String>,
     /// Milliseconds since the epoch.

@@ -222,6 +222,9 @@ pub struct RestoreSummary {
     /// For how long containers may have written to the data that it has replaced, milliseconds; `None` = unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_age_ms: Option<u64>,
+    /// The IDs of the snapshots that have what is older than that.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub replaced_sources: BTreeSet<String>,
 }
 
 /// The phase of a [`StackSnapshot`].

@@ -221,6 +221,27 @@ fn replaced_data_is_young_only_if_the_last_restore_has_copied_it() {
 }
 
 #[test]
+fn young_data_stays_if_its_source_is_gone() {
+    for is_source_removed in [false, true] {
+        let mut fleet = Fleet::single_host();
+        up(&mut fleet, "{services: {db: {image: db, volumes: ['data:/d']}}, volumes: {data: {}}}");
+        let (old, good) = (take(&mut fleet, "old"), take(&mut fleet, "good"));
+        restore(&mut fleet, &good, false, "first");
+        if is_source_removed {
+            fleet.state.snapshots.remove(&good.id);
+        }
+
+        restore(&mut fleet, &old, false, "has-good-data");
+        for round in 0..7 {
+            fleet.pass(600_000);
+            restore(&mut fleet, &old, false, &format!("search-{round}"));
+        }
+        let is_kept = fleet.state.snapshots.get("has-good-data").is_some_and(StackSnapshot::is_listed);
+        assert_eq!(is_kept, is_source_removed);
+    }
+}
+
+#[test]
 fn pull_records_host_names_only_once_all_managers_know_them() {
     for (rules, count) in [(28, 0), (orch_core::rules::NEWEST, 1)] {
         let mut fleet = Fleet::with_rules(2, rules);
