@@ -232,3 +232,28 @@ fn image_that_moves_its_volume_is_a_problem_until_the_former_one_is_back() {
     assert_eq!(host.exec("db", "cat /pg/data/rows"), "orders");
     host.orch(&["status"]).ok();
 }
+
+#[test]
+fn renamed_database_never_runs_beside_its_former_container() {
+    let host = Host::with_busybox();
+    let file = |name: &str| {
+        host.stack(&format!(
+            "name: shop\nservices:
+  {name}:
+    image: busybox
+    command: sh -c 'trap \"sleep 1; echo stop >>/data/log; exit\" TERM; echo start >>/data/log; sleep infinity & wait'
+    volumes: ['data:/data']
+    healthcheck: {{test: 'true', interval: 1s}}
+  app: {{image: busybox, init: true, command: sleep infinity, environment: [DB={name}], depends_on: {{{name}: {{condition: service_healthy}}}}}}
+volumes: {{data: {{}}}}"
+        ));
+    };
+    file("db");
+    host.up();
+
+    file("postgres");
+    host.orch(&["up", "--wait"]).fails().says(&["while shop-db-1 does so", "--remove-orphans"]);
+    host.orch(&["up", "--wait", "--remove-orphans"]).ok();
+    assert_eq!(host.exec("postgres", "cat /data/log").trim(), "start\nstop\nstart");
+    host.down();
+}

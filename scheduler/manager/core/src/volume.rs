@@ -6,6 +6,7 @@ pub(crate) mod home;
 pub(crate) mod left_behind;
 mod legacy;
 pub mod moves;
+pub(crate) mod twins;
 mod written;
 
 use crate::state::{ServiceRef, Task};

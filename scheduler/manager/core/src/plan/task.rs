@@ -72,6 +72,9 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
     fit_hand_overs(draft, &leftovers, blueprint.succession);
     let mut predecessors: BTreeSet<TaskId> = replaced.iter().cloned().chain(leftovers).collect();
     predecessors.extend(name_holder(draft, &container_name, blueprint.service)?);
+    if !blueprint.one_off {
+        predecessors.extend(former_twins(draft, spec));
+    }
 
     let joiner = Joiner {
         id: &id,
@@ -117,6 +120,26 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
     task.host_name = draft.state.kept_host_name(&task, &revision);
     register(draft, task, &revision.volumes);
     Ok(id)
+}
+
+/// The containers of removed services that still have the data of a service, as after a rename.
+fn former_twins(draft: &Draft<'_>, spec: &ServiceSpec) -> Vec<TaskId> {
+    let state = draft.state;
+    if legacy::starts_beside_renamed(state) || spec.volumes.is_empty() {
+        return Vec::new();
+    }
+    let Some(present) = state.stacks.get(&draft.stack.name) else { return Vec::new() };
+
+    let mut twins = Vec::new();
+    for name in present.tasks.keys().filter(|name| !draft.stack.services.contains_key(*name)) {
+        for task in state.service_tasks(&present.name, name).filter(|task| task.is_replica() && task.has_process()) {
+            let is_leaving = draft.task(&task.id).is_some_and(Task::is_retiring);
+            if is_leaving && state.store_of_twins(&present.name, spec, &state.revision(task.revision).spec).is_some() {
+                twins.push(task.id.clone());
+            }
+        }
+    }
+    twins
 }
 
 /// A person can remove the volume of a service while it has no tasks.

@@ -520,6 +520,14 @@ fn take_back_unselected_updates(draft: &mut Draft<'_>, selection: &Selection) {
     });
 }
 
+/// A scheduled job has no task yet, so no operation shows it.
+fn announce_job(draft: &mut Draft<'_>, name: &str) {
+    if legacy::adds_jobs_silently(draft.state) {
+        return;
+    }
+    draft.plan.settings.push(format!("add the scheduled job {name}"));
+}
+
 /// Updates the service's record. Returns its new specification.
 fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, image_id: &str) -> RevisionId {
     let resolved = revision::with_needed_lease(draft, resolved);
@@ -531,7 +539,12 @@ fn enter(draft: &mut Draft<'_>, name: &str, resolved: Revision, replicas: u32, i
     let settings = old.map(|old| changed_settings(draft.state, old, &resolved)).unwrap_or_default();
     let follows_same_tag = resolved.updates_itself && old.is_some_and(|old| old.spec.image == resolved.spec.image);
 
+    let is_new_job = present.is_none() && resolved.spec.is_scheduled();
+
     let revision = draft.intern(resolved, present.map(|service| service.revision));
+    if is_new_job {
+        announce_job(draft, name);
+    }
     if !settings.is_empty() {
         draft.plan.settings.push(format!("change settings of service {name}: {}", settings.join(", ")));
     }

@@ -67,3 +67,8 @@ pub(super) fn check_supported(state: &State, service: &str, spec: &ServiceSpec) 
     }
     Ok(())
 }
+
+/// Before 0.5, a renamed service started on its data while its former container was still stopping.
+pub(super) fn starts_beside_renamed(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

@@ -102,3 +102,13 @@ pub(super) fn warning_of_other_file(stack: &crate::state::Stack, files: &[String
     }
     Some(notice::removal_from_other_file(&stack.name, &stack.files.join(", ")))
 }
+
+/// Before 0.5, a renamed service started on its data while its former container was still stopping.
+pub(super) fn starts_beside_renamed(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
+/// Before 0.5, a plan that only added a scheduled job was empty.
+pub(super) fn adds_jobs_silently(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

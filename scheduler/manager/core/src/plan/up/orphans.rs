@@ -132,7 +132,19 @@ pub(super) fn may_succeed_orphan(draft: &Draft<'_>, spec: &StackSpec) -> bool {
         return false;
     }
 
-    orphan_frees_ports(draft, spec) || spec.services.values().any(has_fixed_identity)
+    orphan_frees_ports(draft, spec) || spec.services.values().any(has_fixed_identity) || orphan_frees_data(draft, spec)
+}
+
+/// Whether a service of the file is an orphan under a new name, and writes to its data.
+fn orphan_frees_data(draft: &Draft<'_>, spec: &StackSpec) -> bool {
+    if legacy::starts_beside_renamed(draft.state) {
+        return false;
+    }
+
+    orphan_names(draft, spec).iter().any(|name| {
+        let former = &draft.revision(draft.stack.services[name].revision).spec;
+        spec.services.values().any(|service| draft.state.store_of_twins(&spec.name, service, former).is_some())
+    })
 }
 
 fn orphan_frees_ports(draft: &Draft<'_>, spec: &StackSpec) -> bool {
