@@ -152,6 +152,10 @@ fn later_errors_fail_a_release_and_the_next_one_is_compared_with_the_last_good_o
         let problems = host.orch(&["status", "--format", "{{.kind}}"]).fails();
         assert_eq!(problems.lines(), ["server-errors"]);
 
+        // An `up` that changes nothing repairs nothing.
+        host.orch(&["up", "-d"]).ok();
+        assert_eq!(results(&host), ["failed", "ready"]);
+
         write(&host, "STATUS: 500, ATTEMPT: 2", "");
         host.orch(&["up", "--rollback"]).fails().says(&["release 1"]);
     });

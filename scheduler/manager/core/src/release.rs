@@ -232,7 +232,10 @@ impl State {
                 && let Some(present) = releases.kept.last_mut()
             {
                 deployed.store_in(present);
-                if occasion.is_attempt && !present.is_ready() {
+                // Only better answers take a revised verdict back.
+                let is_judged_again =
+                    present.revised_at.is_none() || occasion.options.is_some_and(|options| options.rollback);
+                if occasion.is_attempt && !present.is_ready() && is_judged_again {
                     self.open_release(name, present, occasion);
                 }
             }
@@ -309,6 +312,9 @@ impl State {
         present.consequences.extend(announced.map(|(_, consequence)| consequence.clone()));
         present.unproved.extend(deployed.differences.keys().cloned());
         present.returns_to = returns_to.or(present.returns_to);
+        if present.origin.is_way_back() {
+            self.forget_faulty_nodes(name, deployed.differences.keys());
+        }
         deployed.store_in(present);
 
         if occasion.origin == ReleaseOrigin::FailureAction && returns_to.is_none() {
@@ -414,6 +420,7 @@ impl State {
         targets.has_ready_limit = self.has_default_ready_limit(has_timeout);
 
         release.revised_at = None;
+        release.is_overdue = false;
         release.result = ReleaseResult::Deploying(Box::new(self.open_request(&Goal::Ready, &targets)));
         if let Some(options) = occasion.options {
             release.rolls_back = options.rollback;
@@ -511,6 +518,8 @@ impl State {
         let is_late = release.deadline.is_some_and(|deadline| deadline <= self.time);
         match self.judge_open(release.index, &Goal::Ready, open, entry, changes) {
             Some(RequestResult::Failed(faults)) => {
+                release.is_overdue =
+                    open.targets.has_ready_limit && verdict::is_past_limit(self, release.created_at, entry.now_ms);
                 Some(ReleaseResult::Failed(faults.into_iter().next().map(|fault| fault.text).unwrap_or_default()))
             }
             Some(RequestResult::Superseded { .. }) => Some(ReleaseResult::Superseded),

@@ -52,6 +52,8 @@ pub(crate) struct Answers {
     /// By kind of request.
     former: HashMap<u64, Tally>,
     present: HashMap<u64, Tally>,
+    /// The present release was worse. Its recovery then counts at any age.
+    was_worse: bool,
     window: Window,
     /// The share of errors, while it is high.
     error_percent: Option<u8>,
@@ -116,6 +118,7 @@ impl Answers {
             }
         }
         self.released_at = now;
+        self.was_worse = false;
         self.window = Window { began: now, ..Window::default() };
         self.error_percent = None;
         if release.is_way_back {
@@ -170,6 +173,7 @@ impl Answers {
         let release = self.release?;
         self.end_window(now);
         let comparison = self.compare(now);
+        self.was_worse |= comparison == Comparison::Worse;
         let has_trouble = comparison == Comparison::Worse || self.error_percent.is_some();
         self.note_trouble(release, comparison, has_trouble, now);
         (has_trouble || comparison != Comparison::Unknown).then(|| RouteAnswers {
@@ -206,6 +210,8 @@ impl Answers {
         let span = last.zip(first).map(|(last, first)| last.abs_diff(first)).unwrap_or_default();
         if calm().map(|it| it.errors).sum::<u64>() >= MIN_ERRORS && span >= MIN_ERROR_SPAN {
             Comparison::Worse
+        } else if self.was_worse && !self.present.iter().any(|kind| is_worse(&kind)) {
+            Comparison::Equal
         } else if now.abs_diff(self.released_at) >= MEMORY || self.former.is_empty() {
             Comparison::Unknown
         } else if !series.is_empty() {

@@ -37,8 +37,8 @@ fn problem(state: &State, all: &[&RouteAnswers], now: Now) -> Option<Problem> {
 
     match (&origin, all.iter().filter_map(|answers| answers.culprit).min()) {
         (Some(Origin::Service { symptom, .. }), _) => problem.note_node(symptom),
-        (None, Some(index)) => release::name_recent(state, &mut problem, Some(index)),
-        (Some(Origin::BrokenPath { .. }), _) | (None, None) => {}
+        (None, Some(index)) if !state.have_other_cause(worst) => release::name_recent(state, &mut problem, Some(index)),
+        (Some(Origin::BrokenPath { .. }) | None, _) => {}
     }
     Some(problem)
 }

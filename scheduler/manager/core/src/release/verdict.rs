@@ -2,16 +2,25 @@
 //!
 //! The verdict in the record is the only one: `rollback`, `undo`, the listings and the proxies' next comparison all follow it.
 
-use orch_assignment::Comparison;
+use orch_assignment::{Comparison, RouteAnswers};
 
 use super::legacy;
 use crate::answer::Changes;
-use crate::state::{NodeState, ReleaseResult, Releases, State};
+use crate::state::{NodeState, PROGRESS_DEADLINE_MS, Release, ReleaseResult, Releases, State, Task};
 
 /// Trouble that begins within this time after a release may come from it, milliseconds.
 pub(crate) const RECENT_RELEASE_MS: u64 = 1_800_000;
 /// A node's loss is noticed within this time after the errors that it causes, milliseconds.
 const DETECTION_MS: u64 = 60_000;
+
+/// Whether a release that began at this time has had as long as the default limit gives a container.
+pub(super) fn is_past_limit(state: &State, created_at: u64, now_ms: u64) -> bool {
+    if legacy::keeps_first_verdict(state) {
+        return false;
+    }
+
+    created_at.saturating_add(PROGRESS_DEADLINE_MS) <= now_ms
+}
 
 impl State {
     /// Fails the present release of a stack for its server errors, unless these have another cause.
@@ -23,7 +32,12 @@ impl State {
         let Some(release) = releases.present().filter(|release| release.is_ready()) else { return };
 
         let is_recent = now_ms < release.created_at.saturating_add(RECENT_RELEASE_MS);
-        if !is_recent || releases.last_ready().is_none() || self.lacks_replica(stack) {
+        if !is_recent || releases.last_ready().is_none() {
+            return;
+        }
+        let is_to_blame =
+            |answers: &RouteAnswers| answers.comparison == Comparison::Worse && !self.have_other_cause(answers);
+        if !self.present_answers(stack).any(is_to_blame) {
             return;
         }
         let Some(fault) = self.present_answers_fault(stack) else { return };
@@ -36,6 +50,15 @@ impl State {
         }
     }
 
+    /// Whether something else than a release may have brought server errors: a service that is down or has come back since, or a node.
+    pub(crate) fn have_other_cause(&self, errors: &RouteAnswers) -> bool {
+        let others = self.stack_tasks(&errors.stack).filter(|task| task.service != errors.service && task.is_replica());
+        let mut servers =
+            others.filter(|task| task.is_ready() && !self.revision(task.revision).spec.deploy.mode.is_job());
+        let has_come_back = errors.since.is_some() && servers.any(|task| task.status.started_at > errors.since);
+        has_come_back || self.lacks_replica(&errors.stack)
+    }
+
     /// Whether the release before the present one of a stack was not good.
     pub(super) fn follows_bad_release(&self, stack: &str) -> bool {
         if legacy::keeps_first_verdict(self) {
@@ -46,24 +69,45 @@ impl State {
         previous.is_some_and(|previous| !previous.is_ready())
     }
 
-    /// Takes back the revisions that have proved wrong: the same release answers well again, or a lost node explains the errors.
+    /// Takes back the failures that have proved wrong: the same release answers well again, a lost node explains the errors, or a slow
+    /// start has succeeded.
     pub(super) fn restore_verdicts(&mut self, changes: &mut Changes) {
         let cleared = self.releases.iter().filter(|(stack, releases)| self.is_cleared(stack, releases));
         for stack in Vec::from_iter(cleared.map(|(stack, _)| stack.clone())) {
             if let Some(release) = self.releases.get_mut(&stack).and_then(|releases| releases.kept.last_mut()) {
                 release.result = ReleaseResult::Ready;
                 release.revised_at = None;
+                release.is_overdue = false;
             }
             changes.stacks.insert(stack);
         }
     }
 
     fn is_cleared(&self, stack: &str, releases: &Releases) -> bool {
-        let Some(revised_at) = releases.present().and_then(|release| release.revised_at) else { return false };
+        let Some(release) = releases.present() else { return false };
+        let Some(revised_at) = release.revised_at else {
+            return release.is_overdue && self.has_started_well(stack, release);
+        };
 
         let worst = self.present_answers(stack).map(|answers| answers.comparison).max();
         let is_fresh = self.time < revised_at.saturating_add(DETECTION_MS);
         worst == Some(Comparison::Equal) || is_fresh && self.has_silent_node(stack)
+    }
+
+    /// Whether all that a release has changed works in its new version, and has never crashed.
+    fn has_started_well(&self, stack: &str, release: &Release) -> bool {
+        let Some(record) = self.stacks.get(stack) else { return false };
+
+        for (name, service) in record.services.iter().filter(|(name, _)| release.unproved.contains(*name)) {
+            let is_well = |task: &Task| {
+                let works = task.is_ready() || self.has_completed(task);
+                works && task.generation >= service.generation && task.crashes_of_this_start().next().is_none()
+            };
+            if !self.service_tasks(stack, name).filter(|task| task.is_replica()).all(is_well) {
+                return false;
+            }
+        }
+        record.removing.is_none() && self.present_answers_fault(stack).is_none()
     }
 
     /// Whether a service of a stack has no replica that works.

@@ -88,6 +88,9 @@ pub struct Release {
     /// It was ready, and has failed at this time of the log for its server errors.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revised_at: Option<u64>,
+    /// It has failed only after the default limit. A slow start may yet succeed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_overdue: bool,
     /// The version of each service.
     pub services: BTreeMap<String, PreviousVersion>,
     /// Their networks, by key.

@@ -109,6 +109,19 @@ impl State {
         true
     }
 
+    /// Clears the nodes on which these services have failed: their version is taken back.
+    pub(crate) fn forget_faulty_nodes<'n>(&mut self, stack: &str, services: impl Iterator<Item = &'n String>) {
+        if legacy::keeps_nodes_faulty(self) {
+            return;
+        }
+
+        for key in services.map(|service| endpoint::service_key(stack, service)) {
+            for node in self.nodes.values_mut() {
+                node.faulty.remove(&key);
+            }
+        }
+    }
+
     /// The services whose tasks keep failing on a node.
     pub fn faulty_services<'s>(&'s self, node: &'s Node) -> impl Iterator<Item = &'s String> {
         node.faulty.keys().filter(move |key| {

@@ -172,3 +172,8 @@ pub(super) fn migration_overtakes_update(state: &State) -> bool {
 pub(super) fn only_awaited_service_migrates(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, a node stayed faulty for a service after a rollback had taken its failing version back.
+pub(super) fn keeps_nodes_faulty(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

@@ -672,6 +672,21 @@ fn release_that_never_gets_ready_is_a_problem_and_is_rolled_back() {
 }
 
 #[test]
+fn release_that_is_overdue_is_ready_when_its_slow_start_succeeds() {
+    let site = |image| format!("services: {{web: {{image: {image}, healthcheck: {{test: [CMD, ok]}}}}}}");
+    let mut fleet = Fleet::single_host();
+    fleet.starting.insert("slow".to_owned());
+    up(&mut fleet, &site("good"));
+    up(&mut fleet, &site("slow"));
+    fleet.pass(630_000);
+    assert_eq!(results(&fleet), "1 ready, 2 failed");
+
+    fleet.starting.clear();
+    fleet.settle();
+    assert_eq!(results(&fleet), "1 ready, 2 ready");
+}
+
+#[test]
 fn rollback_in_a_cluster_runs_no_shared_step() {
     let site = |image| format!("services: {{web: {{image: {image}, pre_start: [{{command: [migrate]}}]}}}}");
     let of_service = Command::RollbackService { stack: "web".to_owned(), service: "web".to_owned() };

@@ -167,3 +167,18 @@ fn high_share_of_errors_begins_at_once_and_ends_with_a_good_window() {
     site.get(600, &[(1, "/", 200)]);
     assert_eq!(site.report(), RouteAnswers::default());
 }
+
+#[test]
+fn late_errors_are_over_with_good_answers_and_not_with_time() {
+    let mut site = Site::new();
+    site.get(30, &[(1, "/buy", 200)]);
+    site.release();
+    site.now += MEMORY;
+    site.get(15, &[(1, "/buy", 500)]);
+    assert_eq!(site.report().comparison, Comparison::Worse);
+
+    site.now += MEMORY;
+    assert_eq!(site.report().comparison, Comparison::Unknown);
+    site.get(20, &[(1, "/buy", 200)]);
+    assert_eq!(site.report().comparison, Comparison::Equal);
+}
