@@ -280,7 +280,7 @@ pub enum Command {
     Rollback(Rollback),
     /// Bring back removed volumes, return to the last ready release with its data, or take back the last restore
     Undo(Undo),
-    /// Discard the present data for that of a snapshot, and wait until the stack is ready; code and settings stay
+    /// Put the data back to a snapshot, and wait until the stack is ready. The present data is lost; code and settings stay
     Reset(Reset),
     /// Build and start the stack, run a command on this machine, and remove the stack with its volumes
     Ci(Ci),

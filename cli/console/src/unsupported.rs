@@ -53,7 +53,8 @@ pub fn explain(error: &clap::Error, arguments: &[String]) -> Option<Failure> {
             let at = arguments.iter().position(|argument| *argument == word)?;
             let group = |name: &str| arguments[..at].iter().any(|argument| argument == name);
             let known = UNSUPPORTED_COMMANDS.iter().filter(|known| known.1 == word);
-            let found = known.max_by_key(|known| !known.0.is_empty() && group(known.0))?;
+            let found =
+                known.filter(|known| known.0.is_empty() || group(known.0)).max_by_key(|known| !known.0.is_empty())?;
             (found.2, found.3)
         }
         ErrorKind::UnknownArgument => options::refusal(&text(ContextKind::InvalidArg)?, arguments)?,

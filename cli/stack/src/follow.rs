@@ -33,6 +33,9 @@ use crate::client::reconnect::Request;
 use crate::network::ingress;
 use crate::progress::{ObservedStack, ProgressWriter, WaitKind, task_step};
 
+/// After so long a wait, a command asks whether something holds it up. Most starts are over by then.
+const CAUSE_DELAY: Duration = Duration::from_secs(10);
+
 /// What to wait for.
 #[derive(Clone)]
 pub struct Follow {
@@ -100,10 +103,19 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
         progress.begin_stop();
     }
     let mut request = Request::new(settings, client, what.expected.clone());
+    let mut asks_at = shows_logs.then(|| began + CAUSE_DELAY);
     let RequestEnd { result, reachability } = loop {
         let line = tokio::select! {
             biased;
             line = request.next() => line?,
+            () = tokio::time::sleep_until(asks_at.unwrap_or(began)), if asks_at.is_some() => {
+                let hidden = wrong_sockets(client, what).await;
+                for cause in &hidden {
+                    progress.message(&printer::inert(&notice::start_held_up(cause).line()));
+                }
+                asks_at = hidden.is_empty().then(|| Instant::now() + CAUSE_DELAY);
+                continue;
+            }
             () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() && observed.is_known() => {
                 progress.finish();
                 HiddenFilesWarnings::default().print(&applied.plan, observed.tasks.values());
@@ -158,7 +170,7 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
     Err(explained(client, what, failure).await.into())
 }
 
-/// Prints the output of the tasks that have faults, after that of the unhealthy tasks that they may wait for.
+/// Prints the output of the tasks that have faults, after that of the failed tasks that they may wait for.
 pub(crate) async fn print_failed_tasks(client: &Client, observed: &ObservedStack, faults: &[Fault], shows_logs: bool) {
     let failed: BTreeSet<&String> = faults.iter().filter_map(|fault| fault.task.as_ref()).collect();
     // The fault of a task that waits does not name the task that it waits for.
@@ -166,13 +178,21 @@ pub(crate) async fn print_failed_tasks(client: &Client, observed: &ObservedStack
     // A tool is no longer blocked once its request has failed.
     let needed = observed.with_dependencies(faults.iter().filter_map(|fault| fault.service.as_ref()).collect());
     let is_cause = |task: &&TaskView| {
-        (is_blocked || needed.contains(&task.service))
-            && task.status.health == Health::Unhealthy
+        let has_failed = task.status.state == TaskState::Exited && task.status.exit_code != Some(0);
+        let is_needed = needed.contains(&task.service);
+        ((is_blocked || is_needed) && task.status.health == Health::Unhealthy
+            || is_needed && has_failed && !task.one_off)
             && !failed.contains(&task.id)
     };
     for task in observed.tasks.values().filter(is_cause).chain(failed.iter().filter_map(|id| observed.tasks.get(*id))) {
         print_output(client, task, shows_logs).await;
     }
+}
+
+/// The containers that a command waits for in vain, because they listen in the wrong place.
+async fn wrong_sockets(client: &Client, what: &Follow) -> Vec<String> {
+    let causes = causes::of_stack(client, &what.expected.stack).await.into_iter();
+    causes.filter(|cause| cause.is_of_socket && what.includes(&cause.service)).map(|cause| cause.text).collect()
 }
 
 /// Adds to the failure of a start the causes that its faults do not show, and the way back if that can help.

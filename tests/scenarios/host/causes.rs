@@ -143,7 +143,7 @@ fn step_of_a_build_sets_owners_with_a_single_id() {
         "FROM busybox
 RUN mkdir -p /app/sub && touch /app/sub/file /app/group /app/back && ln -s /app/group /link && chown -R 1000:1001 /app
 WORKDIR /app
-RUN chgrp 7 ../link && chown 0:0 back && ! chown 5 missing
+RUN chown 5:7 ../link && chown 0:0 back && ! chown 5 missing
 ",
     );
     host.orch(&["image", "build", "-t", "app", "."]).ok();
@@ -154,5 +154,87 @@ RUN chgrp 7 ../link && chown 0:0 back && ! chown 5 missing
     root.invoke(&["image", "load"]).stdin(std::fs::read(host.folder().join("app.tar")).unwrap()).run().ok();
     let listing =
         root.orch(&["container", "run", "--rm", "app", "stat", "-c", "%u:%g", ".", "sub/file", "group", "back"]);
-    assert_eq!(listing.ok().lines(), ["1000:1001", "1000:1001", "1000:7", "0:0"]);
+    assert_eq!(listing.ok().lines(), ["1000:1001", "1000:1001", "5:7", "0:0"]);
+}
+
+#[test]
+fn build_names_a_folder_that_it_may_not_read_and_works_once_that_is_ignored() {
+    let host = Host::of_kind(HostKind::OneId);
+    host.load("busybox");
+    host.write("Dockerfile", "FROM busybox\nCOPY . /app\n");
+    host.sh(Place::Host, &format!("install -d -m 700 -o 999 {}/data/db", host.folder().display()));
+
+    host.orch(&["image", "build", "."]).fails().says(&["the folder data/db", ".dockerignore"]);
+    host.write(".dockerignore", "data/db");
+    host.orch(&["image", "build", "."]).ok();
+}
+
+#[test]
+fn key_without_effect_gets_one_warning_for_all_services() {
+    let host = Host::new();
+    let service = "{image: busybox, logging: {driver: json-file, options: {tag: x}}}";
+    host.stack(&format!("services: {{a: {service}, b: {service}, c: {service}}}"));
+
+    let said = host.orch(&["config"]).ok().says(&["in 2 more places"]).stderr;
+    assert_eq!(said.matches("warning[").count(), 1, "{said}");
+}
+
+#[test]
+fn waiting_up_and_its_timeout_name_a_route_that_finds_no_server() {
+    let host = orch_tests::ingress::host();
+    host.load("busybox");
+    host.stack("name: s\nservices: {web: {image: busybox, init: true, command: httpd -f -p 5000, x-ingress: {host: a.test, port: 80, tls: none}}}");
+
+    let cause = "s-web-1 listens on [::]:5000, but its clients come to port 80";
+    let said = host.orch(&["up", "--wait", "--wait-timeout", "13"]).fails().stderr;
+    assert!(said.contains(&format!("warning: {cause}")) && said.contains(&format!("\n  {cause}")), "{said}");
+    host.down();
+}
+
+#[test]
+fn detached_up_shows_the_output_of_a_failed_migration() {
+    let host = Host::with_busybox();
+    host.stack(&format!(
+        "services:
+  migrate: {{image: busybox, command: sh -c 'echo wrong password; exit 2'}}
+  app: {{{IDLE}, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}"
+    ));
+    host.orch(&["up", "-d"]).fails().says(&["| wrong password"]);
+    host.down();
+}
+
+#[test]
+fn plan_names_a_new_scheduled_job() {
+    let host = Host::with_busybox();
+    host.stack(&format!("services:\n  web: {{{IDLE}}}"));
+    host.up();
+
+    let job = "purge: {image: busybox, command: 'true', deploy: {mode: replicated-job}, x-schedule: '0 3 * * *'}";
+    host.stack(&format!("services:\n  web: {{{IDLE}}}\n  {job}"));
+    host.orch(&["plan"]).prints(&["add the scheduled job purge"]);
+    host.orch(&["up", "-d"]).ok().says(&["add the scheduled job purge"]);
+    host.down();
+}
+
+#[test]
+fn old_trouble_of_a_dependency_hides_no_failed_release() {
+    let host = Host::with_busybox();
+    // The first three starts of `db` fail.
+    let db = "sh -c 'echo >>/starts; [ $$(wc -l </starts) -gt 3 ] && exec httpd -f'";
+    let write = |command: &str| {
+        let common = "image: busybox, init: true, restart: always";
+        let file = format!(
+            "services: {{db: {{{common}, command: \"{db}\"}}, web: {{{common}, command: {command}, depends_on: [db]}}}}"
+        );
+        host.write("stack.yaml", &file);
+    };
+
+    write("sleep infinity");
+    host.orch(&["up", "-d"]);
+    until(WAIT_TIMEOUT, "db stays up", || host.orch(&["exec", "-T", "db", "pidof", "httpd"]).code == 0);
+    host.up();
+
+    write("'false'");
+    host.orch(&["up", "-d", "--wait"]).fails().says(&["rollback"]);
+    assert!(kinds(&host).contains(&"release-failed".to_owned()), "{:?}", kinds(&host));
 }

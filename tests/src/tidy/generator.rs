@@ -287,7 +287,7 @@ pub const LEFT_OUT_OPTIONS: &[(&str, &[&str])] = &[
             "notify add *",
         ],
     ),
-    ("needs a builder, or runs until its user ends it", &["up --build", "up --no-build", "up --watch"]),
+    ("needs a builder, or runs until its user ends it", &["ci --build", "up --build", "up --no-build", "up --watch"]),
     ("is the code of `--exit-code-from`", &["up --abort-on-container-exit", "up --abort-on-container-failure"]),
     (
         "sets how a container stops, which the model does not follow",

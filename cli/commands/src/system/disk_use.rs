@@ -150,10 +150,16 @@ fn advice(nodes: &[&DiskUse], option: &str) -> Vec<Vec<String>> {
             format!("orch system prune --all{option}"),
             sum(|usage| usage.images.reclaimable + usage.build_cache.reclaimable + usage.history.reclaimable),
         ),
-        ("orch volume ls, then orch volume rm NAME".to_owned(), sum(|usage| usage.volumes.reclaimable)),
+        (
+            "orch volume prune for anonymous volumes, orch volume rm NAME for others".to_owned(),
+            sum(|usage| usage.volumes.reclaimable),
+        ),
         ("orch system df -v, then orch volume rm --erase ID".to_owned(), sum(trash_bytes)),
         ("orch snapshot ls, then orch snapshot rm NAME".to_owned(), sum(|usage| usage.snapshots)),
-        ("the same, then prune the images of those snapshots".to_owned(), sum(|usage| usage.snapshot_images)),
+        (
+            "orch snapshot rm NAME, then orch system prune --all, for their images".to_owned(),
+            sum(|usage| usage.snapshot_images),
+        ),
     ];
     all.into_iter().filter(|(_, bytes)| *bytes > 0).map(|(command, bytes)| vec![command, size(bytes)]).collect()
 }

@@ -156,6 +156,7 @@ pub struct UpData {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("build", |build| build.help("Has no effect: `ci` builds the images anyway, unless --no-build is given")))]
 pub struct Ci {
     #[command(flatten)]
     pub common: UpCommon,

@@ -58,7 +58,7 @@ pub async fn run(settings: &Settings, args: Events) -> Result<Exit> {
             printer::json(&with_docker_names(&event, &time, &service, &container)?)?;
         } else {
             let attributes: Vec<String> = event.attributes.iter().map(|(k, v)| format!("{k}={v}")).collect();
-            let attributes = attributes.join(", ");
+            let attributes = printer::inert(&attributes.join(", "));
             let by = if event.initiator.is_empty() { String::new() } else { format!(" by {}", event.initiator) };
             printer::line(&format!("{time} {} {} {} ({attributes}){by}", event.kind, event.action, event.name));
         }

@@ -282,7 +282,7 @@ async fn remove(
     match change::make(client, stack, change, Goal::Removed).await {
         Ok((Some(what), images)) => {
             follow(client, settings, &what).await?;
-            super::down::remove_images(client, &images).await;
+            super::down::remove_images(settings, client, &images).await;
             Ok(())
         }
         Err(ClientError::Refused(refusal))

@@ -64,7 +64,7 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
     } else if args.volumes && !args.erase {
         trash::note_stack(&client, &stack, began).await;
     }
-    remove_images(&client, &images).await;
+    remove_images(settings, &client, &images).await;
     Ok(Exit::Done)
 }
 
@@ -123,7 +123,7 @@ async fn print_plan(client: &Client, stack: &str, response: &ChangeResponse, wit
 }
 
 /// Asks the connected node to remove the images of a stack that is gone. An image that stays is no failure of the command.
-pub(crate) async fn remove_images(client: &Client, images: &[String]) {
+pub(crate) async fn remove_images(settings: &Settings, client: &Client, images: &[String]) {
     if images.is_empty() {
         return;
     }
@@ -138,6 +138,7 @@ pub(crate) async fn remove_images(client: &Client, images: &[String]) {
     };
     for ImageRemoval { name, refusal } in removals {
         match refusal {
+            None if settings.quiet => {}
             None => printer::message(&format!("image {name}  Removed")),
             Some(refusal) => warn_of_image(&name, "was not", &refusal.into()),
         }

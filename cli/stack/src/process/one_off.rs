@@ -166,7 +166,11 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     let chosen = [name.to_owned()];
     let as_image = notice::run_takes_service(&name);
     let loaded = crate::deploy::local_files::load(settings, &chosen).await;
-    if loaded.is_err() && !stack_file::outline::exists(settings) && !settings.dialect.is_compose() {
+    if loaded.is_err()
+        && !stack_file::outline::exists(settings)
+        && settings.project_name.is_none()
+        && !settings.dialect.is_compose()
+    {
         printer::say(as_image.clone());
     }
     let (loaded, client) = loaded?;

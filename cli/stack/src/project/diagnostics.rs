@@ -24,6 +24,8 @@ pub(crate) fn print(problems: &[&Diagnostic], files: &Files, settings: &Settings
         warnings.retain(|warning| !names_unset_variable(warning));
         warnings.insert(0, summary);
     }
+    let folded = one_for_each_key(&warnings, files);
+    let warnings: Vec<&Diagnostic> = folded.iter().collect();
     for problem in errors.iter().chain(&warnings).take(PROBLEMS_SHOWN_MAX) {
         if let Some(line) = obsolete_key(problem, files) {
             printer::message(&line);
@@ -47,6 +49,32 @@ pub(crate) fn print(problems: &[&Diagnostic], files: &Files, settings: &Settings
         touched.dedup();
         printer::message(&format!("{} in {}", count(errors.len(), "error"), count(touched.len().max(1), "file")));
     }
+}
+
+/// The warnings, with only the first of those that say of the same text that it has no effect, for the same reason.
+fn one_for_each_key(warnings: &[&Diagnostic], files: &Files) -> Vec<Diagnostic> {
+    let without_service = |warning: &Diagnostic| {
+        let label = warning.labels.first().filter(|_| warning.code == code::NOT_CARRIED_OUT)?;
+        Some((files.text(label.span), label.text.clone()))
+    };
+
+    let mut firsts: Vec<(Diagnostic, usize)> = Vec::new();
+    for warning in warnings {
+        let key = without_service(warning);
+        match firsts.iter_mut().find(|(first, _)| key.is_some() && without_service(first) == key) {
+            Some((_, others)) => *others += 1,
+            None => firsts.push(((*warning).clone(), 0)),
+        }
+    }
+
+    for (first, others) in firsts.iter_mut().filter(|(_, others)| *others > 0) {
+        first.notes.push(if *others == 1 {
+            "the same holds in one more place".to_owned()
+        } else {
+            format!("the same holds in {others} more places")
+        });
+    }
+    firsts.into_iter().map(|(first, _)| first).collect()
 }
 
 /// The one line for an obsolete key. Many files have one, and it does no harm.

@@ -13,9 +13,9 @@ kinds! {
     Problem repeats backup_not_verified(why, stack)
         "{why}"
         => "orch -p {stack} snapshot verify";
-    Problem repeats backups_lack_client(why, stack)
+    Problem repeats backups_lack_client(why, stack, files)
         "{why}"
-        => "orch -p {stack} up";
+        => "orch -p {stack} -f {files} up";
     Problem repeats certificate_expired(host, error)
         "the certificate of {host} has expired{error}"
         => "orch ingress ls";
@@ -82,6 +82,9 @@ kinds! {
     Problem repeats release_failed(release, stack, why)
         "release {release} of stack {stack} has failed: {why}"
         => "orch -p {stack} rollback";
+    Problem repeats release_failed_with_snapshot(release, stack, why)
+        "release {release} of stack {stack} has failed: {why}; `orch -p {stack} undo` returns to the data from before it, too"
+        => "orch -p {stack} rollback";
     Problem repeats release_rolled_back(release, stack, why)
         "release {release} of stack {stack} has failed: {why}; it is rolled back"
         => "orch -p {stack} release ls";
@@ -106,9 +109,9 @@ kinds! {
     Problem repeats service_unreachable(service, stack, cause)
         "service {service} of stack {stack} cannot be reached: {cause}"
         => "orch -p {stack} why {service}";
-    Problem repeats stack_held(why, stack)
+    Problem repeats stack_held(why, stack, files)
         "{why}"
-        => "orch -p {stack} up -d";
+        => "orch -p {stack} -f {files} up -d";
     Problem repeats tunnel_broken(from, to, why)
         "containers on {from} do not reach those on {to}: {why}"
         => "orch node ls";

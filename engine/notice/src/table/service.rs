@@ -110,11 +110,13 @@ kinds! {
     Warning once stack_renamed(stack, former)
         "stack {stack} is new, and starts with empty volumes; the data of this folder is in stack {former}, which `name: {former}` selects";
     Warning repeats stack_still_expires(stack)
-        "stack {stack} was started with --ttl, and still goes with its volumes when that time is over";
+        "stack {stack} still expires as `--ttl` or `ci` has set, and is then removed with its volumes";
     Warning repeats stand_in_offline(why)
         "the copy has no network: {why}";
     Note repeats stand_in_used(name, obstacle)
         "{name} {obstacle}, so this is a copy of it; only changes to volumes and bind mounts stay";
+    Warning once start_held_up(cause)
+        "{cause}";
     Note repeats steps_skipped(name)
         "--no-deps also skips the pre_start steps of {name}";
     Note repeats superseded_release_skipped(number)

@@ -88,7 +88,7 @@ kinds! {
     Warning once schedule_ends(stack)
         "the scheduled snapshots of stack {stack} end: its file has no `x-snapshots.schedule`";
     Warning repeats schedule_in_expiring_stack()
-        "`x-snapshots.schedule` has no effect in a stack that was started with --ttl";
+        "`x-snapshots.schedule` has no effect in a stack that expires, as that of `ci` or `--ttl`";
     Warning repeats scheduled_snapshot_failed(stack, error)
         "the last scheduled snapshot of {stack} has failed: {error}";
     Warning once secret_of_snapshot(key, why)

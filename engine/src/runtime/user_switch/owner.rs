@@ -1,5 +1,6 @@
 //! chown(2) in a step of a build, where only one id exists. The file keeps its owner, and gets the new one as
-//! [the attribute](crate::files::owner) that its layer takes the owner from. So the image is the same as one that root has built.
+//! [the attribute](crate::files::owner) that its layer takes the owner from. stat(2) still shows root, so a program that
+//! copies an owner copies root.
 
 use std::ffi::OsString;
 use std::fs::File;

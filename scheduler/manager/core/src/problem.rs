@@ -114,7 +114,12 @@ impl State {
             return None;
         }
         let name = &stack.name;
-        Some(Problem::new(ProblemKind::Held, name, name, notice::stack_held(&self.describe_hold(stack)?, &name)))
+        Some(Problem::new(
+            ProblemKind::Held,
+            name,
+            name,
+            notice::stack_held(&self.describe_hold(stack)?, &name, &files_of(stack)),
+        ))
     }
 
     fn backup_problem(&self, stack: &Stack, now: Now) -> Option<Problem> {
@@ -122,8 +127,8 @@ impl State {
         let name = &stack.name;
         let why = status.problems.join("; ");
         let notice = match (&status.repo, &status.newest) {
-            _ if self.former_repo_client(stack).is_some() => notice::backups_lack_client(&why, &name),
-            _ if self.describe_hold(stack).is_some() => notice::stack_held(&why, &name),
+            _ if self.former_repo_client(stack).is_some() => notice::backups_lack_client(&why, &name, &files_of(stack)),
+            _ if self.describe_hold(stack).is_some() => notice::stack_held(&why, &name, &files_of(stack)),
             (Some(_), None) => notice::no_backup_yet(&why, &name),
             _ if self.stack_backups.get(name).is_some_and(|record| record.verify_error.is_some()) => {
                 notice::backup_not_verified(&why, &name)
@@ -137,4 +142,14 @@ impl State {
     pub fn passed_problems(&self, now: Now) -> Vec<Problem> {
         self.stacks.values().filter_map(|stack| release::just_rolled_back(self, stack, now)).collect()
     }
+}
+
+/// The files of a stack for a next step with `up`, after its first `-f`. Without them, `up` would apply the file of the current folder.
+fn files_of(stack: &Stack) -> String {
+    if stack.files.is_empty() {
+        return "FILE".to_owned();
+    }
+
+    let quoted = |file: &String| if file.contains(' ') { format!("'{file}'") } else { file.clone() };
+    Vec::from_iter(stack.files.iter().map(quoted)).join(" -f ")
 }

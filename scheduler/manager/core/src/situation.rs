@@ -22,6 +22,7 @@ use view::{Member, ServicePresence};
 
 use crate::consequence::Consequence;
 use crate::state::Revision;
+pub(crate) use crate::volume::twins::repository;
 
 /// What gets worse from one situation of a stack to the next: first for data, then for access, runs and protection.
 pub(crate) fn consequences(before: &Situation<'_>, after: &Situation<'_>) -> Vec<Consequence> {
@@ -118,15 +119,6 @@ fn share_image(old: &Revision, new: &Revision) -> bool {
 fn share_written_path(old: &Revision, new: &Revision) -> bool {
     let mut written = old.spec.volumes.iter().filter(|mount| !mount.read_only);
     written.any(|had| new.spec.volumes.iter().any(|has| has.target == had.target))
-}
-
-/// The name of an image without its tag and digest.
-pub(crate) fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    match name.rsplit_once(':') {
-        Some((repository, tag)) if !tag.contains('/') => repository,
-        _ => name,
-    }
 }
 
 impl Situation<'_> {

@@ -94,6 +94,7 @@ pub(crate) fn stack_with_causes(state: &State, name: &str, now: orch_core::Now) 
         first_service: cause.first_service().to_owned(),
         text: cause.to_string(),
         is_hidden: cause.is_hidden(),
+        is_of_socket: cause.is_of_socket(),
         is_beyond_release: state.is_beyond_release(name, &cause),
         service: cause.service,
     });

@@ -5,15 +5,15 @@
 //! its timeout is killed with all its children. Until the first success, [`startup`] adds to these rules.
 //!
 //! The folder also holds what else accompanies a running container: `ready` waits for its `x-ready`, `hooks` runs its `post_start` and
-//! `pre_stop`, `sleep` watches it for `x-idle`, and `loopback` reads its sockets.
+//! `pre_stop`, `sleep` watches it for `x-idle`, and `sockets` reads where it listens.
 
 pub(crate) mod hooks;
 mod look;
-pub(crate) mod loopback;
 pub(crate) mod probe;
 mod process;
 pub(crate) mod ready;
 pub(crate) mod sleep;
+pub(crate) mod sockets;
 mod stage;
 mod startup;
 mod startup_pace;

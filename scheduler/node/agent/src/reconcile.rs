@@ -387,7 +387,7 @@ fn watch_health(shared: &Arc<Shared>, probes: &Arc<Semaphore>, watched: &mut BTr
             age,
             known: Health::Starting,
         };
-        let sockets = health::loopback::watch(shared.clone(), run.clone());
+        let sockets = health::sockets::watch(shared.clone(), run.clone());
 
         let handle = match checks {
             Some((ready, probe)) => {

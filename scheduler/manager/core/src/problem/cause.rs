@@ -5,7 +5,6 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use orch_spec::id::NodeId;
-use orch_spec::model::Protocol;
 use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::{Now, node};
@@ -36,6 +35,8 @@ pub(super) enum Symptom {
     NotStarted(String),
     /// Only its own processes reach this address.
     Loopback(SocketAddr),
+    /// It listens at this address, and clients come to that port.
+    OtherPort(SocketAddr, u16),
 }
 
 /// What else explains a symptom.
@@ -57,6 +58,10 @@ pub struct Cause {
 }
 
 impl Symptom {
+    fn is_of_socket(&self) -> bool {
+        matches!(self, Self::Loopback(_) | Self::OtherPort(..))
+    }
+
     fn is_of_node(&self) -> bool {
         matches!(self, Self::NodeDown(_) | Self::NodeDrained(_))
     }
@@ -79,7 +84,12 @@ impl Cause {
 
     /// Whether it says more than the state of the container, which each command shows.
     pub fn is_hidden(&self) -> bool {
-        self.has_telling_origin() || matches!(self.symptom, Symptom::Loopback(_)) || self.symptom.is_of_node()
+        self.has_telling_origin() || self.is_of_socket() || self.symptom.is_of_node()
+    }
+
+    /// Whether the program does not listen where its routes or published ports lead.
+    pub fn is_of_socket(&self) -> bool {
+        self.symptom.is_of_socket()
     }
 
     /// The service that has the first trouble.
@@ -132,10 +142,8 @@ impl State {
     pub(super) fn cause(&self, task: &Task, now: Now) -> Option<Cause> {
         let symptom = self.symptom(task, now)?;
         let is_own = symptom.is_of_node()
-            || matches!(
-                symptom,
-                Symptom::NoNode(_) | Symptom::CannotStart(_) | Symptom::OutOfMemory | Symptom::Loopback(_)
-            );
+            || symptom.is_of_socket()
+            || matches!(symptom, Symptom::NoNode(_) | Symptom::CannotStart(_) | Symptom::OutOfMemory);
         let origin = if is_own { None } else { self.origin(task, now) };
         Some(Cause { service: task.service.clone(), container: task.container_name.clone(), symptom, origin })
     }
@@ -171,7 +179,10 @@ impl State {
         }
 
         if self.is_up(task) {
-            return self.closed_port(task).map(Symptom::Loopback);
+            return wrong_socket(task);
+        }
+        if self.waits_for_socket(task) {
+            return wrong_socket(task);
         }
         Some(symptom_of_missing(task, prospect))
     }
@@ -198,15 +209,10 @@ impl State {
             .find(|id| self.nodes.get(*id).is_some_and(|node| node.availability == Availability::Drain))
     }
 
-    /// The address on loopback at which a container serves a port that is published or has a route.
-    pub(super) fn closed_port(&self, task: &Task) -> Option<SocketAddr> {
-        let revision = self.revision(task.revision);
-        let published = revision.spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-        let routed = revision.routes.iter().filter_map(|route| route.port);
-        let ports: BTreeSet<u16> = published.map(|port| port.target).chain(routed).collect();
-
-        let loopback = task.status.loopback.as_ref()?;
-        loopback.addresses.iter().copied().find(|address| ports.contains(&address.port()))
+    /// Whether a container is not ready because its route finds no server. The temporary server of a database has no route.
+    pub(super) fn waits_for_socket(&self, task: &Task) -> bool {
+        let has_route = !self.revision(task.revision).routes.is_empty();
+        has_route && task.status.state == TaskState::Running && wrong_socket(task).is_some()
     }
 
     /// The trouble of something that a task needs.
@@ -245,10 +251,13 @@ impl State {
 
         let mut first = None;
         for replica in self.wanted_replicas(&dependent.stack, service) {
-            let loopback = replica.status.loopback.as_ref().filter(|loopback| uses_networks && loopback.is_all);
+            // Its crashes were over before the dependent was made.
+            let is_over = self.is_up(replica) && replica.status.started_at.is_some_and(|at| at < dependent.created_at);
+            let local = replica.status.sockets.as_ref().filter(|sockets| uses_networks && sockets.are_local);
             let symptom = match self.symptom(replica, now) {
-                Some(Symptom::Loopback(_)) | None => Symptom::Loopback(*loopback?.addresses.first()?),
-                Some(symptom) => symptom,
+                Some(symptom) if !symptom.is_of_socket() && !is_over => symptom,
+                // Its published ports do not concern other containers.
+                _ => Symptom::Loopback(*local?.addresses.first()?),
             };
             first.get_or_insert((replica, symptom));
         }
@@ -257,10 +266,25 @@ impl State {
 
     /// Another service of the stack that has lost all its replicas to nodes. Many files leave `depends_on` out.
     fn service_without_node(&self, task: &Task, now: Now) -> Option<Origin> {
-        let others = self.stacks.get(&task.stack)?.services.keys().filter(|name| **name != task.service);
+        let others = self
+            .stacks
+            .get(&task.stack)?
+            .services
+            .keys()
+            .filter(|name| **name != task.service && !self.is_changed_alone(task, name));
         let mut troubled = others.filter_map(|name| self.trouble_of_dependency(task, name, now));
         let (replica, symptom) = troubled.find(|(_, symptom)| symptom.is_of_node())?;
         Some(origin_in(replica, symptom))
+    }
+
+    /// Whether a task's service has worked in an earlier release, and the present one has changed it, but not the service `other`. A guess
+    /// about `other` must not hide that this release is bad.
+    fn is_changed_alone(&self, task: &Task, other: &str) -> bool {
+        let Some(releases) = self.releases.get(&task.stack) else { return false };
+        let Some(present) = releases.present().filter(|present| !present.is_ready()) else { return false };
+
+        let has_worked = releases.last_ready().is_some_and(|(ready, _)| ready.services.contains_key(&task.service));
+        has_worked && present.unproved.contains(&task.service) && !present.unproved.contains(other)
     }
 
     fn broken_path_of(&self, stack: &str, now: Now) -> Option<Origin> {
@@ -270,6 +294,13 @@ impl State {
             Some(Origin::BrokenPath { node: node.facts.hostname.clone(), paths })
         })
     }
+}
+
+/// The symptom of a container whose routes or published ports find no server.
+fn wrong_socket(task: &Task) -> Option<Symptom> {
+    let sockets = task.status.sockets.as_ref()?;
+    let (address, port) = (*sockets.addresses.first()?, sockets.unserved?);
+    Some(if address.port() == port { Symptom::Loopback(address) } else { Symptom::OtherPort(address, port) })
 }
 
 fn origin_in(task: &Task, symptom: Symptom) -> Origin {
@@ -318,6 +349,7 @@ impl fmt::Display for Symptom {
             Self::NotHealthyYet => f.write_str("runs, but has not become healthy"),
             Self::NotStarted(note) if note.is_empty() => f.write_str("has not started"),
             Self::NotStarted(note) => write!(f, "has not started: {note}"),
+            Self::OtherPort(address, port) => write!(f, "listens on {address}, but its clients come to port {port}"),
             Self::Loopback(address) => {
                 write!(f, "listens only on {address}, and other containers and hosts need 0.0.0.0:{}", address.port())
             }

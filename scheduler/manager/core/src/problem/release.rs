@@ -129,7 +129,10 @@ fn problem_of_failed(
     }
 
     let first = named.first()?;
-    let notice = if is_to_blame && !releases.present()?.is_deploying() {
+    let can_go_back = is_to_blame && !releases.present()?.is_deploying();
+    let notice = if can_go_back && release.snapshot.is_some() {
+        notice::release_failed_with_snapshot(&release.number, &stack.name, &why)
+    } else if can_go_back {
         notice::release_failed(&release.number, &stack.name, &why)
     } else {
         notice::release_stuck(&release.number, &stack.name, &why, &first)

@@ -227,16 +227,19 @@ fn grace(state: &State, stack: &Stack, task: &Task, is_down: bool) -> u64 {
         Prospect::Finished(_) | Prospect::Never(prospect::Cause::Failed | prospect::Cause::ClosedNode) => 0,
         Prospect::Waits(Awaited::Node) | Prospect::Never(_) => GRACE_MS,
         Prospect::Waits(Awaited::Others | Awaited::Turn) => LONG_GRACE_MS,
+        Prospect::Runs if state.waits_for_socket(task) => GRACE_MS,
         Prospect::Runs | Prospect::MayRun | Prospect::Retries if is_in_release && !is_outage => LONG_GRACE_MS,
         Prospect::Runs | Prospect::MayRun | Prospect::Retries => GRACE_MS,
     }
 }
 
-/// A replica that serves a published port or a route only on its loopback. The temporary server of a database does so for a while.
+/// A replica whose routes or published ports find no server. The temporary server of a database listens on loopback for a while.
 fn closed_port(state: &State, tasks: &[&Task], now: Now) -> Option<Trouble> {
-    let task = tasks.iter().find(|task| is_wanted(task) && state.closed_port(task).is_some())?;
+    let task = tasks.iter().find(|task| {
+        is_wanted(task) && task.status.sockets.as_ref().is_some_and(|sockets| sockets.unserved.is_some())
+    })?;
     let since = task.status.started_at.filter(|started| started.saturating_add(GRACE_MS) <= now.wall)?;
-    let cause = state.cause(task, now).filter(|cause| matches!(cause.symptom, Symptom::Loopback(_)))?;
+    let cause = state.cause(task, now).filter(Cause::is_of_socket)?;
 
     let notice = notice::service_unreachable(&task.service, &task.stack, &cause);
     Some(trouble(ProblemKind::ServiceUnavailable, task, notice, cause, since))

@@ -123,3 +123,8 @@ pub(super) fn rollback_drops_warnings(state: &State) -> bool {
 pub(super) fn leaves_anonymous_volumes_silently(state: &State) -> bool {
     state.predates(Level::V0_4)
 }
+
+/// Before 0.5, the failure of an update had only the exit code.
+pub(super) fn hides_memory_in_updates(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

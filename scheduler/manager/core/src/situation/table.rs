@@ -52,7 +52,8 @@ fn for_person(consequence: &Consequence, asked: Asked) -> Handling {
             [Confirm, Confirm, Confirm]
         }
         C::RemovedService { .. } | C::FormerSecret { .. } => [Expected, Announce, Announce],
-        C::LostHost { .. } => [Announce, Announce, Confirm],
+        // A way back takes the hosts of the release that it leaves with it.
+        C::LostHost { .. } => [Announce, Expected, Expected],
         C::OpenPath { .. } => [Announce, Announce, Keep],
         C::SharedData { .. }
         | C::SharedByReplicas { .. }

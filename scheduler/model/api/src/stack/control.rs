@@ -418,6 +418,8 @@ pub struct CauseView {
     pub text: String,
     /// The state of the container does not show it.
     pub is_hidden: bool,
+    /// The program does not listen where its routes or published ports lead.
+    pub is_of_socket: bool,
     /// The present release has not brought it, so no rollback helps.
     pub is_beyond_release: bool,
 }

@@ -151,9 +151,9 @@ pub struct TaskStatus {
     /// The volumes that hide newer files of its image, as found at its last requested start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden_files: Vec<HiddenFiles>,
-    /// The TCP ports that its program serves only on loopback.
+    /// Where its program listens, if others may miss it there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub loopback: Option<Loopback>,
+    pub sockets: Option<Sockets>,
     /// The TCP ports that its image exposes, if a route needs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_ports: Option<Vec<u16>>,
@@ -169,14 +169,16 @@ pub struct TaskStatus {
     pub confirmed_stop: Option<u64>,
 }
 
-/// See [`TaskStatus::loopback`].
+/// See [`TaskStatus::sockets`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Loopback {
-    /// The first few sockets.
+pub struct Sockets {
+    /// The first few TCP sockets, with those on `unserved` first.
     pub addresses: Vec<std::net::SocketAddr>,
-    /// The container listens nowhere else.
-    pub is_all: bool,
+    /// A port of a route or a published one that no client reaches. Without one, all sockets are on loopback.
+    pub unserved: Option<u16>,
+    /// All sockets are on loopback.
+    pub are_local: bool,
 }
 
 /// See [`TaskStatus::hidden_files`].

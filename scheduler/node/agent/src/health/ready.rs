@@ -73,12 +73,12 @@ fn site_name(spec: &ServiceSpec) -> Option<String> {
     Some(route.host.replace('*', "ready"))
 }
 
-fn spec(shared: &Shared, run: &Run) -> Option<Arc<ServiceSpec>> {
+pub(super) fn spec(shared: &Shared, run: &Run) -> Option<Arc<ServiceSpec>> {
     Some(Arc::clone(&shared.lock().task(&run.task)?.spec))
 }
 
 /// The ports of a container's routes, which can change while it runs; `None` until that of its image is known.
-fn route_ports(shared: &Shared, run: &Run) -> Option<Vec<u16>> {
+pub(super) fn route_ports(shared: &Shared, run: &Run) -> Option<Vec<u16>> {
     let state = shared.lock();
     let of_image = || orch_spec::ingress::image_port(state.observed.tasks.get(&run.task)?.image_ports.as_ref()?).ok();
     state.task(&run.task)?.route_ports.iter().map(|port| port.or_else(of_image)).collect()

@@ -130,7 +130,7 @@ async fn diagnosis(State(shared): State<Arc<Shared>>, Path(id): Path<String>) ->
         let mut diagnosis = Diagnosis::default();
         let pid = shared.engine.inspect(&container)?.state.pid;
         if pid > 0 {
-            diagnosis.listeners = crate::health::loopback::listeners(pid);
+            diagnosis.listeners = crate::health::sockets::listeners(pid);
         }
 
         let Some(task) = shared.lock().task_of(&container).cloned() else { return Ok(Json(diagnosis)) };

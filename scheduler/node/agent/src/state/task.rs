@@ -215,8 +215,8 @@ pub struct ObservedTask {
     pub stop_timeout_at: Option<u64>,
     /// Why its readiness condition is not met yet.
     pub not_ready: String,
-    /// What its program serves only on loopback, with the start of that run.
-    pub loopback: Option<(Option<u64>, orch_spec::task::Loopback)>,
+    /// See `TaskStatus::sockets`; with the start of that run.
+    pub sockets: Option<(Option<u64>, orch_spec::task::Sockets)>,
     /// Why it cannot sleep.
     pub sleep_problem: String,
     /// Its current record.
@@ -479,7 +479,7 @@ pub fn status(desired: &TaskAssignment, seen: Option<&ObservedTask>, now: u64) -
         confirmed_stop: desired.unconfirmed_stop,
         image_ports: seen.image_ports.clone(),
         hidden_files: seen.hidden_files.clone(),
-        loopback: match (&seen.loopback, container) {
+        sockets: match (&seen.sockets, container) {
             (Some((run, found)), Some(container)) if running && *run == container.started_at => Some(found.clone()),
             _ => None,
         },

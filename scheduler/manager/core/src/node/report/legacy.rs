@@ -32,6 +32,6 @@ pub(super) fn drop_unknown_fields(state: &State, status: &mut TaskStatus) {
     if state.predates(Level::V0_5) {
         status.hidden_files.clear();
         status.stop_timeout_at = None;
-        status.loopback = None;
+        status.sockets = None;
     }
 }

@@ -115,7 +115,9 @@ fn has_outcome(state: &State, id: &TaskId) -> bool {
 /// this very update. The deadline ends the wait otherwise.
 pub(super) fn failure(state: &State, task: &Task) -> Option<String> {
     let status = &task.status;
-    let code = status.exit_code.map_or_else(String::new, |code| format!(" ({code})"));
+    let is_plain = !status.oom_killed || legacy::hides_memory_in_updates(state);
+    let why = if is_plain { "" } else { ", out of memory" };
+    let code = status.exit_code.map_or_else(String::new, |code| format!(" ({code}{why})"));
     let revision = state.revision(task.revision);
     let completes_by_exit = completes(&revision.spec) && !revision.updates_itself;
 

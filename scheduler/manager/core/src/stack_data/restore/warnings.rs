@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use orch_notice::{self as notice, Notice};
+use orch_spec::snapshot::Cause;
 
 use super::{Restore, legacy};
 use crate::log::command::Spared;
@@ -110,7 +111,8 @@ impl State {
         let changes = if restore.is_whole { self.changes_of_services(source, content, records) } else { Vec::new() };
         if !changes.is_empty() && source.is_of_removed_volumes() {
             warnings.push(notice::settings_go_back(&changes.join("; ")));
-        } else if !changes.is_empty() {
+        } else if !changes.is_empty() && !matches!(source.cause, Cause::Up | Cause::Restore) {
+            // The snapshots of `undo` are there to bring a version back.
             let first = if self.stacks.contains_key(&restore.request.spec.name) { "" } else { "after an `orch up`, " };
             warnings.push(notice::settings_go_back_with_data(&changes.join("; "), &first, &source.name));
         }
