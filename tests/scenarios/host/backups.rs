@@ -156,7 +156,7 @@ fn schedule_removes_only_what_its_own_keep_gives_up() {
     until(WAIT_TIMEOUT, "it replaces that one", || added().is_some_and(|it| it != first));
     assert_eq!(list(&host, &["--repo", &repo])[..3], sent);
     other.orch(&["down", "-v", "-t", "0"]).ok();
-    other.orch(&["ci", "--", "true"]).ok().says(&["no effect in a stack with a time to live"]);
+    other.orch(&["ci", "--", "true"]).ok().says(&["no effect in a stack that expires"]);
     host.stack(SHOP);
     host.orch(&["up", "-d", "db"]).ok().says(&["nothing to do"]);
     host.orch(&["up", "-d"]).ok().says(&["scheduled snapshots of stack shop end", "applied: change x-snapshots"]);
@@ -310,7 +310,7 @@ fn host_that_restores_a_backup_sends_none_before_an_up() {
     let sent = scheduled(&host, &["--repo", &repo]);
     for _ in 0..2 {
         drill.orch(&["snapshot", "restore", "latest"]).ok().says(&["makes no backups", "`orch up` confirms it"]);
-        drill.orch(&["status"]).code(1).prints(&["next: orch -p shop up -d"]);
+        drill.orch(&["status"]).code(1).prints(&["next: orch -p shop -f /", " up -d"]);
         drill.orch(&["snapshot", "create"]).ok();
         drill.down();
     }

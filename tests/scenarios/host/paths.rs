@@ -119,6 +119,6 @@ fn closed_forwarding_is_a_problem_of_a_stack_whose_only_service_may_sleep() {
     until(WAIT_TIMEOUT, "the path is broken", || host.orch(&["status"]).stdout.contains("broken-path"));
     host.orch(&["why"]).ok().prints(&["broken-path"]);
     host.orch(&["why", "web"]).ok().prints(&["broken-path", "next: orch system doctor"]);
-    host.orch(&["ps"]).ok().says(&["chain gate"]);
+    host.orch(&["ps"]).ok().says(&["chain `gate`"]);
     host.down();
 }

@@ -157,7 +157,7 @@ threading.Thread(target=time.sleep, args=(1000,)).start()
 os.setuid(70)
 if 'EXITS' in os.environ: os._exit(0)";
     host.write("limits/drop.py", drops_root);
-    host.write("limits/Dockerfile", "FROM busybox\nRUN mkdir /data && chown 1000:1000 /data && su -c true nobody\n");
+    host.write("limits/Dockerfile", "FROM busybox\nRUN mkdir /data && chown 1000:1000 /data && su -c true root\n");
     let stack = "services:
   web: {image: busybox, user: '1000', command: httpd -f -p 80}
   threads:
