@@ -226,9 +226,11 @@ fn data_of_a_host_that_joins_again_is_given_back_to_its_service() {
 fn up_fails_for_a_service_whose_volumes_are_on_two_nodes() {
     let hosts = with_database(1);
     let host = hosts.host(1);
-    host.stack("name: v\nvolumes: {d: {}, e: {}}\nservices: {other: {image: busybox, init: true, command: sleep infinity, volumes: ['e:/e'], deploy: {placement: {constraints: [node.hostname == host1]}}}}");
+    let other = "other: {image: busybox, init: true, command: sleep infinity, volumes: ['e:/e'], deploy: {placement: {constraints: [node.hostname == host1]}}}";
+    let both = "both: {image: busybox, init: true, command: sleep infinity, volumes: ['d:/d', 'e:/e']}";
+    host.stack(&format!("name: v\nvolumes: {{d: {{}}, e: {{}}}}\nservices: {{{other}}}"));
     host.up();
-    host.stack("name: v\nvolumes: {d: {}, e: {}}\nservices: {both: {image: busybox, init: true, command: sleep infinity, volumes: ['d:/d', 'e:/e']}}");
+    host.stack(&format!("name: v\nvolumes: {{d: {{}}, e: {{}}}}\nservices: {{{other}, {both}}}"));
     host.orch(&["up", "--wait"]).fails().says(&["cannot start", "volume v_d is on host2 and volume v_e on host1"]);
 }
 
