@@ -157,7 +157,7 @@ fn advice(nodes: &[&DiskUse], option: &str) -> Vec<Vec<String>> {
         ("orch system df -v, then orch volume rm --erase ID".to_owned(), sum(trash_bytes)),
         ("orch snapshot ls, then orch snapshot rm NAME".to_owned(), sum(|usage| usage.snapshots)),
         (
-            "orch snapshot rm NAME, then orch system prune --all, for their images".to_owned(),
+            "orch snapshot rm NAME, then orch image prune --all, for their images".to_owned(),
             sum(|usage| usage.snapshot_images),
         ),
     ];
