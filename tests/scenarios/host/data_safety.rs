@@ -236,24 +236,50 @@ fn image_that_moves_its_volume_is_a_problem_until_the_former_one_is_back() {
 #[test]
 fn renamed_database_never_runs_beside_its_former_container() {
     let host = Host::with_busybox();
-    let file = |name: &str| {
+    host.orch(&["image", "tag", "busybox", "postgis"]).ok();
+    let file = |name: &str, image: &str, data: &str| {
         host.stack(&format!(
             "name: shop\nservices:
   {name}:
-    image: busybox
-    command: sh -c 'trap \"sleep 1; echo stop >>/data/log; exit\" TERM; echo start >>/data/log; sleep infinity & wait'
-    volumes: ['data:/data']
+    image: {image}
+    command: sh -c 'trap \"sleep 1; echo stop >>{data}/log; exit\" TERM; echo start >>{data}/log; sleep infinity & wait'
+    volumes: ['data:{data}']
     healthcheck: {{test: 'true', interval: 1s}}
-  app: {{image: busybox, init: true, command: sleep infinity, environment: [DB={name}], depends_on: {{{name}: {{condition: service_healthy}}}}}}
+  app:
+    image: busybox
+    init: true
+    command: sleep infinity
+    environment: [DB={name}]
+    volumes: ['data:/backup']
+    depends_on: {{{name}: {{condition: service_healthy}}}}
 volumes: {{data: {{}}}}"
         ));
     };
-    file("db");
+    file("db", "busybox", "/data");
     host.up();
 
-    file("postgres");
-    host.orch(&["up", "--wait"]).fails().says(&["while shop-db-1 does so", "--remove-orphans"]);
+    for (image, data) in [("busybox", "/data"), ("postgis", "/data"), ("busybox", "/var/data")] {
+        file("postgres", image, data);
+        host.orch(&["up", "--wait"]).fails().says(&["while shop-db-1 does so", "--remove-orphans"]);
+    }
+
+    file("postgres", "postgis", "/var/data");
     host.orch(&["up", "--wait", "--remove-orphans"]).ok();
-    assert_eq!(host.exec("postgres", "cat /data/log").trim(), "start\nstop\nstart");
+    assert_eq!(host.exec("postgres", "cat /var/data/log").trim(), "start\nstop\nstart");
+    host.down();
+}
+
+#[test]
+fn service_starts_again_beside_an_orphan_with_which_it_has_shared_a_volume() {
+    let host = Host::with_busybox();
+    let service = "{image: busybox, init: true, command: sleep infinity, volumes: ['uploads:/uploads']}";
+    host.stack(&format!("services: {{web: {service}, worker: {service}}}\nvolumes: {{uploads: {{}}}}"));
+    host.up();
+
+    host.stack(&format!("services: {{web: {service}}}\nvolumes: {{uploads: {{}}}}"));
+    host.up();
+    host.orch(&["stop", "web"]).ok();
+    host.orch(&["start", "web"]).ok();
+    host.orch(&["up", "--wait", "--remove-orphans"]).ok();
     host.down();
 }

@@ -134,7 +134,7 @@ fn former_twins(draft: &Draft<'_>, spec: &ServiceSpec) -> Vec<TaskId> {
     for name in present.tasks.keys().filter(|name| !draft.stack.services.contains_key(*name)) {
         for task in state.service_tasks(&present.name, name).filter(|task| task.is_replica() && task.has_process()) {
             let is_leaving = draft.task(&task.id).is_some_and(Task::is_retiring);
-            if is_leaving && state.store_of_twins(&present.name, spec, &state.revision(task.revision).spec).is_some() {
+            if is_leaving && state.have_common_store(&present.name, spec, &state.revision(task.revision).spec) {
                 twins.push(task.id.clone());
             }
         }

@@ -64,6 +64,7 @@ fn check_orphans(effects: Effects<'_>, stack: &Stack, task: &Task) -> Result<(),
         let goes_on = effects.records.tasks.get(&other.id).unwrap_or(other).desired() == DesiredTask::Running;
         if goes_on
             && is_orphan(&task.service) != is_orphan(&other.service)
+            && !state.were_meant_to_share(&stack.name, &task.service, &other.service)
             && let Some(store) = state.store_of_twins(&stack.name, spec, &state.revision(other.revision).spec)
         {
             let (service, twin) = (task.service.clone(), other.container_name.clone());

@@ -135,7 +135,7 @@ pub(super) fn may_succeed_orphan(draft: &Draft<'_>, spec: &StackSpec) -> bool {
     orphan_frees_ports(draft, spec) || spec.services.values().any(has_fixed_identity) || orphan_frees_data(draft, spec)
 }
 
-/// Whether a service of the file is an orphan under a new name, and writes to its data.
+/// Whether a service of the file writes to the data of an orphan, and so may be that orphan under a new name.
 fn orphan_frees_data(draft: &Draft<'_>, spec: &StackSpec) -> bool {
     if legacy::starts_beside_renamed(draft.state) {
         return false;
@@ -143,7 +143,7 @@ fn orphan_frees_data(draft: &Draft<'_>, spec: &StackSpec) -> bool {
 
     orphan_names(draft, spec).iter().any(|name| {
         let former = &draft.revision(draft.stack.services[name].revision).spec;
-        spec.services.values().any(|service| draft.state.store_of_twins(&spec.name, service, former).is_some())
+        spec.services.values().any(|service| draft.state.have_common_store(&spec.name, service, former))
     })
 }
 
