@@ -518,8 +518,7 @@ impl State {
         let is_late = release.deadline.is_some_and(|deadline| deadline <= self.time);
         match self.judge_open(release.index, &Goal::Ready, open, entry, changes) {
             Some(RequestResult::Failed(faults)) => {
-                release.is_overdue =
-                    open.targets.has_ready_limit && verdict::is_past_limit(self, release.created_at, entry.now_ms);
+                release.is_overdue = faults.iter().any(|fault| fault.is_overdue);
                 Some(ReleaseResult::Failed(faults.into_iter().next().map(|fault| fault.text).unwrap_or_default()))
             }
             Some(RequestResult::Superseded { .. }) => Some(ReleaseResult::Superseded),

@@ -6,21 +6,12 @@ use orch_assignment::{Comparison, RouteAnswers};
 
 use super::legacy;
 use crate::answer::Changes;
-use crate::state::{NodeState, PROGRESS_DEADLINE_MS, Release, ReleaseResult, Releases, State, Task};
+use crate::state::{NodeState, Release, ReleaseResult, Releases, State, Task};
 
 /// Trouble that begins within this time after a release may come from it, milliseconds.
 pub(crate) const RECENT_RELEASE_MS: u64 = 1_800_000;
 /// A node's loss is noticed within this time after the errors that it causes, milliseconds.
 const DETECTION_MS: u64 = 60_000;
-
-/// Whether a release that began at this time has had as long as the default limit gives a container.
-pub(super) fn is_past_limit(state: &State, created_at: u64, now_ms: u64) -> bool {
-    if legacy::keeps_first_verdict(state) {
-        return false;
-    }
-
-    created_at.saturating_add(PROGRESS_DEADLINE_MS) <= now_ms
-}
 
 impl State {
     /// Fails the present release of a stack for its server errors, unless these have another cause.
@@ -107,7 +98,8 @@ impl State {
                 return false;
             }
         }
-        record.removing.is_none() && self.present_answers_fault(stack).is_none()
+        let is_tried = !self.has_untried_service(stack, release);
+        is_tried && record.removing.is_none() && self.present_answers_fault(stack).is_none()
     }
 
     /// Whether a service of a stack has no replica that works.

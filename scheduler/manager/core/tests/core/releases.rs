@@ -687,6 +687,22 @@ fn release_that_is_overdue_is_ready_when_its_slow_start_succeeds() {
 }
 
 #[test]
+fn removal_of_its_containers_makes_no_overdue_release_ready() {
+    let site =
+        |image| format!("services: {{web: {{image: {image}, healthcheck: {{test: [CMD, ok]}}}}, db: {{image: db}}}}");
+    let mut fleet = Fleet::single_host();
+    fleet.starting.insert("slow".to_owned());
+    up(&mut fleet, &site("good"));
+    up(&mut fleet, &site("slow"));
+    fleet.pass(630_000);
+
+    let down = Down { stack: "web".to_owned(), services: vec!["web".to_owned()], ..Down::default() };
+    send(&mut fleet, Command::RemoveStack(down)).expect("it is accepted");
+    fleet.settle();
+    assert_eq!(results(&fleet), "1 ready, 2 failed");
+}
+
+#[test]
 fn rollback_in_a_cluster_runs_no_shared_step() {
     let site = |image| format!("services: {{web: {{image: {image}, pre_start: [{{command: [migrate]}}]}}}}");
     let of_service = Command::RollbackService { stack: "web".to_owned(), service: "web".to_owned() };

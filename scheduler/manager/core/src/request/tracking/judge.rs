@@ -132,7 +132,8 @@ fn overdue(subject: Subject<'_>, task: &Task, now_ms: u64) -> Option<Fault> {
     }
 
     let minutes = PROGRESS_DEADLINE_MS / 60_000;
-    Some(fault(task, format!("container {} was not ready within {minutes} minutes", task.container_name)))
+    let text = format!("container {} was not ready within {minutes} minutes", task.container_name);
+    Some(Fault { is_overdue: true, ..fault(task, text) })
 }
 
 fn result(mut faults: Vec<Fault>) -> Verdict {

@@ -118,6 +118,9 @@ pub struct Fault {
     pub reason: Option<StatusReason>,
     /// Docker's exit code for that: 125, 126 or 127.
     pub exit_code: Option<i32>,
+    /// The task has only taken too long, and may still become ready.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_overdue: bool,
 }
 
 impl Fault {
