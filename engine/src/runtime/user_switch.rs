@@ -193,7 +193,7 @@ impl Switches {
                 let mut tracee = Tracee::seize(call.thread)?;
                 tracee.interrupt()?;
                 match tracee.wait_for(Stop::Interrupted) {
-                    Ok(()) => switch(tracee, uid, gid),
+                    Ok(()) => switch(tracee, |tracee| enter_namespace(tracee, uid, gid)),
                     Err(_) => tracee.reap(),
                 }
             }
@@ -242,7 +242,7 @@ fn trace_until_exec(thread: i32, uid: u32, gid: u32, warning: Arc<Warning>) -> i
         match tracee.wait_for(Stop::Exec) {
             Ok(()) => {
                 warning.cancel();
-                return switch(tracee, uid, gid);
+                return switch(tracee, |tracee| enter_namespace_after_exec(tracee, uid, gid));
             }
             // The whole process has ended. Its log stays open until it is reaped.
             Err(Errno::ESRCH) if thread == warning.process => warning.print(),
@@ -257,8 +257,8 @@ fn trace_until_exec(thread: i32, uid: u32, gid: u32, warning: Arc<Warning>) -> i
 }
 
 /// Switches a thread that has stopped. A thread that cannot switch is killed: it must not continue as root.
-fn switch(mut tracee: Tracee, uid: u32, gid: u32) {
-    match enter_namespace(&mut tracee, uid, gid) {
+fn switch(mut tracee: Tracee, enter: impl FnOnce(&mut Tracee) -> io::Result<()>) {
+    match enter(&mut tracee).and_then(|()| Ok(tracee.detach()?)) {
         Ok(()) => return,
         Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
         Err(_) => drop(raw::kill(tracee.thread, libc::SIGKILL)),
@@ -268,11 +268,19 @@ fn switch(mut tracee: Tracee, uid: u32, gid: u32) {
 
 fn enter_namespace(tracee: &mut Tracee, uid: u32, gid: u32) -> io::Result<()> {
     tracee.run_to(Stop::CallEntry)?;
-    tracee.insert_call(libc::SYS_unshare, libc::CLONE_NEWUSER as u64)?;
+    tracee.insert_call(libc::SYS_unshare, [libc::CLONE_NEWUSER as u64, 0])?;
     for (file, id) in [("uid_map", uid), ("gid_map", gid)] {
         std::fs::write(format!("/proc/{}/{file}", tracee.thread), format!("{id} 0 1"))?;
     }
-    Ok(tracee.detach()?)
+    Ok(())
+}
+
+/// A new namespace gives all capabilities, and only an exec takes them from a user. With them, a program's children could not open its
+/// `/proc/1/fd/1`.
+fn enter_namespace_after_exec(tracee: &mut Tracee, uid: u32, gid: u32) -> io::Result<()> {
+    enter_namespace(tracee, uid, gid)?;
+    tracee.run_to(Stop::CallEntry)?;
+    tracee.drop_capabilities()
 }
 
 #[cfg(test)]

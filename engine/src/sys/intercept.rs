@@ -1,11 +1,14 @@
-//! Intercepts system calls of another process: seccomp's notifications, and as much of ptrace(2) as it takes to insert one call.
+//! Intercepts system calls of another process: seccomp's notifications, and as much of ptrace(2) as it takes to insert calls.
 
 use std::ffi::{c_int, c_long, c_uint, c_ulong, c_void};
+use std::fs::File;
+use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::fs::FileExt;
 
 use nix::errno::Errno;
 
-use super::raw::Sys;
+use super::raw::{CAPABILITY_VERSION, Sys};
 
 // From include/uapi/linux/seccomp.h, ptrace.h and elf.h.
 const NOTIFICATION_RECEIVE: c_ulong = 0xc050_2100;
@@ -16,6 +19,9 @@ const SYSCALL_INFO_ENTRY: u8 = 1;
 const GENERAL_REGISTERS: usize = 1;
 #[cfg(target_arch = "aarch64")]
 const CALL_NUMBER_REGISTER: usize = 0x404;
+
+/// A function may use so much below its stack pointer.
+const RED_ZONE_BYTES: u64 = 128;
 
 /// A system call that waits for an answer.
 #[derive(Debug, Clone, Copy)]
@@ -139,10 +145,21 @@ impl Tracee {
         }
     }
 
-    /// At the entry of a call: runs another call with one argument first. The thread repeats its own call when it continues.
-    pub(crate) fn insert_call(&mut self, number: c_long, argument: u64) -> Sys<()> {
+    /// At the entry of a call: makes the thread give up all capabilities first.
+    pub(crate) fn drop_capabilities(&mut self) -> io::Result<()> {
+        // The header of capset(2), and two halves without a bit.
+        let mut arguments = [0; 32];
+        arguments[..4].copy_from_slice(&CAPABILITY_VERSION.to_ne_bytes());
+
+        let header = stack_pointer(&self.registers()?) - RED_ZONE_BYTES - arguments.len() as u64;
+        File::options().write(true).open(format!("/proc/{}/mem", self.thread))?.write_all_at(&arguments, header)?;
+        Ok(self.insert_call(libc::SYS_capset, [header, header + 8])?)
+    }
+
+    /// At the entry of a call: runs another call first. The thread repeats its own call when it continues.
+    pub(crate) fn insert_call(&mut self, number: c_long, arguments: [u64; 2]) -> Sys<()> {
         let own = self.registers()?;
-        self.replace_call(own, number, argument)?;
+        self.replace_call(own, number, arguments)?;
         self.run_to(Stop::CallExit)?;
         let result = result_of_call(&self.registers()?);
         self.set_registers(GENERAL_REGISTERS, before_call(own))?;
@@ -203,17 +220,27 @@ impl Tracee {
     }
 
     #[cfg(target_arch = "x86_64")]
-    fn replace_call(&self, own: libc::user_regs_struct, number: c_long, argument: u64) -> Sys<()> {
-        let replaced = libc::user_regs_struct { orig_rax: number.cast_unsigned(), rdi: argument, ..own };
+    fn replace_call(&self, own: libc::user_regs_struct, number: c_long, [rdi, rsi]: [u64; 2]) -> Sys<()> {
+        let replaced = libc::user_regs_struct { orig_rax: number.cast_unsigned(), rdi, rsi, ..own };
         self.set_registers(GENERAL_REGISTERS, replaced)
     }
 
     #[cfg(target_arch = "aarch64")]
-    fn replace_call(&self, mut own: libc::user_regs_struct, number: c_long, argument: u64) -> Sys<()> {
-        own.regs[0] = argument;
+    fn replace_call(&self, mut own: libc::user_regs_struct, number: c_long, arguments: [u64; 2]) -> Sys<()> {
+        own.regs[..2].copy_from_slice(&arguments);
         self.set_registers(GENERAL_REGISTERS, own)?;
         self.set_registers(CALL_NUMBER_REGISTER, number as c_int)
     }
+}
+
+#[cfg(target_arch = "x86_64")]
+fn stack_pointer(registers: &libc::user_regs_struct) -> u64 {
+    registers.rsp
+}
+
+#[cfg(target_arch = "aarch64")]
+fn stack_pointer(registers: &libc::user_regs_struct) -> u64 {
+    registers.sp
 }
 
 #[cfg(target_arch = "x86_64")]

@@ -315,6 +315,9 @@ pub(crate) fn setfsids(uid: u32, gid: u32) -> Sys<()> {
     Ok(())
 }
 
+/// `_LINUX_CAPABILITY_VERSION_3`: two 32-bit halves.
+pub(super) const CAPABILITY_VERSION: u32 = 0x2008_0522;
+
 /// Sets the three capability sets of the calling thread.
 pub(crate) fn capset(effective: u64, permitted: u64, inheritable: u64) -> Sys<()> {
     #[repr(C)]
@@ -328,8 +331,7 @@ pub(crate) fn capset(effective: u64, permitted: u64, inheritable: u64) -> Sys<()
         permitted: u32,
         inheritable: u32,
     }
-    // _LINUX_CAPABILITY_VERSION_3: two 32-bit halves.
-    let header = Header { version: 0x2008_0522, pid: 0 };
+    let header = Header { version: CAPABILITY_VERSION, pid: 0 };
     let half = |shift: u32| Half {
         effective: (effective >> shift) as u32,
         permitted: (permitted >> shift) as u32,

@@ -203,6 +203,17 @@ fn unmasked_proc_gives_each_container_its_own() {
     assert_eq!(in_job(&host, own).ok().text(), "cat\n512");
 }
 
+#[test]
+fn child_of_a_program_that_gosu_has_started_writes_to_its_log() {
+    let host = host_with_recipe();
+    start_job(&host, "--security-opt systempaths=unconfined");
+    in_job(&host, "orch image load -i /images/busybox.tar").ok();
+
+    let program = "echo logged | /bin/tee /proc/1/fd/1 >/dev/null; grep CapPrm /proc/1/status";
+    let run = format!("orch container run --rm -v /job/gosu:/gosu busybox /gosu 999 sh -ec '{program}; true'");
+    assert_eq!(in_job(&host, &run).ok().lines(), ["logged", "CapPrm:\t0000000000000000"]);
+}
+
 /// The profile answers as a kernel without netfilter's sockets does.
 #[test]
 fn without_nftables_services_are_linked_and_have_no_way_out() {
