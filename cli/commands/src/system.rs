@@ -220,7 +220,7 @@ fn ensure_agent_of_server(settings: &Settings) -> Result<()> {
     let Err(error) = orch_console::connect::probe(&settings.socket) else { return Ok(()) };
     if orch_launch::folders::is_closed_default(&settings.run_dir) && orch_launch::folders::has_joined_since_login() {
         // A shared ssh connection keeps the groups of its login. sg(1) gives a member the group, and returns only if it is missing.
-        let program = orch_console::ssh::quoted(&std::env::current_exe()?.to_string_lossy());
+        let program = orch_notice::shell_word(&std::env::current_exe()?.to_string_lossy());
         let _ =
             std::process::Command::new("sg").args(["orch", "-c", &format!("exec {program} system dial-stdio")]).exec();
         let message = format!("this login is older than your membership of the group `orch`: {error}");

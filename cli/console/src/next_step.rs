@@ -3,6 +3,8 @@
 
 use std::sync::OnceLock;
 
+use orch_notice::shell_word;
+
 use crate::args::Global;
 
 /// How a command begins in a sentence.
@@ -45,17 +47,11 @@ fn selectors(global: &Global, applies: Applies) -> Vec<Selector> {
     for (option, flag, values) in options.into_iter().filter(|(_, _, values)| values.iter().all(|value| value != "-")) {
         selectors.extend(values.iter().map(|value| Selector {
             option,
-            words: format!("{flag} {}", quoted(value)),
+            words: format!("{flag} {}", shell_word(value)),
             applies,
         }));
     }
     selectors
-}
-
-fn quoted(value: &str) -> String {
-    let is_plain =
-        !value.is_empty() && value.chars().all(|letter| letter.is_alphanumeric() || "_-./:@=,+".contains(letter));
-    if is_plain { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) }
 }
 
 /// A sentence with the selection in each of its commands.

@@ -13,6 +13,7 @@ use std::sync::OnceLock;
 
 use futures_util::future::BoxFuture;
 use orch_api::client::{Connection, Connector};
+use orch_notice::shell_word;
 use tokio::process::{ChildStdin, ChildStdout, Command};
 
 use self::greeting::AfterGreeting;
@@ -107,7 +108,7 @@ impl Ssh {
         let mut command = Command::new(program());
         command.arg(flag).args(options.iter().flat_map(|option| ["-o", option]));
         command.args(self.port.into_iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
-        command.args(["--", &self.target]).args(words.iter().map(|word| quoted(word)));
+        command.args(["--", &self.target]).args(words.iter().map(|word| shell_word(word)));
         command
     }
 
@@ -221,13 +222,7 @@ fn socket_path() -> Option<String> {
     let is_writable = |folder: &std::path::PathBuf| nix::unistd::access(folder, nix::unistd::AccessFlags::W_OK).is_ok();
     let folder = orch_launch::folders::session_dir().or_else(home).filter(is_writable)?;
     let path = format!("{}/orch-{:016x}", folder.to_str()?, getrandom::u64().ok()?);
-    (path.len() <= MAX_SOCKET_PATH_BYTES && quoted(&path) == path).then_some(path)
-}
-
-/// A word for a POSIX shell.
-pub fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    (path.len() <= MAX_SOCKET_PATH_BYTES && shell_word(&path) == path).then_some(path)
 }
 
 #[cfg(test)]
@@ -280,7 +275,7 @@ mod tests {
     #[test]
     fn words_stay_words_in_a_shell() {
         let words = ["a b", "it's", "$HOME;`x`", "", "two\nlines"];
-        let script = format!("printf '[%s]' {}", words.map(quoted).join(" "));
+        let script = format!("printf '[%s]' {}", words.map(shell_word).join(" "));
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), words.map(|word| format!("[{word}]")).concat());
     }

@@ -14,7 +14,9 @@
 #![forbid(unsafe_code)]
 
 mod notice;
+mod shell;
 mod table;
 
 pub use self::notice::{Kind, Level, Notice};
+pub use self::shell::shell_word;
 pub use self::table::*;

@@ -308,9 +308,10 @@ fn host_that_restores_a_backup_sends_none_before_an_up() {
     host.up();
     until(WAIT_TIMEOUT, "the first backup", || status(&host)["name"].is_string());
     let sent = scheduled(&host, &["--repo", &repo]);
+    let file = host.folder().join("stack.yaml").display().to_string();
     for _ in 0..2 {
         drill.orch(&["snapshot", "restore", "latest"]).ok().says(&["makes no backups", "`orch up` confirms it"]);
-        drill.orch(&["status"]).code(1).prints(&["next: orch -p shop -f /", " up -d"]);
+        drill.orch(&["status"]).code(1).prints(&[&format!("next: orch -p shop -f {file} up -d")]);
         drill.orch(&["snapshot", "create"]).ok();
         drill.down();
     }

@@ -61,6 +61,7 @@ mod log_drivers;
 mod logs;
 mod lost_folders;
 mod names;
+mod next_steps;
 mod objects;
 mod owners;
 mod paths;

@@ -150,6 +150,5 @@ fn files_of(stack: &Stack) -> String {
         return "FILE".to_owned();
     }
 
-    let quoted = |file: &String| if file.contains(' ') { format!("'{file}'") } else { file.clone() };
-    Vec::from_iter(stack.files.iter().map(quoted)).join(" -f ")
+    Vec::from_iter(stack.files.iter().map(|file| notice::shell_word(file))).join(" -f ")
 }
