@@ -8,9 +8,9 @@ use orch_console::args::{ReleaseCommand, Rollback};
 use orch_console::cells::{ago, milliseconds};
 use orch_console::connect::connect;
 use orch_console::exit::Exit;
-use orch_console::next_step;
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
+use orch_notice as notice;
 
 use crate::follow::way_back::{describe_skipped, explain_old_agent};
 use crate::follow::{Follow, follow};
@@ -62,9 +62,10 @@ pub async fn rollback(settings: &Settings, args: Rollback) -> Result<Exit> {
     let number = request.release.unwrap_or_default();
     if applied.plan.operations.is_empty() && applied.plan.settings.is_empty() {
         let earlier = list.releases.iter().find(|release| release.number == number).and_then(|release| release.earlier);
-        let further = earlier.map(|earlier| format!("; `orch rollback {earlier}` goes further back"));
-        let further = next_step::in_sentence(&further.unwrap_or_default());
-        printer::message(&format!("stack {stack} runs the version of release {number} already{further}"));
+        printer::message(&format!("stack {stack} runs the version of release {number} already"));
+        if let Some(earlier) = earlier {
+            printer::say(notice::rollback_goes_further(&earlier));
+        }
     } else if settings.dry_run {
         printer::message(&format!("would roll stack {stack} back to release {number}"));
     } else {

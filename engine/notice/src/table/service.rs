@@ -79,6 +79,8 @@ kinds! {
         "stack {stack} was last applied from {files}; is this another stack with the same name?";
     Warning once removed_secret_returns(service, name)
         "service {service} gets the former content of secret {name}, which does not exist now; the next `up` needs `orch secret create {name} FILE`";
+    Note repeats rollback_goes_further(number)
+        "`orch rollback {number}` goes further back";
     Warning repeats rollback_lacks_renewed_volumes()
         "a rollback does not bring back the anonymous volumes that -V replaces; `undo` after `--snapshot` does";
     Warning once rollback_refused(refusal)

@@ -60,6 +60,10 @@ pub(super) fn dockerfile(service: &str, spec: &BuildSpec) -> Result<(String, Str
         return Ok((String::new(), spec.dockerfile.clone()));
     }
     let path = Path::new(&spec.context).join(&spec.dockerfile);
+    if Path::new(&spec.context).try_exists().is_ok_and(|exists| !exists) {
+        let message = format!("service {service}: the folder {} of its `build` does not exist", spec.context);
+        return Err(Failure::new(Exit::Failed, message).into());
+    }
     let text = std::fs::read_to_string(&path).map_err(|error| {
         let failure = Failure::new(Exit::Failed, format!("service {service}: cannot read {}: {error}", path.display()));
         match error.kind() {
