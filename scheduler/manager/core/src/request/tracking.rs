@@ -176,10 +176,10 @@ impl State {
 
         match verdict {
             Verdict::Ended(result) => return Some(result),
-            Verdict::Waiting(awaited) => {
+            Verdict::Waiting { awaited, has_limit } => {
                 open.awaited = awaited;
                 open.steady_since = None;
-                if open.targets.has_ready_limit {
+                if has_limit {
                     let next_check = self.time.saturating_add(1).next_multiple_of(READY_LIMIT_CHECK_MS);
                     self.set_timer(next_check, Timer::Request);
                 }

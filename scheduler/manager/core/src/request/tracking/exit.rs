@@ -29,7 +29,7 @@ pub(super) fn judge(subject: Subject<'_>, rule: &ExitRule) -> Verdict {
     for task in subject.tasks() {
         let is_awaited = rule.awaited.as_ref().is_none_or(|names| names.contains(&task.service));
         if is_awaited && (!state.prospect(task).has_ended() || rule.is_endless && task.is_replica()) {
-            return Verdict::Waiting(Some(task.id.clone()));
+            return Verdict::Waiting { awaited: Some(task.id.clone()), has_limit: false };
         }
     }
 

@@ -28,7 +28,11 @@ const MAX_FAULTS: usize = 100;
 /// How far a request is.
 pub(super) enum Verdict {
     /// Something is missing, such as this task.
-    Waiting(Option<TaskId>),
+    Waiting {
+        awaited: Option<TaskId>,
+        /// Time alone can make a task overdue.
+        has_limit: bool,
+    },
     /// Only uptime is missing, or the time in which the answers of a release are compared.
     Steadying {
         ms: u64,
@@ -86,7 +90,8 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
     }
 
     if !awaited.is_empty() || !updating.is_empty() || is_removing(subject) {
-        return Verdict::Waiting(awaited.last().map(|task| task.id.clone()));
+        let has_limit = awaited.iter().any(|task| limit_begins_at(subject, task).is_some());
+        return Verdict::Waiting { awaited: awaited.last().map(|task| task.id.clone()), has_limit };
     }
     if uptime_ms > 0 {
         return Verdict::Steadying { ms: uptime_ms };
@@ -106,11 +111,11 @@ pub(super) fn judge(subject: Subject<'_>, now_ms: u64) -> Verdict {
     result(last_faults)
 }
 
-/// The fault of a task that has had as much time as an update gives it. Migrations take as long as they need, and the time of the
-/// containers behind them begins with their start.
-fn overdue(subject: Subject<'_>, task: &Task, now_ms: u64) -> Option<Fault> {
+/// When the time of a task began to run, milliseconds since the epoch; `None` = it has no limit now. Migrations take as long as they need,
+/// and the time of the containers behind them begins with their start.
+fn limit_begins_at(subject: Subject<'_>, task: &Task) -> Option<u64> {
     let state = subject.state;
-    if !subject.open.targets.has_ready_limit || *subject.goal != Goal::Ready {
+    if !subject.open.targets.has_ready_limit || *subject.goal != Goal::Ready || task.missed_since().is_none() {
         return None;
     }
     if state.is_awaited(task) || state.revision(task.revision).spec.deploy.mode.is_job() {
@@ -119,14 +124,19 @@ fn overdue(subject: Subject<'_>, task: &Task, now_ms: u64) -> Option<Fault> {
 
     let check = state.revision(task.revision).spec.healthcheck.as_ref();
     let start_period = check.and_then(|check| check.start_period).unwrap_or_default();
-    let since = match state.prospect(task) {
+    match state.prospect(task) {
         // The file says that the start may take so long.
-        Prospect::Runs => task.status.started_at?.saturating_add(u64::try_from(start_period.as_millis()).ok()?),
-        Prospect::Waits(Awaited::Node) => task.created_at,
-        _ => return None,
-    };
+        Prospect::Runs => Some(task.status.started_at?.saturating_add(u64::try_from(start_period.as_millis()).ok()?)),
+        Prospect::Waits(Awaited::Node) => Some(task.created_at),
+        _ => None,
+    }
+}
+
+/// The fault of a task that has had as much time as an update gives it.
+fn overdue(subject: Subject<'_>, task: &Task, now_ms: u64) -> Option<Fault> {
+    let since = limit_begins_at(subject, task)?;
     // A node with a slow clock must not fail the release.
-    let has_waited = task.missed_since()?.saturating_add(PROGRESS_DEADLINE_MS) <= state.time;
+    let has_waited = task.missed_since()?.saturating_add(PROGRESS_DEADLINE_MS) <= subject.state.time;
     if !has_waited || now_ms < since.saturating_add(PROGRESS_DEADLINE_MS) {
         return None;
     }
