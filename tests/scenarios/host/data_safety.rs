@@ -2,7 +2,7 @@
 
 use orch_tests::host::Host;
 use orch_tests::released;
-use orch_tests::wait::{WAIT_TIMEOUT, eventually};
+use orch_tests::wait::{WAIT_TIMEOUT, eventually, until};
 
 const DATABASE: &str = "
 name: v
@@ -258,28 +258,50 @@ volumes: {{data: {{}}}}"
     file("db", "busybox", "/data");
     host.up();
 
+    let refusal = ["volume shop_data beside the orphan shop-db-1", "--remove-orphans"];
     for (image, data) in [("busybox", "/data"), ("postgis", "/data"), ("busybox", "/var/data")] {
         file("postgres", image, data);
-        host.orch(&["up", "--wait"]).fails().says(&["while shop-db-1 does so", "--remove-orphans"]);
+        host.orch(&["up", "--wait"]).fails().says(&refusal);
     }
+    for service in ["postgres", "app"] {
+        host.orch(&["run", "-d", service]).fails().says(&refusal);
+    }
+    // `unpause`, `start` or a restore would bring it back.
+    for (command, back) in [("pause", "unpause"), ("stop", "start")] {
+        host.orch(&["container", command, "shop-db-1"]).ok();
+        host.orch(&["up", "--wait"]).fails().says(&refusal);
+        host.orch(&["container", back, "shop-db-1"]).ok();
+    }
+    until(WAIT_TIMEOUT, "the database has started again", || {
+        host.exec("app", "cat /backup/log").trim() == "start\nstop\nstart"
+    });
 
     file("postgres", "postgis", "/var/data");
     host.orch(&["up", "--wait", "--remove-orphans"]).ok();
-    assert_eq!(host.exec("postgres", "cat /var/data/log").trim(), "start\nstop\nstart");
+    assert_eq!(host.exec("postgres", "cat /var/data/log").trim(), "start\nstop\nstart\nstop\nstart");
     host.down();
 }
 
 #[test]
-fn service_starts_again_beside_an_orphan_with_which_it_has_shared_a_volume() {
+fn service_that_is_no_renamed_database_shares_the_volume_of_an_orphan() {
     let host = Host::with_busybox();
-    let service = "{image: busybox, init: true, command: sleep infinity, volumes: ['uploads:/uploads']}";
-    host.stack(&format!("services: {{web: {service}, worker: {service}}}\nvolumes: {{uploads: {{}}}}"));
+    let file = |names: &[&str]| {
+        let service = "{image: busybox, init: true, command: sleep infinity, volumes: ['uploads:/uploads']}";
+        let services = Vec::from_iter(names.iter().map(|name| format!("{name}: {service}")));
+        format!("services: {{{}}}\nvolumes: {{uploads: {{}}}}", services.join(", "))
+    };
+    host.stack(&file(&["web", "worker"]));
     host.up();
 
-    host.stack(&format!("services: {{web: {service}}}\nvolumes: {{uploads: {{}}}}"));
+    host.stack(&file(&["web", "cron"]));
     host.up();
-    host.orch(&["stop", "web"]).ok();
-    host.orch(&["start", "web"]).ok();
+    host.write("tools.yaml", &file(&["backup"]));
+    host.orch(&["-f", "tools.yaml", "up", "--wait"]).ok();
+    host.up();
+
+    host.stack(&file(&["app"]));
+    host.orch(&["up", "--wait"]).fails();
+    host.invoke(&["up", "--wait"]).env("COMPOSE_IGNORE_ORPHANS", "1").run().ok();
     host.orch(&["up", "--wait", "--remove-orphans"]).ok();
     host.down();
 }

@@ -30,8 +30,9 @@ pub(super) async fn start(
     if dependencies.is_empty() {
         return Ok(Vec::new());
     }
+    let ignore_orphans = loaded.is_set("COMPOSE_IGNORE_ORPHANS");
     let options =
-        UpOptions { services: dependencies.clone(), ignore_orphans: true, incidental: true, ..UpOptions::default() };
+        UpOptions { services: dependencies.clone(), ignore_orphans, incidental: true, ..UpOptions::default() };
     let request = ApplyRequest {
         spec: loaded.spec.clone(),
         files: loaded.files.clone(),

@@ -39,7 +39,7 @@ pub enum DataFault {
     NotInCopy { service: String, stack: String, what: String },
     #[error("service {service} would run on the folder {folder}, as stack {stack} does with the same image in {twin}")]
     SecondInstance { service: String, folder: String, stack: String, twin: String },
-    #[error("service {service} would write to {store} while {twin} does so, and two servers damage a database")]
+    #[error("the new service {service} would write to {store} beside the orphan {twin}, which can damage a database")]
     Renamed { service: String, store: String, twin: String },
     #[error("{what}, and `ci` or `--ttl` would remove data that was meant to stay")]
     Lasting { what: String },
@@ -114,7 +114,7 @@ impl Hint for DataFault {
             Self::IsCopy { original, copy, .. } => format!("select it with `-p {original} --copy {copy}`"),
             Self::IsNoCopy { .. } | Self::Address { .. } => "give the copy another name with --copy".to_owned(),
             Self::SecondInstance { .. } => "give this stack a folder of its own; if both can share it, use `up --share-binds`".to_owned(),
-            Self::Renamed { .. } => "`orch up -d --remove-orphans` ends the former service first; its data stays".to_owned(),
+            Self::Renamed { .. } => "after a rename, `orch up -d --remove-orphans` removes the orphan first, and keeps that data; COMPOSE_IGNORE_ORPHANS=1 runs both".to_owned(),
             Self::NotInCopy { .. } => "put the change into the stack file: `orch up --copy` adapts it".to_owned(),
             Self::Lasting { .. } => "`--copy NAME` or `--copy auto` runs a second stack with volumes of its own".to_owned(),
         })

@@ -6,6 +6,7 @@ mod main_address;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use crate::volume::twins::Writer;
 use orch_assignment::{EndpointAssignment, TaskNetwork};
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{
@@ -72,9 +73,7 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
     fit_hand_overs(draft, &leftovers, blueprint.succession);
     let mut predecessors: BTreeSet<TaskId> = replaced.iter().cloned().chain(leftovers).collect();
     predecessors.extend(name_holder(draft, &container_name, blueprint.service)?);
-    if !blueprint.one_off {
-        predecessors.extend(former_twins(draft, spec));
-    }
+    predecessors.extend(former_twins(draft, &revision));
 
     let joiner = Joiner {
         id: &id,
@@ -123,18 +122,19 @@ pub(crate) fn add(draft: &mut Draft<'_>, blueprint: Blueprint<'_>) -> Result<Tas
 }
 
 /// The containers of removed services that still have the data of a service, as after a rename.
-fn former_twins(draft: &Draft<'_>, spec: &ServiceSpec) -> Vec<TaskId> {
+fn former_twins(draft: &Draft<'_>, revision: &Revision) -> Vec<TaskId> {
     let state = draft.state;
-    if legacy::starts_beside_renamed(state) || spec.volumes.is_empty() {
+    if legacy::starts_beside_renamed(state) {
         return Vec::new();
     }
     let Some(present) = state.stacks.get(&draft.stack.name) else { return Vec::new() };
+    let writer = |revision| Writer::deployed(state, &present.name, revision);
 
     let mut twins = Vec::new();
     for name in present.tasks.keys().filter(|name| !draft.stack.services.contains_key(*name)) {
         for task in state.service_tasks(&present.name, name).filter(|task| task.is_replica() && task.has_process()) {
             let is_leaving = draft.task(&task.id).is_some_and(Task::is_retiring);
-            if is_leaving && state.have_common_store(&present.name, spec, &state.revision(task.revision).spec) {
+            if is_leaving && writer(revision).has_common_store(&writer(state.revision(task.revision))) {
                 twins.push(task.id.clone());
             }
         }

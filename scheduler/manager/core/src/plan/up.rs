@@ -5,6 +5,7 @@ mod legacy;
 mod one_service;
 mod origin;
 mod orphans;
+mod renames;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ pub(super) use self::one_service::replan;
 pub(crate) use self::one_service::{plan_files, plan_service};
 use self::orphans::may_succeed_orphan;
 pub(crate) use self::orphans::orphans;
+pub(crate) use self::renames::clear_data;
 use super::desired::{DesiredService, Version};
 use super::draft::{Draft, Stated};
 use super::effect::have_same_containers;
@@ -80,7 +82,10 @@ pub(crate) fn plan_up_or_restore(
     if request.options.remove_orphans && may_succeed_orphan(&draft, &spec) {
         orphans(&mut draft, &spec, true);
     }
+    clear_data(&mut draft, &spec, request.options.remove_orphans)?;
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
+    // The `run` that follows names them.
+    draft.ignores_orphans |= request.options.incidental;
     orphans(&mut draft, &spec, request.options.remove_orphans);
 
     stack_data::complete_jobs(&mut draft);

@@ -25,16 +25,11 @@ struct Start<'s> {
 pub(super) fn check(effects: Effects<'_>) -> Result<(), DataFault> {
     let state = effects.state;
     let Some(stack) = &effects.records.stack else { return Ok(()) };
-    let starting = || effects.records.tasks.values().filter(|task| task.desired() == DesiredTask::Running);
-    for task in starting() {
-        check_orphans(effects, stack, task)?;
-    }
-
     // A copy has a stricter check.
     if stack.data.shares_binds || stack.data.copy.is_some() {
         return Ok(());
     }
-    for task in starting() {
+    for task in effects.records.tasks.values().filter(|task| task.desired() == DesiredTask::Running) {
         let spec = &effects.revision(task.revision).spec;
         for (folder, mount) in written_folders(stack, spec, |id| &effects.revision(id).spec) {
             let start = Start { stack: &stack.name, task, spec, folder, target: &mount.target };
@@ -45,30 +40,6 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), DataFault> {
                 let (stack, twin) = (twin.stack.clone(), twin.container_name.clone());
                 return Err(DataFault::SecondInstance { service, folder, stack, twin });
             }
-        }
-    }
-    Ok(())
-}
-
-/// Refuses to start a service beside the orphan that it was before a rename, or that orphan beside it.
-fn check_orphans(effects: Effects<'_>, stack: &Stack, task: &Task) -> Result<(), DataFault> {
-    let state = effects.state;
-    let is_orphan = |name: &String| stack.services.get(name).is_some_and(|service| service.orphan);
-    let runs_already = || state.service_tasks(&stack.name, &task.service).any(Task::has_process);
-    if !task.is_replica() || !stack.services.values().any(|service| service.orphan) || runs_already() {
-        return Ok(());
-    }
-
-    let spec = &effects.revision(task.revision).spec;
-    for other in state.stack_tasks(&stack.name).filter(|other| other.is_replica() && other.has_process()) {
-        let goes_on = effects.records.tasks.get(&other.id).unwrap_or(other).desired() == DesiredTask::Running;
-        if goes_on
-            && is_orphan(&task.service) != is_orphan(&other.service)
-            && !state.were_meant_to_share(&stack.name, &task.service, &other.service)
-            && let Some(store) = state.store_of_twins(&stack.name, spec, &state.revision(other.revision).spec)
-        {
-            let (service, twin) = (task.service.clone(), other.container_name.clone());
-            return Err(DataFault::Renamed { service, store: store.clone(), twin });
         }
     }
     Ok(())

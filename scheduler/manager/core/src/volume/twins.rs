@@ -1,83 +1,94 @@
 //! Two services of a stack that may be one database under two names, as after a rename. They must never run at the same time: PostgreSQL's
 //! lock file does not see into another container.
 
-use orch_spec::model::{MountSource, MountSpec, ServiceSpec};
+use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 
-use crate::state::State;
+use crate::state::{Revision, State};
 
-/// A volume or a folder with data to which two services write.
-struct CommonStore<'s> {
-    /// Its key or path.
-    name: &'s String,
-    has_same_target: bool,
+/// A service, with the data that it may write to.
+pub(crate) struct Writer<'s> {
+    spec: &'s ServiceSpec,
+    mounts: Vec<WrittenMount<'s>>,
 }
 
-impl State {
-    /// Whether two services write to the same volume or folder with data.
-    pub(crate) fn have_common_store(&self, stack: &str, one: &ServiceSpec, other: &ServiceSpec) -> bool {
-        !self.common_stores(stack, one, other).is_empty()
+struct WrittenMount<'s> {
+    store: Store<'s>,
+    /// `None` for `volumes_from`, which has the paths of its source.
+    target: Option<&'s str>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Store<'s> {
+    Volume {
+        name: &'s str,
+        subpath: Option<&'s str>,
+    },
+    Folder(&'s str),
+    /// Those of this service or container.
+    VolumesOf(&'s str),
+}
+
+impl<'s> Writer<'s> {
+    pub(crate) fn deployed(state: &State, stack: &str, revision: &'s Revision) -> Self {
+        Self::new(state, stack, &revision.spec, |key| revision.volumes.get(key))
     }
 
-    /// The common store of two services, if they have the same program or mount it at the same path. An upgrade changes one of the two:
-    /// `postgres` to `postgis`, or the path with PostgreSQL 18.
-    pub(crate) fn store_of_twins<'s>(
-        &self,
-        stack: &str,
-        one: &'s ServiceSpec,
-        other: &ServiceSpec,
-    ) -> Option<&'s String> {
-        let stores = self.common_stores(stack, one, other);
-        let store = stores.iter().find(|store| store.has_same_target || is_same_program(one, other))?;
-        Some(store.name)
+    pub(crate) fn of_file(state: &State, file: &'s StackSpec, spec: &'s ServiceSpec) -> Self {
+        Self::new(state, &file.name, spec, |key| file.volumes.get(key).map(|volume| &volume.name))
     }
 
-    /// Whether a release has had two services with a common store, so that they are meant to share it.
-    pub(crate) fn were_meant_to_share(&self, stack: &str, one: &str, other: &str) -> bool {
-        for release in self.releases.get(stack).into_iter().flat_map(|releases| &releases.kept) {
-            let spec_of = |name: &str| release.services.get(name).map(|version| &self.revision(version.revision).spec);
-            if let (Some(one), Some(other)) = (spec_of(one), spec_of(other))
-                && self.have_common_store(stack, one, other)
-            {
-                return true;
-            }
-        }
-        false
-    }
-
-    fn common_stores<'s>(&self, stack: &str, one: &'s ServiceSpec, other: &ServiceSpec) -> Vec<CommonStore<'s>> {
-        let mut stores = Vec::new();
-        for mount in written_mounts(one) {
-            let name = match &mount.source {
-                MountSource::Volume { name: Some(key), .. } => key,
-                MountSource::Bind { path, .. } if self.is_data_folder(stack, path) => path,
+    fn new(state: &State, stack: &str, spec: &'s ServiceSpec, name_of: impl Fn(&str) -> Option<&'s String>) -> Self {
+        let mut mounts = Vec::new();
+        for mount in spec.volumes.iter().filter(|mount| !mount.read_only) {
+            let store = match &mount.source {
+                MountSource::Volume { name: Some(key), subpath, .. } if let Some(name) = name_of(key) => {
+                    Store::Volume { name, subpath: subpath.as_deref() }
+                }
+                MountSource::Bind { path, .. } if state.is_data_folder(stack, path) => Store::Folder(path),
                 _ => continue,
             };
-            for its in written_mounts(other).filter(|its| is_same_store(&its.source, &mount.source)) {
-                stores.push(CommonStore { name, has_same_target: its.target == mount.target });
+            mounts.push(WrittenMount { store, target: Some(&mount.target) });
+        }
+
+        for from in spec.volumes_from.iter().filter(|from| !from.read_only) {
+            mounts.push(WrittenMount { store: Store::VolumesOf(&from.source), target: None });
+        }
+        Self { spec, mounts }
+    }
+
+    pub(crate) fn has_common_store(&self, other: &Self) -> bool {
+        self.mounts.iter().any(|mount| other.mounts.iter().any(|its| its.store == mount.store))
+    }
+
+    /// The data that this service would take over from `former`: it has the same program, or mounts that data at the same path. An upgrade
+    /// changes one of the two, as from `postgres` to `postgis`. Data is left out that one of `running` uses just as `former` does: that
+    /// program shares it.
+    pub(crate) fn data_taken_from(&self, former: &Self, running: &[Self]) -> Option<String> {
+        let is_shared = |mount: &WrittenMount<'_>| {
+            running.iter().any(|other| other.has_same_program(former) && other.has_at_same_path(mount))
+        };
+
+        for mount in former.mounts.iter().filter(|mount| !is_shared(mount)) {
+            let has_store = self.mounts.iter().any(|own| own.store == mount.store);
+            if has_store && self.has_same_program(former) || self.has_at_same_path(mount) {
+                return Some(match mount.store {
+                    Store::Volume { name, .. } => format!("volume {name}"),
+                    Store::Folder(path) => format!("the folder {path}"),
+                    Store::VolumesOf(source) => format!("the volumes of {source}"),
+                });
             }
         }
-        stores
+        None
     }
-}
 
-fn written_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &MountSpec> {
-    spec.volumes.iter().filter(|mount| !mount.read_only)
-}
-
-/// Options such as `nocopy` make no other store.
-fn is_same_store(one: &MountSource, other: &MountSource) -> bool {
-    match (one, other) {
-        (MountSource::Volume { name, subpath, .. }, MountSource::Volume { name: its, subpath: its_subpath, .. }) => {
-            name == its && subpath == its_subpath
-        }
-        (MountSource::Bind { path, .. }, MountSource::Bind { path: its, .. }) => path == its,
-        _ => false,
+    fn has_at_same_path(&self, mount: &WrittenMount<'_>) -> bool {
+        self.mounts.iter().any(|own| own.store == mount.store && own.target == mount.target)
     }
-}
 
-fn is_same_program(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let is_same_build = one.build.is_some() && one.build == other.build;
-    is_same_build || repository(&one.image) == repository(&other.image)
+    fn has_same_program(&self, other: &Self) -> bool {
+        let is_same_build = self.spec.build.is_some() && self.spec.build == other.spec.build;
+        is_same_build || repository(&self.spec.image) == repository(&other.spec.image)
+    }
 }
 
 /// The name of an image without its tag and digest.

@@ -50,7 +50,7 @@ pub(crate) fn orphans(draft: &mut Draft<'_>, spec: &StackSpec, remove: bool) {
 }
 
 /// The services of the stack that its file no longer has.
-fn orphan_names(draft: &Draft<'_>, spec: &StackSpec) -> Vec<String> {
+pub(super) fn orphan_names(draft: &Draft<'_>, spec: &StackSpec) -> Vec<String> {
     let logins = if draft.is_way_back() { login_services(draft, spec) } else { BTreeSet::new() };
 
     let mut names = Vec::new();
@@ -132,19 +132,7 @@ pub(super) fn may_succeed_orphan(draft: &Draft<'_>, spec: &StackSpec) -> bool {
         return false;
     }
 
-    orphan_frees_ports(draft, spec) || spec.services.values().any(has_fixed_identity) || orphan_frees_data(draft, spec)
-}
-
-/// Whether a service of the file writes to the data of an orphan, and so may be that orphan under a new name.
-fn orphan_frees_data(draft: &Draft<'_>, spec: &StackSpec) -> bool {
-    if legacy::starts_beside_renamed(draft.state) {
-        return false;
-    }
-
-    orphan_names(draft, spec).iter().any(|name| {
-        let former = &draft.revision(draft.stack.services[name].revision).spec;
-        spec.services.values().any(|service| draft.state.have_common_store(&spec.name, service, former))
-    })
+    orphan_frees_ports(draft, spec) || spec.services.values().any(has_fixed_identity)
 }
 
 fn orphan_frees_ports(draft: &Draft<'_>, spec: &StackSpec) -> bool {
