@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use orch_spec::model::MountSource;
 use orch_spec::snapshot::Cause;
 use orch_spec::stay_of_removed;
 
@@ -209,7 +210,9 @@ impl State {
             Command::ApplyStack(request) if request.spec.name == name => {
                 let plan = &answer.plan;
                 let changes_anything = is_release || !plan.is_empty() || !plan.settings.is_empty();
-                let touches_data = is_release || plan.unordered().any(|operation| self.may_cost_data(operation));
+                let touches_data = is_release
+                    || plan.unordered().any(|operation| self.may_cost_data(operation))
+                    || next.reruns_mounted_migration(name, &self.completed_services(name));
                 request.options.snapshot && changes_anything
                     || has_before_up(&stack.data) && touches_data
                     || request.options.renew_anonymous_volumes && self.renews_protected_data(name, answer)
@@ -233,6 +236,22 @@ impl State {
         let task = operation.task.as_ref().and_then(|id| self.tasks.get(id));
         let has_own_data = task.is_some_and(|task| task.is_replica() && !task.status.anonymous_volumes.is_empty());
         operation.verb == Verb::Recreate || operation.verb == Verb::Remove && has_own_data
+    }
+
+    /// Whether a migration that had completed runs again, and mounts files of the host. No release shows a new file among those.
+    fn reruns_mounted_migration<'n>(&self, stack: &str, completed: impl IntoIterator<Item = &'n String>) -> bool {
+        if legacy::ignores_mounted_migrations(self) {
+            return false;
+        }
+
+        for task in completed.into_iter().flat_map(|name| self.service_tasks(stack, name)) {
+            let mut mounts = self.revision(task.revision).spec.volumes.iter();
+            let has_files = mounts.any(|mount| matches!(mount.source, MountSource::Bind { .. }));
+            if has_files && task.is_wanted() && self.is_awaited(task) && !self.has_completed(task) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether the last entry has found a snapshot that was taken for it.
@@ -293,8 +312,11 @@ impl State {
         }
 
         let leads_to_release = self.last_step(name, Some(releases)).is_ok_and(|undo| undo.snapshot.cause == Cause::Up);
-        !leads_to_release
-            || !self.snapshots.get(id).is_some_and(|snapshot| only_recreates(occasion, snapshot, &self.stacks[name]))
+        let is_repetition = |snapshot: &StackSnapshot| {
+            only_recreates(occasion, snapshot, &self.stacks[name])
+                && !self.reruns_mounted_migration(name, &snapshot.content.completed_services)
+        };
+        !leads_to_release || !self.snapshots.get(id).is_some_and(is_repetition)
     }
 
     /// Whether a stack is deployed, or has left data.

@@ -377,6 +377,15 @@ impl State {
         Ok(planned)
     }
 
+    /// The one-shots whose results a snapshot has in full. With the files that they mount today, they could damage its data again.
+    fn completed_migrations(&self, source: &StackSnapshot, content: &SnapshotContent) -> BTreeSet<String> {
+        if legacy::repeats_migrations(self) {
+            return BTreeSet::new();
+        }
+
+        if source.content.skipped.is_empty() { reset::completed_services(source, content) } else { BTreeSet::new() }
+    }
+
     /// Plans the way back to the version `content`. `is_revived`: the stack is down.
     fn plan_return_to(
         &self,
@@ -391,6 +400,7 @@ impl State {
         if is_whole && content.skipped.is_empty() {
             completed.extend(self.completed_at(source).into_iter().flatten().cloned());
         }
+        completed.extend(self.completed_migrations(source, content));
         // Removed volumes come back as these services have left them, and the others have not changed.
         let has_all_data = self.has_all_data(source, &content.spec.name);
         if source.is_of_removed_volumes() || source.has_moved_volumes() && has_all_data {

@@ -34,6 +34,11 @@ pub(super) fn records_no_summary(state: &State) -> bool {
     state.predates(Level::V0_3)
 }
 
+/// Before 0.5, a restore ran a completed migration again, unless its snapshot belonged to a release.
+pub(super) fn repeats_migrations(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
 /// Before 0.4, a restore did not say which settings and images went back.
 pub(super) fn names_only_data(state: &State) -> bool {
     state.predates(Level::V0_4)
