@@ -163,6 +163,24 @@ fn later_errors_fail_a_release_and_the_next_one_is_compared_with_the_last_good_o
 }
 
 #[test]
+fn later_errors_fail_no_release_if_a_user_has_taken_its_dependency_away() {
+    let rest = "    depends_on: [api]\n  api: {<<: *server, environment: {STATUS: 200}}";
+    let host = shop("STATUS: 200", rest);
+    write(&host, "STATUS: 200, VERSION: 2", rest);
+    host.up();
+
+    host.orch(&["container", "rm", "-f", "shop-api-1"]).ok();
+    // Real calls of it would each wait for their DNS query.
+    host.exec("web", "sed -i '2i STATUS=500' /tmp/www/cgi-bin/buy");
+    with_clients(&host, [CUSTOMER], || {
+        until(WAIT_TIMEOUT, "the errors are a problem", || host.orch(&["status"]).stdout.contains("server-errors"));
+        // The comparison needs more errors than their share does.
+        assert!((0..50).all(|_| status(&host, CUSTOMER) == 500 && results(&host) == ["ready", "ready"]));
+    });
+    assert!(!host.orch(&["status"]).stdout.contains("rollback"));
+}
+
+#[test]
 fn renamed_service_is_compared_with_the_former_one_of_its_host() {
     let host = shop("STATUS: 200", "");
     host.write("stack.yaml", &format!("{}    environment: {{STATUS: 500}}\n", SHOP.replace("  web:", "  app:")));

@@ -9,7 +9,7 @@ use orch_spec::task::{DesiredTask, Health, TaskState};
 
 use super::{Now, node};
 use crate::state::{Availability, Crash, State, Task};
-use crate::task::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP};
+use crate::task::crash::{CRASH_WINDOW_MS, CRASHES_OF_A_LOOP, SHORTEST_RUN_MS};
 use crate::task::place::local_records;
 use crate::task::prospect::{self, Awaited, Prospect};
 
@@ -174,7 +174,7 @@ impl State {
         if has_lacked_memory || crashes.iter().any(|crash| crash.is_out_of_memory) {
             return Some(Symptom::OutOfMemory);
         }
-        if crashes.len() >= CRASHES_OF_A_LOOP {
+        if crashes.len() >= CRASHES_OF_A_LOOP && !self.has_outrun(task, &crashes, now) {
             return Some(Symptom::CrashLoop(crashes.iter().rev().find_map(|crash| crash.exit_code)));
         }
 
@@ -185,6 +185,14 @@ impl State {
             return wrong_socket(task);
         }
         Some(symptom_of_missing(task, prospect))
+    }
+
+    /// Whether a task has worked for longer than all these crashes took. Then their cause is gone, as when its database has started.
+    fn has_outrun(&self, task: &Task, crashes: &[&Crash], now: Now) -> bool {
+        let span_ms =
+            crashes.first().zip(crashes.last()).map_or(0, |(first, last)| last.time.saturating_sub(first.time));
+        let uptime_ms = task.status.started_at.map_or(0, |started| now.wall.saturating_sub(started));
+        self.is_up(task) && uptime_ms > span_ms.max(SHORTEST_RUN_MS)
     }
 
     /// Whether a task does its work. A node that is only suspect still has it.

@@ -34,7 +34,7 @@ pub(super) fn problems_with_services(state: &State, stack: &Stack, now: Now) -> 
 
     let mut problems = Vec::new();
     if let Some(failed) = &failed {
-        problems.extend(problem_of_failed(state, stack, failed, &mut troubles));
+        problems.extend(problem_of_failed(state, stack, failed, &mut troubles, now));
     }
     for Trouble { mut problem, cause } in troubles {
         if !cause.is_some_and(|cause| cause.is_elsewhere()) {
@@ -110,12 +110,13 @@ fn problem_of_failed(
     stack: &Stack,
     failed: &Failed<'_>,
     troubles: &mut Vec<Trouble>,
+    now: Now,
 ) -> Option<Problem> {
     let Failed { release, why, services } = failed;
     let releases = state.releases.get(&stack.name)?;
     let mut named = services.clone();
 
-    let is_to_blame = releases.last_ready().is_some() && !has_other_cause(state, stack, services, troubles);
+    let is_to_blame = releases.last_ready().is_some() && !has_other_cause(state, stack, services, troubles, now);
     if is_to_blame {
         let effects = troubles.extract_if(.., |trouble| services.contains(&trouble.problem.object));
         let further: Vec<String> = effects.flat_map(|trouble| trouble.problem.services).collect();
@@ -142,7 +143,7 @@ fn problem_of_failed(
 }
 
 /// Whether something keeps one of these services from running that no rollback takes back.
-fn has_other_cause(state: &State, stack: &Stack, services: &[String], troubles: &[Trouble]) -> bool {
+fn has_other_cause(state: &State, stack: &Stack, services: &[String], troubles: &[Trouble], now: Now) -> bool {
     for name in services {
         // The remedy for a port that another program has is on the host.
         let mut tasks = state.service_tasks(&stack.name, name);
@@ -151,6 +152,12 @@ fn has_other_cause(state: &State, stack: &Stack, services: &[String], troubles: 
         {
             return true;
         }
+    }
+
+    // A service has no trouble while its former container serves, and the new one waits for a node.
+    let mut causes = state.causes(&stack.name, now).into_iter().filter(|cause| services.contains(&cause.service));
+    if causes.any(|cause| cause.is_beyond(services)) {
+        return true;
     }
 
     let mut own = troubles.iter().filter(|trouble| trouble.problem.services.iter().any(|name| services.contains(name)));

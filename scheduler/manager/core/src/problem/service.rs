@@ -236,11 +236,21 @@ fn grace(state: &State, stack: &Stack, task: &Task, is_down: bool) -> u64 {
 /// A replica whose routes or published ports find no server. The temporary server of a database listens on loopback for a while.
 fn closed_port(state: &State, tasks: &[&Task], now: Now) -> Option<Trouble> {
     let task = tasks.iter().find(|task| {
-        is_wanted(task) && task.status.sockets.as_ref().is_some_and(|sockets| sockets.unserved.is_some())
+        let has_closed_port = task.status.sockets.as_ref().is_some_and(|sockets| sockets.unserved.is_some());
+        is_wanted(task) && has_closed_port && !serves_other_port(state, task)
     })?;
     let since = task.status.started_at.filter(|started| started.saturating_add(GRACE_MS) <= now.wall)?;
     let cause = state.cause(task, now).filter(Cause::is_of_socket)?;
 
     let notice = notice::service_unreachable(&task.service, &task.stack, &cause);
     Some(trouble(ProblemKind::ServiceUnavailable, task, notice, cause, since))
+}
+
+/// Whether a container without routes answers at one of its published ports. Another one may be for a debugger that is off.
+fn serves_other_port(state: &State, task: &Task) -> bool {
+    let revision = state.revision(task.revision);
+    let addresses = task.status.sockets.iter().flat_map(|sockets| &sockets.addresses);
+    let mut open = addresses.filter(|address| !address.ip().is_loopback());
+    revision.routes.is_empty()
+        && open.any(|address| revision.spec.ports.iter().any(|port| port.target == address.port()))
 }

@@ -2,6 +2,8 @@
 //!
 //! The verdict in the record is the only one: `rollback`, `undo`, the listings and the proxies' next comparison all follow it.
 
+use std::collections::BTreeSet;
+
 use orch_assignment::{Comparison, RouteAnswers};
 
 use super::legacy;
@@ -47,7 +49,7 @@ impl State {
         let mut servers =
             others.filter(|task| task.is_ready() && !self.revision(task.revision).spec.deploy.mode.is_job());
         let has_come_back = errors.since.is_some() && servers.any(|task| task.status.started_at > errors.since);
-        has_come_back || self.lacks_replica(&errors.stack)
+        has_come_back || self.lacks_dependency(errors) || self.has_silent_node(&errors.stack)
     }
 
     /// Whether the release before the present one of a stack was not good.
@@ -102,19 +104,29 @@ impl State {
         is_tried && record.removing.is_none() && self.present_answers_fault(stack).is_none()
     }
 
-    /// Whether a service of a stack has no replica that works.
-    fn lacks_replica(&self, stack: &str) -> bool {
-        let Some(record) = self.stacks.get(stack) else { return true };
+    /// Whether a service has no replica that works, and the service with the errors may need it.
+    fn lacks_dependency(&self, errors: &RouteAnswers) -> bool {
+        let Some(stack) = self.stacks.get(&errors.stack) else { return true };
+        let spec_of = |name: &str| stack.services.get(name).map(|service| &self.revision(service.revision).spec);
+        let Some(own) = spec_of(&errors.service) else { return true };
+        let replicas = |name| self.service_tasks(&stack.name, name).filter(|task| task.is_replica());
+        let works = |name| replicas(name).any(|task| task.is_ready() || self.has_completed(task));
 
-        for (name, service) in &record.services {
+        let mut required = own.depends_on.iter().filter(|(_, dependency)| dependency.required);
+        if required.any(|(name, _)| !works(name)) {
+            return true;
+        }
+
+        // Many files leave `depends_on` out.
+        for (name, service) in &stack.services {
             let spec = &self.revision(service.revision).spec;
-            let mut replicas = self.service_tasks(stack, name).filter(|task| task.is_replica()).peekable();
-            let is_expected = !spec.deploy.mode.is_job() && spec.profiles.is_empty() && replicas.peek().is_some();
-            if is_expected && !replicas.any(|task| task.is_ready() || self.has_completed(task)) {
+            let is_unrelated = !own.depends_on.is_empty() && stack.dependents.get(name).is_none_or(BTreeSet::is_empty);
+            let is_expected = replicas(name).any(|task| task.is_wanted() || !is_unrelated);
+            if is_expected && !spec.deploy.mode.is_job() && spec.profiles.is_empty() && !works(name) {
                 return true;
             }
         }
-        self.has_silent_node(stack)
+        false
     }
 
     fn has_silent_node(&self, stack: &str) -> bool {

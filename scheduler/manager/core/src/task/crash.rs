@@ -11,7 +11,7 @@ pub(crate) const CRASH_WINDOW_MS: u64 = 600_000;
 /// Crashes within that time that are a loop. One or two are usual while a dependency starts.
 pub(crate) const CRASHES_OF_A_LOOP: usize = 3;
 /// An exit with code 0 after a shorter run counts as a crash if a restart follows, milliseconds. Workers that exit after some work run longer.
-const SHORTEST_RUN_MS: u64 = 10_000;
+pub(crate) const SHORTEST_RUN_MS: u64 = 10_000;
 
 impl Task {
     /// Whether the new status reports an exit that counts.

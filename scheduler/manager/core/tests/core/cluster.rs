@@ -33,7 +33,7 @@ fn label(fleet: &mut Fleet, node: &str, name: &str, value: &str) {
     let _ = fleet.apply(Command::UpdateNode(UpdateNode { node: node.into(), labels, ..UpdateNode::default() }));
 }
 
-fn availability(fleet: &mut Fleet, node: &str, availability: Availability) {
+pub(crate) fn availability(fleet: &mut Fleet, node: &str, availability: Availability) {
     let request = UpdateNode { node: node.into(), availability: Some(availability), ..UpdateNode::default() };
     assert!(fleet.apply(Command::UpdateNode(request)).result.is_ok());
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use orch_assignment::{NodeFacts, NodeReport};
-use orch_core::{Command, Now, StartRun};
-use orch_spec::task::{TaskState, TaskStatus};
+use orch_core::{Availability, Command, Now, StartRun};
+use orch_spec::task::{Sockets, TaskState, TaskStatus};
 
-use crate::cluster::up;
+use crate::cluster::{availability, up};
 use crate::fleet::Fleet;
 
 const MINUTE_MS: u64 = 60_000;
@@ -128,4 +128,65 @@ fn problem_names_a_release_only_if_that_has_changed_the_service() {
     }
     assert!(!blames_release(&mut fleet, "db"));
     assert!(blames_release(&mut fleet, "app"));
+}
+
+#[test]
+fn crash_loop_is_over_when_the_container_has_outrun_it() {
+    // A wait for a database, and a leak of handles.
+    for (run_ms, is_over) in [(1_000, true), (MINUTE_MS, false)] {
+        let mut fleet = Fleet::new(1);
+        up(&mut fleet, "services: {app: {image: app, restart: always}}");
+        fleet.pass(MINUTE_MS);
+
+        for _ in 0..3 {
+            fleet.clock += run_ms;
+            let running = fleet.tasks("app")[0].status.clone();
+            let (exit_code, finished_at) = (Some(1), Some(fleet.clock));
+            let ended = TaskStatus { state: TaskState::Restarting, exit_code, finished_at, ..running.clone() };
+            let again = TaskStatus { started_at: finished_at, restarts: running.restarts + 1, ..running };
+            for status in [ended, again] {
+                fleet.report(&"n1".into(), NodeReport::Tasks(vec![status]));
+            }
+        }
+        let keeps_failing = |fleet: &Fleet| messages(fleet).iter().any(|message| message.contains("keeps failing"));
+        assert!(keeps_failing(&fleet));
+
+        fleet.clock += 30_000;
+        assert_eq!(keeps_failing(&fleet), !is_over, "after runs of {run_ms} ms");
+    }
+}
+
+#[test]
+fn service_that_answers_at_one_published_port_can_be_reached() {
+    for (listening, problems) in [("0.0.0.0:3000", 0), ("127.0.0.1:3000", 1)] {
+        let mut fleet = Fleet::new(1);
+        up(&mut fleet, "services: {app: {image: app, ports: ['3000:3000', '9229:9229']}}");
+        let addresses = ["127.0.0.1:9229", listening].map(|address| address.parse().expect("it is one")).to_vec();
+        let sockets = Some(Sockets { addresses, unserved: Some(9229), are_local: false });
+        let status = TaskStatus { sockets, started_at: Some(fleet.clock), ..fleet.tasks("app")[0].status.clone() };
+        fleet.report(&"n1".into(), NodeReport::Tasks(vec![status]));
+
+        fleet.clock += 2 * MINUTE_MS;
+        assert_eq!(messages(&fleet).len(), problems, "{listening}");
+    }
+}
+
+#[test]
+fn release_that_waits_for_a_drained_database_is_not_to_blame() {
+    let file = |version| {
+        format!(
+            "services: {{db: {{image: db, volumes: ['data:/data']}}, app: {{image: 'app:{version}', depends_on: [db]}}}}\nvolumes: {{data: {{}}}}"
+        )
+    };
+    let mut fleet = Fleet::new(2);
+    up(&mut fleet, &file(1));
+    fleet.pass(MINUTE_MS);
+    let home = fleet.tasks("db")[0].node.clone().expect("it runs");
+    availability(&mut fleet, home.as_str(), Availability::Drain);
+
+    up(&mut fleet, &file(2));
+    fleet.pass(2 * MINUTE_MS);
+    let problems = fleet.state.problems(Now { log: fleet.clock, wall: fleet.clock });
+    let hints = Vec::from_iter(problems.into_iter().map(|problem| problem.hint));
+    assert_eq!(hints, [format!("orch node update --availability active host-{home}")]);
 }
