@@ -131,7 +131,7 @@ pub async fn follow(client: &Client, settings: &Settings, what: &Follow) -> Resu
         let mut untouched = BTreeSet::new();
         if is_whole {
             progress.show_removed(&applied.plan, |operation| observed.lacks_task(operation));
-            let others = observed.tasks.values().filter(|task| !what.touches(task));
+            let others = observed.tasks.values().filter(|task| !what.touches(task) || is_of_ended_run(&observed, task));
             untouched.extend(others.map(|task| format!("container {}", task.container_name)));
         }
         for step in steps.iter().filter(|step| !(step.settled && untouched.contains(&step.resource))) {
@@ -247,6 +247,12 @@ pub async fn quietly(
         }
         observed.fold(change);
     }
+}
+
+/// Whether a task belongs to a past run of a job that starts by its schedule or manually.
+fn is_of_ended_run(observed: &ObservedStack, task: &TaskView) -> bool {
+    let run = observed.services.get(&task.service).and_then(|service| service.job.as_ref()?.run.as_ref());
+    run.is_some_and(|run| run.job != task.service && run.finished_at.is_some())
 }
 
 /// Why a request has not reached its goal; `None` = it has.

@@ -244,3 +244,21 @@ fn schema_is_printed_without_a_stack_file_or_an_agent() {
     host.orch(&["config", "--schema", "--services"]).code(2).says(&["--services"]);
     assert!(host.agent().is_none());
 }
+
+#[test]
+fn commands_list_no_past_runs_of_jobs() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  web: {image: busybox, init: true, command: sleep infinity}
+  report: {image: busybox, command: 'false', deploy: {mode: replicated-job, restart_policy: {condition: none}}, x-schedule: '@yearly'}",
+    );
+    host.up();
+    host.orch(&["job", "run", "report"]).fails();
+
+    for command in [&["up", "-d"][..], &["stop"], &["start"]] {
+        let output = host.orch(command).ok().says(&["work-web-1"]);
+        assert_eq!(lines_with(&output.stderr, "report-run"), [""; 0]);
+    }
+    host.down();
+}

@@ -7,7 +7,7 @@ use orch_tests::binary::binary;
 use orch_tests::host::Host;
 
 const STACK: &str = "name: shop
-x-snapshots: {repo: REPO, passphrase: word}
+x-snapshots: {schedule: 24h, repo: REPO, passphrase: word}
 services:
   web: {image: busybox, init: true, command: sleep infinity, environment: [V=VERSION], volumes: ['data:/data']}
   report: {image: busybox, command: 'true', deploy: {mode: replicated-job}, x-schedule: '@yearly'}
@@ -28,6 +28,8 @@ fn next_step_of_each_problem_works_in_another_folder() {
         host.write("it's $here/stack.yaml", &STACK.replace("REPO", &repo).replace("VERSION", version));
         host.orch(&["-f", "it's $here/stack.yaml", "up", "-d", "--wait"]).ok();
     }
+    let backup = host.orch(&["-p", "shop", "snapshot", "create"]).ok();
+    host.orch(&["-p", "shop", "snapshot", "push", backup.text()]).ok();
     host.orch(&["secret", "create", "token", "FILE"]).ok();
 
     let file = shell_word(&host.folder().join("it's $here/stack.yaml").display().to_string());

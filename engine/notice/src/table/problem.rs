@@ -15,7 +15,7 @@ kinds! {
         => "orch -p {stack} snapshot verify";
     Problem repeats backups_lack_client(why, stack, files)
         "{why}"
-        => "orch -p {stack} -f {files} up";
+        => "orch -p {stack} -f {files} up -d";
     Problem repeats certificate_expired(host, error)
         "the certificate of {host} has expired{error}"
         => "orch ingress ls";

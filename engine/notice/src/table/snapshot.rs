@@ -54,7 +54,7 @@ kinds! {
     Warning repeats new_server_needs_path(path)
         "a new server needs {path} before the restore: orch does not create it";
     Note repeats newer_snapshot(name)
-        "for the newest saved data, use `orch snapshot restore {name}`";
+        "for the newest saved data, use `orch snapshot restore --data-only {name}`";
     Warning once no_room_for_snapshot(earlier)
         "the disk is full, so the data is removed without a new snapshot; what stays is {earlier}";
     Warning repeats no_snapshot_of_down_stack(stack)

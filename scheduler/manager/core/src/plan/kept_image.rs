@@ -183,5 +183,9 @@ pub(super) fn warn_of_repetition(draft: &mut Draft<'_>, name: &str, planned: &Re
     if state.is_working_copy(&draft.stack.name, name) {
         return;
     }
+    // That release has added or renamed the service, and not changed its image.
+    if state.stacks.get(&draft.stack.name).is_some_and(|stack| !stack.services.contains_key(name)) {
+        return;
+    }
     draft.warn(notice::rolled_back_image_deployed(&name, &number));
 }

@@ -434,7 +434,9 @@ fn schedule_stops_when_the_client_that_has_chosen_its_repository_is_gone() {
         }
         let problems = fleet.state.problems(Now { log: fleet.clock, wall: fleet.clock });
         assert!(
-            problems.iter().any(|it| it.message.contains("client bob.1") && it.hint == "orch -p web -f /stack.yaml up"),
+            problems
+                .iter()
+                .any(|it| it.message.contains("client bob.1") && it.hint == "orch -p web -f /stack.yaml up -d"),
             "{problems:?}"
         );
         down(&mut fleet, ADMIN, "web");
