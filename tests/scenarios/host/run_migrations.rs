@@ -138,7 +138,7 @@ fn undo_takes_back_a_migration_that_only_a_mounted_file_has_brought() {
         host.stack(&format!(
             "x-snapshots: {{before_up: true}}
 services:
-  migrate: {{image: busybox, command: sh -c 'cat /steps/* | sh', volumes: ['./steps:/steps:ro', 'data:/data']}}
+  migrate: {{image: busybox, command: sh -c 'cat /steps/* | sh', volumes: ['./steps:/steps', 'data:/data']}}
   web:
     image: busybox
     init: true

@@ -383,7 +383,12 @@ impl State {
             return BTreeSet::new();
         }
 
-        if source.content.skipped.is_empty() { reset::completed_services(source, content) } else { BTreeSet::new() }
+        let is_code = |path: &String| self.is_code_folder(&content.spec.name, path);
+        if source.content.skipped.keys().all(is_code) {
+            reset::completed_services(source, content)
+        } else {
+            BTreeSet::new()
+        }
     }
 
     /// Plans the way back to the version `content`. `is_revived`: the stack is down.
