@@ -283,6 +283,26 @@ volumes: {{data: {{}}}}"
 }
 
 #[test]
+fn migration_may_be_renamed_but_no_service_moves_to_the_data_of_an_orphan() {
+    let host = Host::with_busybox();
+    let server =
+        |volume: &str| format!("{{image: busybox, init: true, command: sleep infinity, volumes: ['{volume}:/data']}}");
+    let seed = "{image: busybox, command: 'true', volumes: ['seeds:/data']}";
+    let file = |services: String| {
+        host.stack(&format!("services: {{{services}}}\nvolumes: {{old: {{}}, new: {{}}, seeds: {{}}}}"))
+    };
+    file(format!("db: {}, postgres: {}, seed: {seed}", server("old"), server("new")));
+    host.orch(&["up", "-d"]).ok();
+    until(WAIT_TIMEOUT, "the seed has completed", || host.container("seed")["state"] == "exited");
+
+    file(format!("db: {}, postgres: {}, fill: {seed}", server("old"), server("new")));
+    host.orch(&["up", "-d"]).ok();
+    file(format!("postgres: {}, fill: {seed}", server("old")));
+    host.orch(&["up", "-d"]).fails().says(&["service postgres would write to volume work_old"]);
+    host.orch(&["down", "--remove-orphans"]).ok();
+}
+
+#[test]
 fn service_that_is_no_renamed_database_shares_the_volume_of_an_orphan() {
     let host = Host::with_busybox();
     let file = |names: &[&str]| {

@@ -39,7 +39,7 @@ pub enum DataFault {
     NotInCopy { service: String, stack: String, what: String },
     #[error("service {service} would run on the folder {folder}, as stack {stack} does with the same image in {twin}")]
     SecondInstance { service: String, folder: String, stack: String, twin: String },
-    #[error("the new service {service} would write to {store} beside the orphan {twin}, which can damage a database")]
+    #[error("service {service} would write to {store} beside the orphan {twin}, which can damage a database")]
     Renamed { service: String, store: String, twin: String },
     #[error("{what}, and `ci` or `--ttl` would remove data that was meant to stay")]
     Lasting { what: String },

@@ -6,7 +6,6 @@ mod main_address;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::volume::twins::Writer;
 use orch_assignment::{EndpointAssignment, TaskNetwork};
 use orch_spec::id::{NetworkName, NodeId, TaskId};
 use orch_spec::model::{
@@ -22,6 +21,7 @@ use crate::state::{
     AnonymousVolumes, Availability, Departure, HandOver, NewTask, Revision, RevisionId, ServiceRef, State, Task,
     holder_of,
 };
+use crate::volume::twins::Writer;
 
 /// Digits of the task id that are added to a container name that is in use.
 const NAME_SUFFIX_DIGITS: usize = 5;

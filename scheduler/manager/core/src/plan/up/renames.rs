@@ -15,7 +15,7 @@ use crate::plan::draft::Draft;
 use crate::state::{Stack, Task};
 use crate::volume::twins::Writer;
 
-/// Before the services are planned: removes the orphans if one has their data, or else refuses a new service that succeeds an orphan.
+/// Before the services are planned: removes the orphans if one has their data, or else refuses a service that takes over such data.
 pub(crate) fn clear_data(draft: &mut Draft<'_>, spec: &StackSpec, removes_orphans: bool) -> Result<(), DataFault> {
     if legacy::starts_beside_renamed(draft.state) {
         return Ok(());
@@ -51,9 +51,16 @@ fn refuse_successors(draft: &Draft<'_>, spec: &StackSpec) -> Result<(), DataFaul
     let running: Vec<Writer<'_>> =
         spec.services.keys().filter_map(|name| replicas(name).find(|task| task.has_process())).map(writer).collect();
 
-    for orphan in orphaned.iter().filter_map(|name| replicas(name).next()) {
+    let is_server = |task: &&Task| !state.is_meant_to_complete(task) && !state.has_completed(task);
+    for orphan in orphaned.iter().filter_map(|name| replicas(name).find(is_server)) {
         let former = writer(orphan);
-        for (name, service) in spec.services.iter().filter(|(name, _)| !present.services.contains_key(*name)) {
+        for (name, service) in &spec.services {
+            let deployed = present.services.get(name).map(|record| state.revision(record.revision));
+            if deployed.is_some_and(|revision| Writer::deployed(state, &spec.name, revision).has_common_store(&former))
+            {
+                continue;
+            }
+
             if let Some(store) = Writer::of_file(state, spec, service).data_taken_from(&former, &running) {
                 return Err(DataFault::Renamed { service: name.clone(), store, twin: orphan.container_name.clone() });
             }
