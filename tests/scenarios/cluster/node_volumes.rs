@@ -231,7 +231,9 @@ fn up_fails_for_a_service_whose_volumes_are_on_two_nodes() {
     host.stack(&format!("name: v\nvolumes: {{d: {{}}, e: {{}}}}\nservices: {{{other}}}"));
     host.up();
     host.stack(&format!("name: v\nvolumes: {{d: {{}}, e: {{}}}}\nservices: {{{other}, {both}}}"));
-    host.orch(&["up", "--wait"]).fails().says(&["cannot start", "volume v_d is on host2 and volume v_e on host1"]);
+    // The orphan `db` still has the volume `d`.
+    let up = host.invoke(&["up", "--wait"]).env("COMPOSE_IGNORE_ORPHANS", "1").run();
+    up.fails().says(&["cannot start", "volume v_d is on host2 and volume v_e on host1"]);
 }
 
 #[test]
