@@ -283,6 +283,35 @@ volumes: {{data: {{}}}}"
 }
 
 #[test]
+fn renamed_database_is_known_by_its_volume_under_another_key_or_from_another_service() {
+    let host = Host::with_busybox();
+    let file = |name: &str, mounts: &str, key: &str| {
+        host.stack(&format!(
+            "services:
+  store: {{image: busybox, command: 'true', volumes: ['{key}:/data']}}
+  {name}: {{image: busybox, init: true, command: sleep infinity, {mounts}}}
+volumes: {{{key}: {{name: orders}}}}"
+        ));
+    };
+    let refused = |data: &str| {
+        host.orch(&["up", "-d"]).fails().says(&[&format!("{data} beside the orphan work-db-1")]);
+        host.orch(&["run", "--rm", "--remove-orphans", "postgres", "true"]).ok();
+        assert!(host.ps().iter().all(|container| container["service"] != "db"));
+    };
+
+    file("db", "volumes: ['data:/data']", "data");
+    host.orch(&["up", "-d"]).ok();
+    file("postgres", "volumes: ['pg:/data']", "pg");
+    refused("volume orders");
+
+    file("db", "volumes_from: [store]", "data");
+    host.orch(&["up", "-d", "--remove-orphans"]).ok();
+    file("postgres", "volumes_from: [store]", "data");
+    refused("the volumes of store");
+    host.down();
+}
+
+#[test]
 fn migration_may_be_renamed_but_no_service_moves_to_the_data_of_an_orphan() {
     let host = Host::with_busybox();
     let server =

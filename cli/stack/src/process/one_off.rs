@@ -191,11 +191,12 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
     crate::deploy::apply::record_external_volumes(&client, &loaded.spec).await;
     crate::client::legacy::require_agent_for(&client, &loaded.spec).await?;
     differences::note_run(settings, &client, &loaded.spec, name, &args).await;
+    let remove_orphans = args.remove_orphans || loaded.is_set("COMPOSE_REMOVE_ORPHANS");
     // The planner refuses a job that may not run, and nothing is to start for it.
     let printed = if args.no_deps || service.forbids_manual_runs() {
         Vec::new()
     } else {
-        dependencies::start(settings, &client, &loaded, service, &images).await?
+        dependencies::start(settings, &client, &loaded, service, &images, remove_orphans).await?
     };
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let tty = !args.no_tty && !args.detach && terminal;
@@ -211,7 +212,7 @@ pub async fn run(settings: &Settings, args: Run) -> Result<Exit> {
         stack: Some(loaded.spec.clone()),
         files: loaded.files.clone(),
         no_deps: args.no_deps,
-        remove_orphans: args.remove_orphans || loaded.is_set("COMPOSE_REMOVE_ORPHANS"),
+        remove_orphans,
         container_name: args.name.clone(),
         start: args.detach,
         use_aliases: args.use_aliases,

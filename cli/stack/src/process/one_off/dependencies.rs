@@ -25,14 +25,20 @@ pub(super) async fn start(
     loaded: &Loaded,
     service: &ServiceSpec,
     images: &Images<'_>,
+    remove_orphans: bool,
 ) -> Result<Vec<Notice>> {
     let dependencies: Vec<String> = service.depends_on.keys().cloned().collect();
     if dependencies.is_empty() {
         return Ok(Vec::new());
     }
     let ignore_orphans = loaded.is_set("COMPOSE_IGNORE_ORPHANS");
-    let options =
-        UpOptions { services: dependencies.clone(), ignore_orphans, incidental: true, ..UpOptions::default() };
+    let options = UpOptions {
+        services: dependencies.clone(),
+        remove_orphans,
+        ignore_orphans,
+        incidental: true,
+        ..UpOptions::default()
+    };
     let request = ApplyRequest {
         spec: loaded.spec.clone(),
         files: loaded.files.clone(),

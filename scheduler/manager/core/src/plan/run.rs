@@ -45,7 +45,7 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
         let selection = Selection { chosen: needed.clone(), all: needed, is_of_up: false };
         // Running services are not changed: a one-off is no reason to replace a database.
         let options = UpOptions { no_recreate: true, ..UpOptions::default() };
-        up::clear_data(&mut draft, &spec, request.remove_orphans)?;
+        up::guard_renames(&mut draft, &spec, request.remove_orphans)?;
         up::bring_up(&mut draft, &spec, &request.images, &options, &selection)?;
         up::orphans(&mut draft, &spec, request.remove_orphans);
     }

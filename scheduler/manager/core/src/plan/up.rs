@@ -18,7 +18,7 @@ pub(super) use self::one_service::replan;
 pub(crate) use self::one_service::{plan_files, plan_service};
 use self::orphans::may_succeed_orphan;
 pub(crate) use self::orphans::orphans;
-pub(crate) use self::renames::clear_data;
+pub(crate) use self::renames::guard_renames;
 use super::desired::{DesiredService, Version};
 use super::draft::{Draft, Stated};
 use super::effect::have_same_containers;
@@ -82,7 +82,7 @@ pub(crate) fn plan_up_or_restore(
     if request.options.remove_orphans && may_succeed_orphan(&draft, &spec) {
         orphans(&mut draft, &spec, true);
     }
-    clear_data(&mut draft, &spec, request.options.remove_orphans)?;
+    guard_renames(&mut draft, &spec, request.options.remove_orphans)?;
     bring_up(&mut draft, &spec, &request.images, &request.options, &selection)?;
     // The `run` that follows names them.
     draft.ignores_orphans |= request.options.incidental;

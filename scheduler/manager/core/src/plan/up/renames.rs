@@ -1,6 +1,7 @@
 //! Keeps a renamed service and its former container from writing to the same data.
 //!
-//! A stack never has containers of both. So neither `start` nor a restore or a boot can start the two.
+//! The plan refuses to create the one while the other exists, even stopped. So neither `start` nor a restore or a boot can start the two.
+//! It knows a rename by the image or the mount path, and leaves alone a stack that has both already or ignores orphans.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -16,7 +17,7 @@ use crate::state::{Stack, Task};
 use crate::volume::twins::Writer;
 
 /// Before the services are planned: removes the orphans if one has their data, or else refuses a service that takes over such data.
-pub(crate) fn clear_data(draft: &mut Draft<'_>, spec: &StackSpec, removes_orphans: bool) -> Result<(), DataFault> {
+pub(crate) fn guard_renames(draft: &mut Draft<'_>, spec: &StackSpec, removes_orphans: bool) -> Result<(), DataFault> {
     if legacy::starts_beside_renamed(draft.state) {
         return Ok(());
     }
