@@ -236,11 +236,22 @@ impl State {
             return content;
         }
 
-        let completed = self.completed_services(&stack.name);
+        let mut completed = self.completed_services(&stack.name);
+        completed.extend(self.completed_before_down(&stack.name).into_iter().flatten().cloned());
         content.completed_services =
             completed.into_iter().filter(|name| content.spec.services.contains_key(name)).collect();
         content.prepared_services = self.prepared_services(&stack.name, &content);
         content
+    }
+
+    /// A stack that is down has no task that shows what has completed. Its last release does.
+    fn completed_before_down(&self, stack: &str) -> Option<&BTreeSet<String>> {
+        if legacy::forgets_what_completed_before_down(self) {
+            return None;
+        }
+
+        let release = self.releases.get(stack).filter(|releases| !releases.is_reset)?.present()?;
+        self.is_stack_down(stack).then_some(&release.completed)
     }
 
     /// The services with shared `pre_start` steps that have started a replica after those steps.

@@ -5,7 +5,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use orch_spec::id::NodeId;
 
@@ -17,7 +16,7 @@ use crate::log::command::Command;
 use crate::moment::Moment;
 use crate::plan::Records;
 use crate::state::{
-    Initiator, LastCopy, NodeState, Releases, Removal, SnapshotPart, Stack, StackSnapshot, State, Task, VolumeReplica,
+    Initiator, LastCopy, NodeState, Removal, SnapshotPart, Stack, StackSnapshot, State, Task, VolumeReplica,
 };
 
 /// No trash keeps a volume longer, milliseconds. The record has the stack's secrets, and goes then.
@@ -257,14 +256,7 @@ impl State {
         let mut parts = self.parts_of(&with_all);
         parts.retain(|part: &SnapshotPart| !part.is_folder());
 
-        let mut snapshot = StackSnapshot { parts, ..self.snapshot_of(Some(stack), name, None, now_ms) };
-        // A stack that is down has no task that shows what has completed.
-        if down.is_some()
-            && let Some(release) = self.releases.get(name).and_then(Releases::present)
-        {
-            Arc::make_mut(&mut snapshot.content).completed_services.extend(release.completed.iter().cloned());
-        }
-        Some(snapshot)
+        Some(StackSnapshot { parts, ..self.snapshot_of(Some(stack), name, None, now_ms) })
     }
 
     /// The last removal of a stack's volumes, if it is the next step of `undo`. The first `up` after a `down -v` does not hide it.

@@ -22,3 +22,8 @@ pub(super) fn forgets_left_out_services(state: &State) -> bool {
 pub(super) fn forgets_completed_services(state: &State) -> bool {
     state.predates(Level::V0_4)
 }
+
+/// Before 0.5, the snapshot of a stack that was down recorded no completed service.
+pub(super) fn forgets_what_completed_before_down(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
