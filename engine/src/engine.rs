@@ -16,6 +16,7 @@ mod data_dir;
 mod discarded;
 mod event;
 mod exec;
+mod file_digests;
 mod files;
 mod first_start;
 mod folders;
@@ -54,6 +55,7 @@ pub use attach::{AttachError, AttachEvent, AttachInput, AttachOptions, AttachSes
 pub use data_dir::{DataDirError, read_format};
 pub use event::{Event, EventKind, EventReceiver};
 pub use exec::{ExecOptions, ExecSession};
+pub use file_digests::FileDigests;
 pub use files::FilesError;
 pub use layer::ContainerFiles;
 pub use lifecycle::StartSettings;

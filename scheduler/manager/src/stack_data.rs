@@ -15,6 +15,7 @@ mod host_paths;
 mod image;
 pub(crate) mod job;
 mod legacy;
+mod mounted_files;
 mod node;
 mod passphrase;
 mod quiet;

@@ -60,6 +60,7 @@ mod listening_sockets;
 mod log_drivers;
 mod logs;
 mod lost_folders;
+mod mounted_migrations;
 mod names;
 mod next_steps;
 mod objects;

@@ -130,36 +130,3 @@ fn anonymous_volumes_of_a_step_go_with_a_restore_and_a_down() {
         assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "", "{command}");
     }
 }
-
-#[test]
-fn undo_takes_back_a_migration_that_only_a_mounted_file_has_brought() {
-    let host = Host::with_busybox();
-    let file = |version: u8| {
-        host.stack(&format!(
-            "x-snapshots: {{before_up: true}}
-services:
-  migrate: {{image: busybox, command: sh -c 'cat /steps/* | sh', volumes: ['./steps:/steps', 'data:/data']}}
-  web:
-    image: busybox
-    init: true
-    command: sleep infinity
-    environment: [V={version}]
-    volumes: ['data:/data']
-    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
-volumes: {{data: {{}}}}"
-        ));
-    };
-    host.write("steps/1", "true\n");
-    for version in [1, 2] {
-        file(version);
-        host.up();
-    }
-    host.exec("web", "echo 42 >/data/orders");
-
-    host.write("steps/2", "rm /data/orders\n");
-    host.up();
-    assert_eq!(host.exec("web", "ls /data").trim(), "");
-    host.orch(&["undo"]).ok();
-    assert_eq!(host.exec("web", "echo $V; cat /data/orders").trim(), "2\n42");
-    host.down();
-}

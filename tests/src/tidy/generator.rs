@@ -85,6 +85,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "POST /v1/nodes/{id}/plan",
             "POST /v1/missing-paths",
             "POST /v1/inspect-paths",
+            "POST /v1/file-digests",
             "POST /v1/image/removal/plan",
             "POST /v1/containers/{id}/wait",
             "POST /v1/containers/{id}/attach",

@@ -10,6 +10,7 @@ mod before_down;
 mod before_run;
 mod changes;
 mod legacy;
+mod mounted_files;
 mod occasion;
 mod series;
 mod snapshots;
@@ -221,13 +222,18 @@ impl State {
                 self.add_release(&mut releases, release);
             }
             self.record_change(name, &mut releases, deployed, occasion);
+            self.note_migrated_files(name, &mut releases, occasion, None);
         } else {
-            if let Some(snapshot) = snapshot
-                && self.is_step_for_undo(name, &releases, occasion, &snapshot)
+            if let Some(id) = &snapshot
+                && self.is_step_for_undo(name, &releases, occasion, id)
             {
-                releases.later_snapshot = Some(snapshot);
+                if self.runs_edit(name, &releases, occasion, id) {
+                    releases.before_edit = Some(id.clone());
+                }
+                releases.later_snapshot = Some(id.clone());
                 releases.removed.clear();
             }
+            self.note_migrated_files(name, &mut releases, occasion, snapshot.as_ref());
             if changed.is_empty()
                 && let Some(present) = releases.kept.last_mut()
             {

@@ -75,7 +75,7 @@ pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportO
 pub use notification::{Message, Notification, NotificationCommand, NotificationSettings};
 pub use problem::{Problem, ProblemKind};
 pub use quieted::Quieted;
-pub use release::{Release, ReleaseOrigin, ReleaseResult, Releases, Series};
+pub use release::{MigratedFiles, Release, ReleaseOrigin, ReleaseResult, Releases, Series};
 pub use removal::Removal;
 pub use replica::{Failover, VolumeReplica};
 pub use request::Requests;

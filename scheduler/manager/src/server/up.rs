@@ -1,5 +1,6 @@
 //! The routes that take a stack file: `plan`, `up` and `run`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -64,6 +65,10 @@ impl<'s> Up<'s> {
 
         let mut services = affected_services(server, &spec, &options.services, options.no_deps)?;
         services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
+        options.mounted_files = match &server.data {
+            Some(data) => data.mounted_files(&spec, &services).await,
+            None => BTreeMap::new(),
+        };
         let Resolved { mut images, missing } = image::resolve(server, services.into_iter()).await;
         // An image that has yet to be pulled has no ID.
         images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));

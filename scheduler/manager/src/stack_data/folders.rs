@@ -42,9 +42,7 @@ impl Data {
     /// By path, the findings of the nodes that answer.
     pub(crate) async fn inspect_paths(&self, paths: BTreeSet<String>) -> BTreeMap<String, BTreeMap<NodeId, Finding>> {
         let paths: Vec<String> = paths.into_iter().collect();
-        let nodes: Vec<NodeId> = self.read(|state| {
-            state.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).map(|(id, _)| id.clone()).collect()
-        });
+        let nodes = self.ready_nodes();
         let answers = fan_out(&nodes, |node| self.findings_of(node, &paths)).await;
 
         let mut found: BTreeMap<String, BTreeMap<NodeId, Finding>> =
@@ -55,6 +53,12 @@ impl Data {
             }
         }
         found
+    }
+
+    pub(super) fn ready_nodes(&self) -> Vec<NodeId> {
+        self.read(|state| {
+            state.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).map(|(id, _)| id.clone()).collect()
+        })
     }
 
     /// The findings of a node in the order of the paths; `None` if it does not answer.
@@ -78,7 +82,7 @@ impl Data {
         tokio::time::timeout(NODE_TIMEOUT, answer).await.ok()?
     }
 
-    async fn answer_of<T: DeserializeOwned>(&self, node: &NodeId, call: RawCall) -> Option<T> {
+    pub(super) async fn answer_of<T: DeserializeOwned>(&self, node: &NodeId, call: RawCall) -> Option<T> {
         let body = self.ask(node, call, None).await.ok()?;
         serde_json::from_slice(&to_bytes(body, MAX_ANSWER_BYTES).await.ok()?).ok()
     }

@@ -37,3 +37,8 @@ pub(super) fn can_stop_writers(state: &State) -> bool {
 pub(super) fn sees_no_writes(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, an `up` that only ran a migration again got no snapshot.
+pub(super) fn ignores_mounted_migrations(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

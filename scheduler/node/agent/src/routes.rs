@@ -71,6 +71,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::MISSING_PATHS, system::missing_paths)
         .serve(&routes::EMPTY_PATHS, system::empty_paths)
         .serve(&routes::INSPECT_PATHS, paths::inspect)
+        .serve(&routes::FILE_DIGESTS, paths::digests)
         .serve(&routes::REPLACED_BINDS, paths::replaced_binds)
         .serve(&routes::PROBE_TUNNEL, system::probe_tunnel)
         .serve(&routes::DISK_USE, system::disk_use)

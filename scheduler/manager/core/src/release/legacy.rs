@@ -103,11 +103,6 @@ pub(super) fn run_takes_no_snapshot(state: &State) -> bool {
     state.predates(Level::V0_4)
 }
 
-/// Before 0.5, an `up` that only ran a migration again got no snapshot.
-pub(super) fn ignores_mounted_migrations(state: &State) -> bool {
-    state.predates(Level::V0_5)
-}
-
 /// Before 0.5, a release that was ready stayed so, whatever it answered later.
 pub(super) fn keeps_first_verdict(state: &State) -> bool {
     state.predates(Level::V0_5)

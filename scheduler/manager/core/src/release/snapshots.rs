@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use orch_spec::model::MountSource;
 use orch_spec::snapshot::Cause;
 use orch_spec::stay_of_removed;
 
@@ -210,9 +209,10 @@ impl State {
             Command::ApplyStack(request) if request.spec.name == name => {
                 let plan = &answer.plan;
                 let changes_anything = is_release || !plan.is_empty() || !plan.settings.is_empty();
-                let touches_data = is_release
-                    || plan.unordered().any(|operation| self.may_cost_data(operation))
-                    || next.reruns_mounted_migration(name, &self.completed_services(name));
+                let has_new_migrations = releases
+                    .is_some_and(|releases| !next.changed_migrations(name, releases, &request.options).is_empty());
+                let touches_data =
+                    is_release || has_new_migrations || plan.unordered().any(|operation| self.may_cost_data(operation));
                 request.options.snapshot && changes_anything
                     || has_before_up(&stack.data) && touches_data
                     || request.options.renew_anonymous_volumes && self.renews_protected_data(name, answer)
@@ -236,22 +236,6 @@ impl State {
         let task = operation.task.as_ref().and_then(|id| self.tasks.get(id));
         let has_own_data = task.is_some_and(|task| task.is_replica() && !task.status.anonymous_volumes.is_empty());
         operation.verb == Verb::Recreate || operation.verb == Verb::Remove && has_own_data
-    }
-
-    /// Whether a migration that had completed runs again, and mounts files of the host. No release shows a new file among those.
-    fn reruns_mounted_migration<'n>(&self, stack: &str, completed: impl IntoIterator<Item = &'n String>) -> bool {
-        if legacy::ignores_mounted_migrations(self) {
-            return false;
-        }
-
-        for task in completed.into_iter().flat_map(|name| self.service_tasks(stack, name)) {
-            let mut mounts = self.revision(task.revision).spec.volumes.iter();
-            let has_files = mounts.any(|mount| matches!(mount.source, MountSource::Bind { .. }));
-            if has_files && task.is_wanted() && self.is_awaited(task) && !self.has_completed(task) {
-                return true;
-            }
-        }
-        false
     }
 
     /// Whether the last entry has found a snapshot that was taken for it.
@@ -307,15 +291,16 @@ impl State {
         if releases.has_open_way_back() {
             return false;
         }
-        if legacy::stops_at_every_entry(self) || releases.later_snapshot.is_some() {
+        if legacy::stops_at_every_entry(self) {
+            return true;
+        }
+        if self.runs_edit(name, releases, occasion, id) || releases.later_snapshot.is_some() && !releases.undoes_edit()
+        {
             return true;
         }
 
         let leads_to_release = self.last_step(name, Some(releases)).is_ok_and(|undo| undo.snapshot.cause == Cause::Up);
-        let is_repetition = |snapshot: &StackSnapshot| {
-            only_recreates(occasion, snapshot, &self.stacks[name])
-                && !self.reruns_mounted_migration(name, &snapshot.content.completed_services)
-        };
+        let is_repetition = |snapshot: &StackSnapshot| only_recreates(occasion, snapshot, &self.stacks[name]);
         !leads_to_release || !self.snapshots.get(id).is_some_and(is_repetition)
     }
 
@@ -339,6 +324,7 @@ impl State {
 
         self.note_fresh_snapshot(id, stack);
         let mut all = self.undo_snapshots_by_need(stack);
+        all.retain(|snapshot| !self.stays_for_migration(stack, &snapshot.id));
         let is_spared = |snapshot: &StackSnapshot| self.has_replaced_data(snapshot) || snapshot.is_of_down();
         if legacy::guesses_real_data(self) {
             spare_only_copies(&mut all, is_spared, legacy::likely_real_data);
@@ -408,6 +394,7 @@ impl State {
             let steps = [releases.last_ready(), releases.first_attempt(), self.step_before_passwords(releases)];
             needed.extend(steps.into_iter().flatten().filter_map(|(_, next)| next.snapshot.as_ref()));
             needed.extend(releases.before_run.as_ref().map(|(_, id)| id));
+            needed.extend(releases.before_edit.iter().filter(|_| releases.undoes_edit()));
         }
 
         let oldest_kept = all.get(..=all.len().saturating_sub(KEPT_FOR_UNDO)).unwrap_or_default();
@@ -428,6 +415,8 @@ impl State {
         releases.later_snapshot.take_if(|snapshot| snapshot == id);
         releases.fresh_snapshot.take_if(|(snapshot, _)| snapshot == id);
         releases.before_run.take_if(|(_, snapshot)| snapshot == id);
+        releases.before_edit.take_if(|snapshot| snapshot == id);
+        releases.before_migrations.remove(id);
 
         releases.drop_useless();
         self.releases.retain(|_, releases| !releases.kept.is_empty() || releases.fresh_snapshot.is_some());

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::model::NetworkSpec;
+use orch_spec::request::MountedFiles;
 use serde::{Deserialize, Serialize};
 
 use super::revision::RevisionId;
@@ -26,6 +27,15 @@ pub struct Releases {
     /// The service whose new version a `run` has migrated the data to, and the ID of the snapshot from before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before_run: Option<(String, String)>,
+    /// By service, the mounted files with which a migration has last run.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrated_files: BTreeMap<String, MigratedFiles>,
+    /// The IDs of the snapshots from before a migration had other files, each with the log's time until which it stays.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub before_migrations: BTreeMap<String, u64>,
+    /// The last of them that has become a step of `undo` by an edit of those files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before_edit: Option<String>,
     /// The ID of the last restore that was an `undo`.
     pub last_undo: Option<String>,
     /// What the stack had beside its services at its last `down`.
@@ -44,6 +54,16 @@ pub struct Releases {
     /// The last writes of Swarm's clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub series: Option<Series>,
+}
+
+/// The files of the host that a migration has run with.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MigratedFiles {
+    /// Their digests.
+    pub files: MountedFiles,
+    /// The log's time of the first `up` with them.
+    pub since: u64,
 }
 
 /// Writes of different services that have followed one another closely, as those of `docker stack deploy` do.

@@ -84,6 +84,26 @@ pub struct PathView {
     pub has_lost_writes: bool,
 }
 
+/// The files of a node that a service mounts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DigestQuery {
+    /// The absolute paths of files and folders.
+    pub paths: Vec<String>,
+    /// The paths that containers may write to.
+    pub writable: Vec<String>,
+}
+
+/// Digests of files. Each is null if there is no such file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DigestsView {
+    /// Of the names and contents of the files to which no container writes.
+    pub unwritten: Option<u64>,
+    /// Of the names of the other files.
+    pub written: Option<u64>,
+}
+
 /// A folder with the data of a stack, on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

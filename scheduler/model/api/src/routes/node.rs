@@ -25,6 +25,8 @@ routes! {
     EMPTY_PATHS: GET "/v1/empty-paths", Query<crate::node::host_paths::PathsQuery> => Vec<String>, Admin, Closed, CalledNode;
     /// What the node has at each of the given paths.
     INSPECT_PATHS: POST "/v1/inspect-paths", Json<Vec<String>> => Vec<crate::node::host_paths::PathView>, Admin, Closed, CalledNode;
+    /// Digests of the files that the node has at some paths.
+    FILE_DIGESTS: POST "/v1/file-digests", Json<crate::node::host_paths::DigestQuery> => crate::node::host_paths::DigestsView, Admin, Closed, CalledNode;
     /// By task of a stack, the sources of bind mounts that are no longer what its running container has mounted.
     REPLACED_BINDS: GET "/v1/replaced-binds/{name}", () => std::collections::BTreeMap<String, Vec<String>>, Admin, Closed, CalledNode;
     /// Probes the tunnel from the node to the node with this ID. Returns why it fails; null if no fault is found.

@@ -5,7 +5,7 @@ mod effect;
 mod goal;
 mod selection;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,22 @@ pub struct UpOptions {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schemars(skip))]
     pub replaced_binds: BTreeMap<TaskId, Vec<String>>,
+    /// With `before_up`: the files of the host that each migration mounts. The leader sets it, whatever a client has sent.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(test, schemars(skip))]
+    pub mounted_files: BTreeMap<String, MountedFiles>,
+}
+
+/// Digests of the files that a service mounts, from each node that has some.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MountedFiles {
+    /// Of the names and contents of the files to which no container writes.
+    pub unwritten: BTreeSet<u64>,
+    /// Of the names of the other files.
+    pub written: BTreeSet<u64>,
+    /// A node has not answered.
+    pub is_partial: bool,
 }
 
 /// What `act` does to tasks that exist.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{self, State};
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::host_paths::{PathKind, PathView};
-use orch_engine::engine::PathWrites;
+use orch_api::host_paths::{DigestQuery, DigestsView, PathKind, PathView};
+use orch_engine::engine::{FileDigests, PathWrites};
 use orch_engine::lasting_id;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -68,6 +68,19 @@ pub(super) async fn replaced_binds(
             }
         }
         Ok(Json(replaced))
+    })
+    .await
+}
+
+pub(super) async fn digests(State(shared): State<Arc<Shared>>, Json(query): Json<DigestQuery>) -> Answer<DigestsView> {
+    let permit = begin_inspection()?;
+    blocking(move || {
+        let _permit = permit;
+        let paths: Vec<PathBuf> = query.paths.into_iter().map(PathBuf::from).collect();
+        let writable: Vec<PathBuf> = query.writable.into_iter().map(PathBuf::from).collect();
+
+        let FileDigests { unwritten, written } = shared.engine.file_digests(&paths, &writable);
+        Ok(Json(DigestsView { unwritten, written }))
     })
     .await
 }
