@@ -67,7 +67,7 @@ class Echo(BaseHTTPRequestHandler):
         text = f"who={os.environ.get('WHO')}\n{self.command} {self.path}\nbody={digest}\npeer={self.client_address[0]}\n{self.headers}".encode()
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(text), text))
 
-    do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = do_PROPFIND = answer
+    do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = do_OPTIONS = do_PROPFIND = answer
 
 
 ThreadingTCPServer.allow_reuse_address = True

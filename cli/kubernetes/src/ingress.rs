@@ -72,9 +72,18 @@ fn judge(route: &Route, at: Place<'_>, draft: &mut Draft) -> bool {
         sticky,
         compress,
         headers,
+        deny,
+        rate_limit,
+        // Only with a login, which is refused.
+        preflight: _,
+        unavailable_page,
     } = route;
-    let restrictions =
-        [("allow", allow.is_some()), ("basic_auth", basic_auth.is_some()), ("forward_auth", forward_auth.is_some())];
+    let restrictions = [
+        ("allow", allow.is_some()),
+        ("deny", !deny.is_empty()),
+        ("basic_auth", basic_auth.is_some()),
+        ("forward_auth", forward_auth.is_some()),
+    ];
     for (key, _) in restrictions.into_iter().filter(|(_, is_set)| *is_set) {
         let hint = "remove it, and protect the route in your ingress controller before you apply the export";
         draft.refuse(at.key(key), format!("an Ingress has no `{key}`, so the route would be open to all"), hint);
@@ -89,8 +98,14 @@ fn judge(route: &Route, at: Place<'_>, draft: &mut Draft) -> bool {
     if *h2c || *https {
         draft.warn(at.key("protocol"), "`protocol` becomes `appProtocol`, which some ingress controllers ignore");
     }
-    let keys =
-        [("strip_path", *strip_path), ("sticky", *sticky), ("compress", *compress), ("headers", !headers.is_empty())];
+    let keys = [
+        ("strip_path", *strip_path),
+        ("sticky", *sticky),
+        ("compress", *compress),
+        ("headers", !headers.is_empty()),
+        ("rate_limit", rate_limit.is_some()),
+        ("unavailable_page", unavailable_page.is_some()),
+    ];
     draft.leave_out(at, BY_CONTROLLER, &keys);
     true
 }

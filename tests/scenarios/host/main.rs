@@ -48,6 +48,7 @@ mod idle;
 mod image_builds;
 mod image_files;
 mod ingress;
+mod ingress_clients;
 mod ingress_keys;
 mod ingress_transparency;
 mod jobs;

@@ -83,14 +83,17 @@ fn route(state: &State, served: &ServedRoute<'_>, mut problems: Vec<String>) -> 
 
     let mut known_users = assigned.users.iter().flat_map(|secret| users(&secret.0).unwrap_or_default());
     let has_hashes = known_users.any(|user| !matches!(user.password, Password::Plain(_)));
-    if served.revision.has_newer_routes() || has_hashes {
-        let old = state.proxy_nodes().filter(|node| !node.has_ability(NodeFacts::ROUTE_KEYS));
-        problems.extend(old.map(|node| {
-            format!(
+    let abilities = [
+        (NodeFacts::ROUTE_KEYS, served.revision.has_newer_routes() || has_hashes),
+        (NodeFacts::CLIENT_LIMITS, route.has_keys_of_0_5()),
+    ];
+    for node in state.proxy_nodes() {
+        if abilities.iter().any(|(ability, is_needed)| *is_needed && !node.has_ability(ability)) {
+            problems.push(format!(
                 "ingress on {}: its version of orch lacks keys that service {} uses; upgrade it",
                 node.facts.hostname, served.service
-            )
-        }));
+            ));
+        }
     }
 
     let (scheme, public, usual) =

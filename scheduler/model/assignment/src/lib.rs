@@ -434,6 +434,8 @@ impl NodeFacts {
     /// In that list: the node's proxy knows the keys of [`Route::has_newer_keys`](orch_spec::ingress::Route::has_newer_keys), hashed
     /// passwords and containers on the network of their host.
     pub const ROUTE_KEYS: &str = "route-keys";
+    /// In that list: the node's proxy knows the keys of [`Route::has_keys_of_0_5`](orch_spec::ingress::Route::has_keys_of_0_5).
+    pub const CLIENT_LIMITS: &str = "client-limits";
     /// In that list: the node knows `userns_mode: keep-id`.
     pub const KEEP_ID: &str = "keep-id";
     /// In that list: the node knows the links `#.SERVICE` and `STACK-SERVICE-#`, which stand for one link for each replica.

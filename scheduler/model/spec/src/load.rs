@@ -24,6 +24,7 @@ pub(crate) mod merge;
 pub(crate) mod moved_keys;
 pub(crate) mod normalize;
 pub mod output;
+mod pages;
 mod read;
 pub(crate) mod scalar;
 pub(crate) mod schema;
@@ -307,6 +308,7 @@ impl<'a> Loader<'a> {
         if !self.request.skip.env_files {
             self.resolve_env_files(&mut tree, &scope, &is_selected);
         }
+        self.resolve_pages(&mut tree, &is_selected);
         if let Some(copy) = &project.copy {
             copy::proxies::leave_out(&mut self.report, &self.files, &mut tree, copy);
         }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 
 use crate::backend::Claim;
@@ -49,6 +49,15 @@ impl Exchange {
     pub(crate) fn refuse(&mut self, (status, why): Refusal) -> Response<()> {
         self.record.reason = why;
         self.text(status, format!("{status}: {why}\n"))
+    }
+
+    /// A refusal with the user's own page. Only the history has its reason.
+    pub(crate) fn page(&mut self, (status, why): Refusal, html: &str) -> Response<()> {
+        self.record.reason = why;
+        let mut response = self.text(status, html.to_owned());
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! The way of a request: `listener` (PROXY protocol, TLS) → [`http1`] or [`http2`] → `request` (route and restrictions; [`target`] and
 //! [`headers`] are pure) → `relay` (`forward_auth`, `sticky`, `compress`) → `forward` → `backend`. `clients` limits connections and requests,
-//! and ends those that stall. `history` keeps the latest requests, and `answers` judges their statuses.
+//! and ends those that stall. `rates` counts for `rate_limit`. `history` keeps the latest requests, and `answers` judges their statuses.
 //!
 //! Deliberately absent: caching, rewriting, and the ordering of certificates, which is the leader's work.
 #![forbid(unsafe_code)]
@@ -28,8 +28,10 @@ mod interim;
 mod limits;
 mod link;
 mod listener;
+mod preflight;
 mod process;
 mod protocol;
+mod rates;
 mod refusal;
 mod relay;
 mod request;

@@ -22,6 +22,7 @@ use crate::forward::Destination;
 use crate::forward_auth;
 use crate::headers::{self, Origin};
 use crate::interim::{Client, Interims};
+use crate::preflight;
 use crate::refusal::{Refusal, bad};
 use crate::table::Entry;
 
@@ -62,9 +63,10 @@ impl Relay<'_, '_> {
         prefix_bytes: usize,
     ) -> Result<Response<()>, Refusal> {
         let (entry, protocol) = (self.entry, headers::upgrade(request.headers()));
+        let is_preflight = preflight::passes_login(&entry.route, &request);
         headers::forward(request.headers_mut(), self.origin, &self.exchange.open.connection.peer_header, self.host);
         let mut admission = None;
-        if let Some(auth) = &entry.route.forward_auth {
+        if let Some(auth) = entry.route.forward_auth.as_ref().filter(|_| !is_preflight) {
             let (mut answer, claim) = Box::pin(self.ask(auth, &request)).await?;
             detach(&mut answer)?;
             if !answer.status().is_success() {
@@ -85,7 +87,16 @@ impl Relay<'_, '_> {
         if entry.route.strip_path {
             strip_path(&mut request, &entry.route.path, prefix_bytes).ok_or(bad("the path is not valid"))?;
         }
-        let mut response = self.send(request, protocol).await?;
+        let mut response = match (self.send(request, protocol).await, &entry.route.unavailable_page) {
+            (Err((status @ StatusCode::SERVICE_UNAVAILABLE, why)), Some(page)) => {
+                self.exchange.page((status, why), page)
+            }
+            (answer, _) => answer?,
+        };
+        if is_preflight {
+            preflight::strip_answer(response.headers_mut());
+            self.exchange.content = Content::Own(None);
+        }
         // The service may have renewed the session.
         for cookie in admission.iter().flat_map(|(_, answer)| answer.get_all(SET_COOKIE)) {
             response.headers_mut().append(SET_COOKIE, cookie.clone());

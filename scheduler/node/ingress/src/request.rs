@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use hyper::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderValue, LOCATION, SET_COOKIE, VARY, WWW_AUTHENTICATE,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderValue, LOCATION, RETRY_AFTER, SET_COOKIE, VARY,
+    WWW_AUTHENTICATE,
 };
 use hyper::{Method, Request, Response, StatusCode, Version};
 use orch_spec::ingress::{Tls, host};
@@ -17,10 +18,11 @@ use crate::headers::{self, Origin};
 use crate::history::Record;
 use crate::interim::Interims;
 use crate::limits::MAX_HEAD_BYTES;
+use crate::preflight;
 use crate::refusal::{AMBIGUOUS_LENGTH, HEAD_TOO_LARGE, Refusal, bad};
 use crate::relay::Relay;
 use crate::server::Server;
-use crate::table::{Entry, Table};
+use crate::table::{Entry, Host, Table};
 use crate::target;
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -69,7 +71,7 @@ pub(crate) async fn answer(
         }
     }
     // A maintenance page says when to come back (RFC 9110, 15.6.4). It proves nothing about a release.
-    if status == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(hyper::header::RETRY_AFTER) {
+    if status == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(RETRY_AFTER) {
         exchange.record.visit = None;
     }
     (exchange.record.status, exchange.open.is_answered) = (status.as_u16(), true);
@@ -164,7 +166,12 @@ async fn serve(
         target::Choice::Ambiguous => return Err(AMBIGUOUS_PATH),
     };
     exchange.counter = Some(Arc::clone(&entry.counter));
-    let served = match intercept(exchange, table, entry, origin, &request, (&header, prefix_bytes)).await {
+    let limited = if host.limits_clients { limit_client(exchange, host, entry, origin, path) } else { None };
+    let own_answer = match limited {
+        Some(refusal) => Ok(Some(refusal)),
+        None => intercept(exchange, table, entry, origin, &request, (&header, prefix_bytes)).await,
+    };
+    let served = match own_answer {
         Ok(None) => Relay { exchange, entry, origin, host: &header, interims }.run(request, prefix_bytes).await,
         Ok(Some(response)) => Ok(response),
         Err(refusal) => Err(refusal),
@@ -180,6 +187,35 @@ async fn serve(
         }
     }
     Ok(response)
+}
+
+/// The refusal by `deny` or `rate_limit`. It comes before a login, so that a client cannot go on guessing passwords.
+fn limit_client(
+    exchange: &mut Exchange,
+    host: &Host,
+    chosen: &Entry,
+    origin: Origin,
+    path: &str,
+) -> Option<Response<()>> {
+    let routes = host.entries.iter().map(|entry| &entry.route);
+    let meant = routes.filter(|route| route.limits_clients() && target::may_mean(path, &chosen.route, route));
+
+    // A client that a trusted proxy has not named may be any.
+    let mut denied = meant.clone().flat_map(|route| &route.deny);
+    if denied.any(|subnet| origin.client.is_none_or(|client| subnet.contains(&client))) {
+        return Some(exchange.refuse((StatusCode::FORBIDDEN, "this address is denied")));
+    }
+
+    let client = origin.client.unwrap_or(exchange.open.connection.peer);
+    for route in meant {
+        let Some(limit) = route.rate_limit else { continue };
+        let Err(wait) = exchange.server.rates.take(route, limit, client, exchange.began) else { continue };
+
+        let mut response = exchange.refuse((StatusCode::TOO_MANY_REQUESTS, "this client has sent too many requests"));
+        response.headers_mut().insert(RETRY_AFTER, (wait.as_secs() + 1).into());
+        return Some(response);
+    }
+    None
 }
 
 /// The proxy's own answer for a route, if it has one. `header` is the `Host`, and `prefix_bytes` of the path have matched the route.
@@ -207,7 +243,7 @@ async fn intercept(
         let port = if is_direct { format!(":{}", table.https_port) } else { String::new() };
         return redirect(format!("https://{name}{port}{target}")).map(Some);
     }
-    if route.basic_auth.is_some() {
+    if route.basic_auth.is_some() && !preflight::passes_login(route, request) {
         let authorization = request.headers().get(AUTHORIZATION).and_then(|it| it.to_str().ok());
         if !Box::pin(entry.users.knows(authorization.unwrap_or_default())).await {
             let mut response =

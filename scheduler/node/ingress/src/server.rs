@@ -18,6 +18,7 @@ use crate::clients::Clients;
 use crate::container_change::ContainerChange;
 use crate::history::{self, History};
 use crate::protocol::Statistics;
+use crate::rates::Rates;
 use crate::table::{Pool, Table};
 use crate::workers::Workers;
 
@@ -26,6 +27,7 @@ pub(crate) struct Server {
     pub(crate) tls: TlsAcceptor,
     pub(crate) backends: Backends,
     pub(crate) clients: Clients,
+    pub(crate) rates: Rates,
     pub(crate) history: History,
     pub(crate) workers: Workers,
 }
@@ -66,6 +68,7 @@ impl Server {
             tls: Arc::new(tls).into(),
             backends: Backends::default(),
             clients: Clients::new(limit),
+            rates: Rates::new(),
             history: History::default(),
             workers,
         }

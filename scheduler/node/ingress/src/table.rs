@@ -41,6 +41,8 @@ pub(crate) struct Table {
 pub(crate) struct Host {
     /// In the order of [`target::precedence`]; never empty.
     pub(crate) entries: Vec<Entry>,
+    /// One of them has `deny` or `rate_limit`.
+    pub(crate) limits_clients: bool,
     pub(crate) certificate: Option<(KeyedChain, Certificate)>,
 }
 
@@ -160,6 +162,7 @@ impl Table {
         }
         for (&name, host) in &mut hosts {
             host.entries.sort_by_key(|entry| target::precedence(&entry.route));
+            host.limits_clients = host.entries.iter().any(|entry| entry.route.limits_clients());
             let Some(pair) = assigned.certificates.get(name) else { continue };
             let known = former.hosts.get(name).and_then(|host| host.certificate.as_ref());
             // Certificate and key are two secrets, which do not fit between their updates.

@@ -93,20 +93,36 @@ pub fn choose<'e, 'p, E>(entries: &'e [E], route: impl Fn(&E) -> &Route, path: &
     }
     let Some(Certain { names, climbs }) = certain(path) else { return Choice::Route(chosen, rest) };
     let own = route(chosen);
-    let depth = |route: &Route| route.path.split('/').filter(|it| !it.is_empty()).count();
-    let may_reach = |other: &Route| {
-        let mut pairs = other.path.split('/').filter(|it| !it.is_empty()).zip(&names);
-        depth(other) > depth(own) && pairs.all(|(wanted, name)| name.eq_ignore_ascii_case(wanted.as_bytes()))
-    };
     let is_other_guard = |other: &&Route| other.is_restricted() && other.restrictions() != own.restrictions();
     // The service of `forward_auth` has rules for paths, too.
     if depth(own) > names.len()
         || climbs && own.forward_auth.is_some()
-        || entries.iter().map(&route).filter(is_other_guard).any(may_reach)
+        || entries.iter().map(&route).filter(is_other_guard).any(|other| may_reach(&names, own, other))
     {
         return Choice::Ambiguous;
     }
     Choice::Route(chosen, rest)
+}
+
+/// Whether a server may take a path for one of the route `other`, although [`choose`] has given it to `own`. The `deny` and the
+/// `rate_limit` of that route then hold, too.
+pub(crate) fn may_mean(path: &str, own: &Route, other: &Route) -> bool {
+    let is_spelled_as_own = path.starts_with(&own.path);
+    let is_overruled = is_spelled_as_own && depth(other) < depth(own);
+    if !is_overruled && strip_prefix(path, &other.path, true).is_some() {
+        return true;
+    }
+    certain(path).is_some_and(|certain| may_reach(&certain.names, own, other))
+}
+
+/// Whether a path that begins with these names may lead into a route below its own.
+fn may_reach(names: &[Vec<u8>], own: &Route, other: &Route) -> bool {
+    let mut pairs = other.path.split('/').filter(|segment| !segment.is_empty()).zip(names);
+    depth(other) > depth(own) && pairs.all(|(wanted, name)| name.eq_ignore_ascii_case(wanted.as_bytes()))
+}
+
+fn depth(route: &Route) -> usize {
+    route.path.split('/').filter(|segment| !segment.is_empty()).count()
 }
 
 /// A path with its query, with escapes for the bytes that hyper does not take; `None` if it has none. Browsers escape them, too.

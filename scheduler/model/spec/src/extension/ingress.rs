@@ -3,15 +3,18 @@
 mod forward_auth;
 mod headers;
 pub mod host;
+mod rate_limit;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 pub use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 pub use self::forward_auth::ForwardAuth;
+pub use self::rate_limit::RateLimit;
 pub use self::users::{Password, User, users};
 use crate::syntax::suggest::suggest;
 use crate::syntax::value::Data;
@@ -24,7 +27,13 @@ const DEFAULT_PORT: u16 = 80;
 pub(crate) const MAX_ROUTES: usize = 1000;
 /// Far more than the prefix of an application needs.
 const MAX_PATH_BYTES: usize = 1024;
-pub(crate) const KEYS: [&str; 13] = [
+/// The key of a route that names a file.
+pub(crate) const PAGE_KEY: &str = "unavailable_page";
+/// Enough for a notice with its styles and a small logo.
+pub(crate) const MAX_PAGE_BYTES: usize = 64 << 10;
+/// The pages of all routes of a service. Each is a part of its route, which every node gets.
+pub(crate) const MAX_PAGES_BYTES: usize = 512 << 10;
+pub(crate) const KEYS: [&str; 17] = [
     "host",
     "path",
     "strip_path",
@@ -38,6 +47,10 @@ pub(crate) const KEYS: [&str; 13] = [
     "sticky",
     "compress",
     "headers",
+    "deny",
+    "rate_limit",
+    "preflight",
+    PAGE_KEY,
 ];
 
 /// One route.
@@ -77,14 +90,30 @@ pub struct Route {
     /// Headers of its answers, by their names in lower case. An empty value removes one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
+    /// Clients that are not served, whatever `allow` says.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deny: Vec<IpNet>,
+    /// How many requests each client may send to one node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_limit: Option<RateLimit>,
+    /// A browser's preflight (CORS) needs no login.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub preflight: bool,
+    /// The HTML that clients get while no container is ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unavailable_page: Option<Arc<str>>,
 }
 
-/// Which clients a route refuses. Whatever compares or carries over restrictions uses this, so that it misses none.
+/// What keeps strangers from a route. Whatever compares or carries over restrictions uses this, so that it misses none.
+///
+/// `deny` and `rate_limit` are none: a route with only those is open to the public, and must not pass for a protected one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Restrictions<'r> {
     allow: Option<&'r [IpNet]>,
     basic_auth: Option<&'r String>,
     forward_auth: Option<&'r ForwardAuth>,
+    /// Only with a login.
+    preflight: bool,
 }
 
 /// The source of a certificate.
@@ -162,6 +191,23 @@ fn path(text: &str) -> Result<String, String> {
     Ok(format!("/{}", segments.join("/")))
 }
 
+fn subnets(value: &Data) -> Result<Vec<IpNet>, String> {
+    items(value).iter().map(|item| subnet(&text(item))).collect()
+}
+
+/// The loader has replaced the path of a file by its content.
+fn page(value: &Data) -> Result<Arc<str>, String> {
+    match (value, value.get("content")) {
+        (Data::Map(map), Some(Data::Text(content))) if map.len() == 1 && content.len() <= MAX_PAGE_BYTES => {
+            Ok(content.as_str().into())
+        }
+        _ => Err(format!(
+            "`{PAGE_KEY}` is the path of a file or `{{content: HTML}}`, of up to {} KiB",
+            MAX_PAGE_BYTES >> 10
+        )),
+    }
+}
+
 fn items(value: &Data) -> &[Data] {
     match value {
         Data::List(list) => list,
@@ -202,6 +248,9 @@ impl Route {
         }
         route.check_host()?;
         route.check_redirect(value)?;
+        if route.preflight && route.basic_auth.is_none() && route.forward_auth.is_none() {
+            return Err(mistake("preflight", "`preflight` has no effect without `basic_auth` or `forward_auth`"));
+        }
         Ok(route)
     }
 
@@ -224,7 +273,7 @@ impl Route {
         if *target == self.host || target.starts_with('*') {
             return Err(mistake("redirect", "`redirect` names one other host"));
         }
-        for key in ["port", "protocol", "strip_path", "sticky", "compress"] {
+        for key in ["port", "protocol", "strip_path", "sticky", "compress", "preflight", PAGE_KEY] {
             if written.get(key).is_some() {
                 return Err(mistake(key, format!("`{key}` has no effect with `redirect`")));
             }
@@ -268,9 +317,11 @@ impl Route {
                 }
                 _ => return Err("`tls` is `auto`, `none` or `{certificate: SECRET, key: SECRET}`".to_owned()),
             },
-            ("allow", _) => {
-                self.allow = Some(items(value).iter().map(|it| subnet(&text(it))).collect::<Result<_, _>>()?)
-            }
+            ("allow", _) => self.allow = Some(subnets(value)?),
+            ("deny", _) => self.deny = subnets(value)?,
+            ("rate_limit", limit) => self.rate_limit = Some(limit.parse()?),
+            ("preflight", _) => self.preflight = flag()?,
+            (PAGE_KEY, _) => self.unavailable_page = Some(page(value)?),
             ("basic_auth", _) => self.basic_auth = Some(secret(Some(value)).ok_or("`basic_auth` names a secret")?),
             ("forward_auth", _) => {
                 self.forward_auth = Some(ForwardAuth::parse(value).map_err(|why| format!("`{key}`: {why}"))?)
@@ -287,18 +338,27 @@ impl Route {
         own.into_iter().flatten().chain(&self.basic_auth)
     }
 
-    /// Whether the route refuses some clients.
+    /// Whether the route has `deny` or `rate_limit`.
+    pub fn limits_clients(&self) -> bool {
+        !self.deny.is_empty() || self.rate_limit.is_some()
+    }
+
+    /// Whether the route serves only some clients.
     pub fn is_restricted(&self) -> bool {
         self.restrictions() != Restrictions::default()
     }
 
-    /// Which clients the route refuses.
+    /// What keeps strangers from the route.
     pub fn restrictions(&self) -> Restrictions<'_> {
         // Without `..`, so that a new key must be judged here.
         let Self {
             allow,
             basic_auth,
             forward_auth,
+            preflight,
+            deny: _,
+            rate_limit: _,
+            unavailable_page: _,
             host: _,
             path: _,
             strip_path: _,
@@ -311,14 +371,20 @@ impl Route {
             compress: _,
             headers: _,
         } = self;
-        Restrictions { allow: allow.as_deref(), basic_auth: basic_auth.as_ref(), forward_auth: forward_auth.as_ref() }
+        Restrictions {
+            allow: allow.as_deref(),
+            basic_auth: basic_auth.as_ref(),
+            forward_auth: forward_auth.as_ref(),
+            preflight: *preflight,
+        }
     }
 
     /// Replaces the restrictions.
-    pub fn restrict(&mut self, Restrictions { allow, basic_auth, forward_auth }: Restrictions<'_>) {
+    pub fn restrict(&mut self, Restrictions { allow, basic_auth, forward_auth, preflight }: Restrictions<'_>) {
         self.allow = allow.map(Vec::from);
         self.basic_auth = basic_auth.cloned();
         self.forward_auth = forward_auth.cloned();
+        self.preflight = preflight;
     }
 
     /// Whether its host and path, or its wildcard and prefix, match the requests of another route.
@@ -331,6 +397,11 @@ impl Route {
     /// Whether the route has a key that 0.2.0 lacks.
     pub fn has_newer_keys(&self) -> bool {
         self.forward_auth.is_some() || self.https || self.sticky || self.compress || !self.headers.is_empty()
+    }
+
+    /// Whether the route has a key that 0.4.0 lacks.
+    pub fn has_keys_of_0_5(&self) -> bool {
+        self.limits_clients() || self.preflight || self.unavailable_page.is_some()
     }
 
     /// The route as a file has it.
@@ -358,6 +429,10 @@ impl Route {
             self.compress.then_some(Data::Bool(true)),
             (!self.headers.is_empty())
                 .then(|| Data::Map(self.headers.iter().map(|(name, it)| (name.clone(), text(it))).collect())),
+            (!self.deny.is_empty()).then(|| Data::List(self.deny.iter().map(|subnet| text(subnet)).collect())),
+            self.rate_limit.map(|limit| text(&limit)),
+            self.preflight.then_some(Data::Bool(true)),
+            self.unavailable_page.as_ref().map(|page| Data::Map([("content".into(), text(page))].into())),
         ];
         Data::Map(KEYS.into_iter().zip(values).filter_map(|(key, value)| Some((key.to_owned(), value?))).collect())
     }
@@ -386,6 +461,10 @@ mod tests {
                 https: true,
                 sticky: true,
                 compress: true,
+                deny: vec![subnet("10.0.0.0/8").unwrap()],
+                rate_limit: "9/m".parse().ok(),
+                preflight: true,
+                unavailable_page: Some("<p>$5".into()),
                 ..plain.clone()
             },
             Route { strip_path: true, port: Some(81), h2c: true, tls, allow, basic_auth: Some("u".into()), ..plain },

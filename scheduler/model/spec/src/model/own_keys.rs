@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{HealthTest, NetworkMode, Protocol, PullPolicy, ServiceSpec, StackSpec, VolumeSpec};
 use crate::extension::auto_update::{self, AutoUpdate};
 use crate::extension::egress::{self, Destination};
-use crate::extension::ingress::{self, MAX_ROUTES, Mistake, Route, mistake};
+use crate::extension::ingress::{self, MAX_PAGES_BYTES, MAX_ROUTES, Mistake, PAGE_KEY, Route, mistake};
 use crate::extension::job::JobSettings;
 use crate::extension::ready::{self, Ready};
 use crate::extension::replicate::{self, Replication};
@@ -110,6 +110,7 @@ impl ServiceSpec {
     pub(crate) fn each_route(&self) -> impl Iterator<Item = Result<Route, Mistake>> {
         let written = &self.extensions.own().routes;
         let ports = if written.is_empty() { BTreeSet::new() } else { self.tcp_ports() };
+        let mut page_bytes = 0;
         written.iter().enumerate().map(move |(index, route)| {
             if index == MAX_ROUTES {
                 return Err(mistake("", format!("a service has at most {MAX_ROUTES} routes")));
@@ -120,7 +121,16 @@ impl ServiceSpec {
             if self.deploy.mode.is_job() {
                 return Err(mistake("", "a job has no routes"));
             }
-            route.clone()?.with_default_port(&ports)
+
+            let route = route.clone()?;
+            if let Some(page) = &route.unavailable_page {
+                page_bytes += page.len();
+                if page_bytes > MAX_PAGES_BYTES {
+                    let text = format!("the pages of a service have at most {} KiB together", MAX_PAGES_BYTES >> 10);
+                    return Err(mistake(PAGE_KEY, text));
+                }
+            }
+            route.with_default_port(&ports)
         })
     }
 

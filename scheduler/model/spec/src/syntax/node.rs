@@ -147,6 +147,14 @@ impl Node {
         }
     }
 
+    /// The items of a sequence, or else the node itself.
+    pub(crate) fn one_or_list_mut(&mut self) -> &mut [Node] {
+        match self {
+            Node { value: Value::List(list), .. } => list,
+            one => std::slice::from_mut(one),
+        }
+    }
+
     pub(crate) fn as_list_mut(&mut self) -> Option<&mut Vec<Node>> {
         match &mut self.value {
             Value::List(list) => Some(list),

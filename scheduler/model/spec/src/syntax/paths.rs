@@ -141,6 +141,9 @@ impl Base<'_> {
         for file in items(service.get_mut("label_file")) {
             self.absolute(Some(file));
         }
+        for route in service.get_mut("x-ingress").into_iter().flat_map(Node::one_or_list_mut) {
+            self.absolute(route.get_mut("unavailable_page"));
+        }
         if let Some(develop) = service.get_mut("develop") {
             for watch in items(develop.get_mut("watch")) {
                 self.absolute(watch.get_mut("path"));

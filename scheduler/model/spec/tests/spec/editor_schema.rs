@@ -148,6 +148,10 @@ services:
         protocol: h2c
         tls: {certificate: word, key: word}
         allow: [10.0.0.0/8]
+        deny: 10.0.0.1
+        rate_limit: 20/s
+        preflight: true
+        unavailable_page: {content: <p>later}
         sticky: true
         compress: true
         headers: {X-Frame-Options: DENY, Server: ""}

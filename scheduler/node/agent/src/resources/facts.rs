@@ -76,6 +76,7 @@ pub(crate) fn facts(shared: &Shared) -> NodeFacts {
         &[orch_spec::egress::KEY, NodeFacts::ENCRYPTION, orch_spec::log_driver::ABILITY, orch_spec::trust::ABILITY],
         &[NodeFacts::CONFIRMED_STOPS, NodeFacts::ANONYMOUS_VOLUMES, NodeFacts::ROUTE_KEYS, NodeFacts::KEEP_ID],
         &[NodeFacts::REPLICA_LINKS, NodeFacts::CHANGING_MTU, NodeFacts::STACK_NAMES, NodeFacts::SAVED_REMOVALS],
+        &[NodeFacts::CLIENT_LIMITS],
     ]
     .concat();
     labels.insert(NodeFacts::ABILITIES.to_owned(), abilities.join(","));

@@ -1,5 +1,6 @@
 //! The resolution of services under former rules.
 
+use orch_spec::ingress::Route;
 use orch_spec::model::{LIVE_KEYS, ServiceSpec, StackSpec};
 
 use crate::rules::Level;
@@ -25,9 +26,10 @@ pub(super) fn ignores_live_keys(state: &State) -> bool {
     state.predates(Level::V0_2)
 }
 
-/// Before 0.3, routes had none of the keys that came later, such as `forward_auth`.
+/// Before 0.3, routes had none of the keys that came later, such as `forward_auth`. Before 0.5 they lacked those such as `deny`.
 pub(super) fn lacks_keys_of_routes(state: &State, revision: &Revision) -> bool {
     state.predates(Level::V0_3) && revision.has_newer_routes()
+        || state.predates(Level::V0_5) && revision.routes.iter().any(Route::has_keys_of_0_5)
 }
 
 /// Before 0.3, the digest included `deploy.labels`, and before 0.2 the live keys too.

@@ -7,7 +7,7 @@ use crate::model::lan::is_lan_driver;
 use crate::model::{NetworkMode, NetworkSpec, ServiceSpec, StackSpec};
 use crate::syntax::code;
 use crate::syntax::diagnostic::{Diagnostic, Report};
-use crate::syntax::node::{Node, Value};
+use crate::syntax::node::Node;
 
 const NEEDS_NETWORK: &str = "needs a network with IPv4 that is not `internal`, macvlan or ipvlan";
 
@@ -98,10 +98,7 @@ fn missing_part(spec: &StackSpec, service: &ServiceSpec, route: &Route) -> Optio
 
 fn routes(tree: &mut Node) -> impl Iterator<Item = &mut Node> {
     let services = tree.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten();
-    services.filter_map(|(_, entry)| entry.node.get_mut(KEY)).flat_map(|all| match all {
-        Node { value: Value::List(list), .. } => list.as_mut_slice(),
-        one => std::slice::from_mut(one),
-    })
+    services.filter_map(|(_, entry)| entry.node.get_mut(KEY)).flat_map(Node::one_or_list_mut)
 }
 
 /// Gives all routes the names of a copy.

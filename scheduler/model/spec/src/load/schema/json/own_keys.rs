@@ -45,10 +45,11 @@ fn route() -> Value {
     let value = |key: &str| {
         let path = below(ingress::KEY, key);
         match key {
-            "strip_path" | "sticky" | "compress" => flag(),
+            "strip_path" | "sticky" | "compress" | "preflight" => flag(),
             "port" => port(),
             "protocol" => choice(&["http", "https", "h2c"]),
-            "allow" => one_or_list(&text()),
+            "allow" | "deny" => one_or_list(&text()),
+            ingress::PAGE_KEY => any_of([text(), table(&path, [("content", text())], &["content"])]),
             "headers" => mapping(&of_types(&["string", "integer", "boolean", "null"])),
             "tls" => {
                 let secrets = ["certificate", "key"];
