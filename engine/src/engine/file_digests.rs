@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use super::Engine;
 use crate::config::is_kernel_path;
 
-/// A walk of so many entries takes about a second. The entries after them go unseen.
+/// Ends the walk of a mount such as `/`. The entries after them go unseen.
 const MAX_ENTRIES: usize = 200_000;
 /// How much is read. For the files that do not fit, size and time stand in for the content.
 const MAX_READ_BYTES: u64 = 32 << 20;

@@ -475,3 +475,39 @@ fn image_of_a_bound_client_does_not_stand_in_for_a_public_one() {
     admin.orch(&["up", "-d"]).fails().says(&["bound to stack shop", "orch image pull shop:1"]);
     assert_eq!(admin.orch(&["ls", "-q"]).ok().text(), "shop");
 }
+
+#[test]
+fn nodes_read_the_files_of_a_migration_only_for_a_client_that_may_mount_them() {
+    let hosts = cluster();
+    let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
+    let (own, _) = client(&hosts, "alice", &["--stack", "shop"]);
+    admin.write("steps/1", "true\n");
+    let step = admin.folder().join("steps/1");
+    let file = format!(
+        "name: shop
+x-snapshots: {{before_up: true}}
+services:
+  migrate: {{image: busybox, command: sh /step, volumes: ['{}:/step:ro', 'data:/data']}}
+  web: {{image: busybox, command: [sleep, infinity], init: true, {VOLUME}, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}
+volumes: {{data: {{}}}}",
+        step.display()
+    );
+    admin.stack(&file);
+    laptop.stack(&file);
+
+    let accessed = || step.metadata().and_then(|found| found.accessed()).expect("the file exists");
+    admin.bash("touch -a -d 2000-01-01 steps/1").run().ok();
+    let unread = accessed();
+    call(&hosts, &own, &["plan"]).fails().says(&["is not allowed for client"]);
+    assert_eq!(accessed(), unread);
+    admin.orch(&["up", "--dry-run"]).ok();
+    assert_ne!(accessed(), unread);
+
+    admin.up();
+    admin.exec("web", "echo 42 >/data/orders");
+    admin.write("steps/1", "rm -f /data/orders\n");
+    admin.up();
+    admin.up();
+    admin.orch(&["undo"]).ok();
+    assert_eq!(admin.exec("web", "cat /data/orders").trim(), "42");
+}

@@ -65,16 +65,17 @@ impl<'s> Up<'s> {
 
         let mut services = affected_services(server, &spec, &options.services, options.no_deps)?;
         services.retain(|(service, _)| options.scale.get(*service) != Some(&0));
-        options.mounted_files = match &server.data {
-            Some(data) => data.mounted_files(&spec, &services).await,
-            None => BTreeMap::new(),
-        };
+        let changed: Vec<String> = services.iter().map(|(service, _)| (*service).to_owned()).collect();
         let Resolved { mut images, missing } = image::resolve(server, services.into_iter()).await;
         // An image that has yet to be pulled has no ID.
         images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
 
         options.replaced_binds = replaced_binds::find(server, name, &options).await;
-        let command = ApplyStack { spec, files, options, images };
+        let mut command = ApplyStack { spec, files, options, images };
+        command.options.mounted_files = match &server.data {
+            Some(data) => data.mounted_files(&command, &changed).await,
+            None => BTreeMap::new(),
+        };
         let mut checked = plannable.check(Command::ApplyStack(command.clone())).await?;
         checked.new_snapshot = new_snapshot;
         checked.warnings.extend_from_slice(&kept);

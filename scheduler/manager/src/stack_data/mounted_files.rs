@@ -5,32 +5,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_api::fan_out::fan_out;
 use orch_api::host_paths::{DigestQuery, DigestsView};
 use orch_api::routes;
-use orch_spec::model::{DependencyCondition, MountSource, MountSpec, ServiceSpec, StackSpec};
+use orch_core::ApplyStack;
+use orch_spec::model::{DependencyCondition, MountSource, MountSpec, StackSpec};
 use orch_spec::request::MountedFiles;
 
 use super::host_paths::NODE_TIMEOUT;
 use super::{Data, legacy};
+use crate::control::request;
 
 impl Data {
-    /// The value of [`orch_spec::request::UpOptions::mounted_files`] for an `up` of these services.
-    pub(crate) async fn mounted_files(
-        &self,
-        spec: &StackSpec,
-        services: &[(&str, &ServiceSpec)],
-    ) -> BTreeMap<String, MountedFiles> {
+    /// The value of [`orch_spec::request::UpOptions::mounted_files`] for an `up` that changes these services.
+    pub(crate) async fn mounted_files(&self, up: &ApplyStack, services: &[String]) -> BTreeMap<String, MountedFiles> {
         let mut found = BTreeMap::new();
+        let spec = &up.spec;
         if !spec.snapshot_policy().before_up || self.read(legacy::ignores_mounted_migrations) {
             return found;
         }
 
+        let migrations = services.iter().filter(|name| is_migration(spec, name));
+        let mut mounting: Vec<_> =
+            migrations.map(|name| (name, bind_sources(spec.services[name].volumes.iter()))).collect();
+        mounting.retain(|(_, paths)| !paths.is_empty());
+        if mounting.is_empty() {
+            return found;
+        }
+
+        // A client that may not mount a path must not make the nodes read it. The entry says why a request is refused.
+        let is_refused = self.read(|state| state.plan_up(request::initiator().as_ref(), up).is_err());
         let all_mounts = spec.services.values().flat_map(|service| &service.volumes);
         let writable = bind_sources(all_mounts.filter(|mount| !mount.read_only));
-        for (name, service) in services {
-            let paths = bind_sources(service.volumes.iter());
-            if !paths.is_empty() && is_migration(spec, name) {
-                let query = DigestQuery { paths, writable: writable.clone() };
-                found.insert((*name).to_owned(), self.digests(&query).await);
-            }
+        for (name, paths) in mounting {
+            let files = if is_refused {
+                MountedFiles { is_partial: true, ..MountedFiles::default() }
+            } else {
+                self.digests(&DigestQuery { paths, writable: writable.clone() }).await
+            };
+            found.insert(name.clone(), files);
         }
         found
     }

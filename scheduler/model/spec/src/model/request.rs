@@ -104,7 +104,7 @@ pub struct MountedFiles {
     pub unwritten: BTreeSet<u64>,
     /// Of the names of the other files.
     pub written: BTreeSet<u64>,
-    /// A node has not answered.
+    /// A node has not answered, or was not asked.
     pub is_partial: bool,
 }
 
