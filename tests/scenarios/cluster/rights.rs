@@ -511,3 +511,41 @@ volumes: {{data: {{}}}}",
     admin.orch(&["undo"]).ok();
     assert_eq!(admin.exec("web", "cat /data/orders").trim(), "42");
 }
+
+#[test]
+fn bound_client_deploys_a_stack_with_backups_without_their_passphrase_and_gets_no_right_to_it() {
+    let hosts = cluster();
+    let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
+    let (own, _) = client(&hosts, "ci", &["--stack", "shop"]);
+    let repo = admin.folder().join("repo");
+    let file = |schedule: &str, settings: &str| {
+        format!(
+            "{}x-snapshots: {{schedule: '{schedule}', repo: {}, passphrase: backup}}\nsecrets: {{backup: {{file: pass}}}}\n",
+            shop(&format!("{VOLUME}, {settings}")),
+            repo.display()
+        )
+    };
+    admin.write("pass", "correct-horse");
+    admin.stack(&file("30 2 1 1 *", "environment: [V=1]"));
+    admin.up();
+
+    for version in ["2", "3"] {
+        laptop.stack(&file("30 2 1 1 *", &format!("environment: [V={version}]")));
+        call(&hosts, &own, &["up", "--rollback"]).ok();
+        assert_eq!(admin.exec("web", "echo $V").trim(), version);
+    }
+    admin.orch(&["snapshot", "create", "monday"]).ok();
+    admin.orch(&["snapshot", "push", "monday"]).ok();
+
+    let others = [
+        file("30 2 1 1 *", "secrets: [backup]"),
+        file("30 2 1 1 *", "x-ingress: {host: shop.test, basic_auth: backup}"),
+        file("30 3 1 1 *", ""),
+    ];
+    for other in others {
+        laptop.stack(&other);
+        call(&hosts, &own, &["up", "-d"]).fails().says(&["cannot read secret `backup`"]);
+    }
+    laptop.stack(&shop(VOLUME));
+    call(&hosts, &own, &["up", "-d"]).fails().says(&["x-snapshots"]);
+}

@@ -1,6 +1,6 @@
 //! The routes that take a stack file: `plan`, `up` and `run`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
@@ -50,6 +50,7 @@ impl<'s> Up<'s> {
         }
 
         let plannable = Plannable::wait(server, name).await;
+        options.unread_secrets = server.control.read(|state| keep_unread_secrets(state, &mut spec));
         let mut kept =
             server.control.read(|state| keep_secrets(state, &mut spec, &options.services, options.no_deps, source))?;
         if !options.share_binds {
@@ -94,6 +95,25 @@ impl<'s> Up<'s> {
         response.has_consequences = Some(!response.plan.consequences.is_empty());
         Ok(response)
     }
+}
+
+/// Gives the secrets of an admin's `x-snapshots` their deployed contents, although the client may not read them. Returns their keys.
+fn keep_unread_secrets(state: &State, spec: &mut Arc<StackSpec>) -> BTreeSet<String> {
+    let initiator = request::initiator();
+    let mut unread = BTreeSet::new();
+    for (key, _) in missing_secrets(spec, &BTreeSet::new()) {
+        if state.deployed_secret(initiator.as_ref(), spec, &key).is_some() {
+            continue;
+        }
+
+        if let Some(content) = state.secret_of_same_policy(spec, &key)
+            && let Some(secret) = Arc::make_mut(spec).secrets.get_mut(&key)
+        {
+            secret.content = Some(content);
+            unread.insert(key);
+        }
+    }
+    unread
 }
 
 /// Gives the secrets that the client lacks their deployed contents, or else those of `source`. Returns a warning for each, and for each

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use orch_spec::model::{ContentBytes, ServiceSpec, StackSpec};
+use orch_spec::model::{ContentBytes, StackSpec};
 use orch_spec::snapshot;
 
 use super::grants::{is_given, present_revisions};
@@ -51,7 +51,7 @@ impl State {
             for key in policy.secrets() {
                 spec.extensions.remove(snapshot::KEY);
                 withheld.insert(snapshot::KEY.to_owned());
-                if !spec.services.values().any(|service| uses_secret(service, key)) {
+                if !spec.services.values().any(|service| service.uses_secret(key)) {
                     spec.secrets.remove(key);
                 }
             }
@@ -106,8 +106,4 @@ impl State {
             || self.grants.get(stack).is_some_and(|grants| grants.supplied.contains(digest))
             || is_given(self, stack, &Grant::Secret(digest.clone()))
     }
-}
-
-fn uses_secret(service: &ServiceSpec, key: &str) -> bool {
-    service.secrets.iter().any(|used| used.source == key) || service.unmounted_secrets().iter().any(|used| used == key)
 }

@@ -88,8 +88,13 @@ impl Records {
 
     /// Notes that the request has brought the secrets of this file.
     pub(crate) fn note_sent_secrets(&mut self, spec: &StackSpec) {
-        let contents =
-            spec.secrets.values().filter(|secret| !secret.external).filter_map(|secret| secret.content.as_ref());
+        self.note_sent_secrets_except(spec, &BTreeSet::new());
+    }
+
+    /// `unread`: the keys of those that the leader has filled in, and that the client must not get a right to.
+    pub(crate) fn note_sent_secrets_except(&mut self, spec: &StackSpec, unread: &BTreeSet<String>) {
+        let sent = spec.secrets.iter().filter(|(key, secret)| !secret.external && !unread.contains(*key));
+        let contents = sent.filter_map(|(_, secret)| secret.content.as_ref());
         self.sent_secrets.extend(contents.map(|content| identity::sha256_hex(&content.0)));
     }
 

@@ -110,7 +110,7 @@ fn targets(draft: &Draft<'_>, stack: &str, selection: Selection) -> Targets {
 
 fn note_stated(draft: &mut Draft<'_>, request: &ApplyStack, selection: &Selection, is_file: bool) {
     if is_file {
-        draft.records.note_sent_secrets(&request.spec);
+        draft.records.note_sent_secrets_except(&request.spec, &request.options.unread_secrets);
     }
     if !request.options.incidental {
         let is_whole = request.options.services.is_empty();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use orch_spec::model::{ContentBytes, FileObjectOrigin, StackSpec};
 
+use super::legacy;
 use crate::state::{Initiator, Stack, StackSnapshot, State};
 
 /// The secrets that these services or the schedule need, and that the file has no content for: each key with the place where the client has looked.
@@ -46,6 +47,21 @@ impl State {
             && record.data.secrets.get(key).is_some_and(|secret| secret.content.as_ref() == Some(content));
         let may_use = !self.is_bound(initiator).ok()? || is_own_key || self.may_read_secret(stack, stack, content);
         may_use.then(|| content.clone())
+    }
+
+    /// The content that a stack has for a secret of its `x-snapshots`, if the file has the same `x-snapshots` and uses the secret nowhere
+    /// else. The secret then does only what it does now, so any client may leave it out.
+    pub fn secret_of_same_policy(&self, file: &StackSpec, key: &str) -> Option<ContentBytes> {
+        if legacy::needs_secrets_of_policy(self) {
+            return None;
+        }
+
+        let policy = self.settings_of(&file.name)?.policy?;
+        let is_same = *policy == file.snapshot_policy() && policy.secrets().any(|used| used == key);
+        if !is_same || file.services.values().any(|service| service.uses_secret(key)) {
+            return None;
+        }
+        self.deployed_secret(None, file, key)
     }
 
     /// The secrets that are empty in a stack file, but not in the deployed stack: each key with the reason. A failed `>FILE` leaves such a file.

@@ -169,3 +169,8 @@ pub(super) fn takes_no_snapshot_after_down(state: &State) -> bool {
 pub(super) fn leaves_removed_volumes_undefined(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, a manager took every secret in a request for one that its client had sent, and may read.
+pub(super) fn needs_secrets_of_policy(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

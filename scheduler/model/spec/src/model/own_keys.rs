@@ -171,6 +171,11 @@ impl ServiceSpec {
         keys
     }
 
+    /// Whether the service mounts the secret with this key, or orch uses it for the service.
+    pub fn uses_secret(&self, key: &str) -> bool {
+        self.secrets.iter().any(|used| used.source == key) || self.unmounted_secrets().iter().any(|used| used == key)
+    }
+
     /// The automatic updates of the service.
     ///
     /// # Errors

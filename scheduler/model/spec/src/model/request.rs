@@ -94,6 +94,10 @@ pub struct UpOptions {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schemars(skip))]
     pub mounted_files: BTreeMap<String, MountedFiles>,
+    /// The keys of the secrets of `x-snapshots` that the client lacks and may not read. The leader sets it, whatever a client has sent.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[cfg_attr(test, schemars(skip))]
+    pub unread_secrets: BTreeSet<String>,
 }
 
 /// Digests of the files that a service mounts, from each node that has some.
