@@ -549,3 +549,44 @@ fn bound_client_deploys_a_stack_with_backups_without_their_passphrase_and_gets_n
     laptop.stack(&shop(VOLUME));
     call(&hosts, &own, &["up", "-d"]).fails().says(&["x-snapshots"]);
 }
+
+#[test]
+fn bound_client_restarts_each_service_that_she_could_replace() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    let (own, _) = client(&hosts, "anna", &["--stack", "shop"]);
+    let idle = "image: busybox, command: [sleep, infinity], init: true";
+    admin.stack(
+        &format!(
+            "name: shop
+services:
+  web: {{{idle}}}
+  db: {{{idle}, volumes: ['/srv/orders/data:/data']}}
+  cache: {{{idle}}}
+  agent: {{{idle}, privileged: true, depends_on: {{cache: {{condition: service_started, restart: true}}}}}}"
+        )
+        .replace("/srv/orders", &admin.folder().to_string_lossy()),
+    );
+    admin.up();
+    let as_anna = |arguments: &[&str]| call(&hosts, &own, &[&["-p", "shop"], arguments].concat());
+    let started = |service: &str| admin.exec(service, "cut -d' ' -f22 /proc/1/stat");
+
+    let (web, agent) = (started("web"), started("agent"));
+    for command in ["restart", "stop", "start", "pause", "unpause"] {
+        as_anna(&[command, "web", "db"]).ok();
+    }
+    assert_ne!(started("web"), web);
+
+    for arguments in
+        [&["restart"][..], &["restart", "cache"], &["stop", "agent"], &["kill", "agent"], &["pause", "agent"]]
+    {
+        as_anna(arguments).fails().says(&["service agent", "privileged"]);
+    }
+    for arguments in [&["rm", "-fs", "web"][..], &["down", "web"]] {
+        as_anna(arguments).fails().says(&["is not allowed"]);
+    }
+    assert_eq!(started("agent"), agent);
+
+    admin.orch(&["stop", "agent"]).ok();
+    as_anna(&["start", "agent"]).fails().says(&["service agent", "privileged"]);
+}

@@ -13,6 +13,9 @@ use crate::error::Refusal;
 pub(super) fn check(effects: Effects<'_>, origin: Origin, bound: Option<&Bound>) -> Result<(), Refusal> {
     if let Some(bound) = bound {
         bound.check_planned(effects.state, effects.records)?;
+        if origin == Origin::Request {
+            bound.check_touched_tasks(effects.state, effects.records)?;
+        }
     }
     // The rollback of a failed update must not get stuck.
     if origin == Origin::AutomaticRollback {

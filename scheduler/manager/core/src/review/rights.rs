@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_assignment::FileAssignment;
 use orch_spec::id::NetworkName;
 use orch_spec::model::{ServiceSpec, StackSpec};
+use orch_spec::request::{Action, Effect};
 
 pub use self::images::BorrowedImage;
 use crate::admission::bound::Bound;
@@ -238,6 +239,7 @@ impl Bound {
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
+            Command::Change { stack, change } if keeps_containers(&change.effect) => self.require_stack(stack),
             Command::Change { stack, .. } => self.check_present(state, stack),
             Command::RollbackStack { stack, .. } | Command::Confirm { stack, .. } => self.require_stack(stack),
             Command::Data(command) => self.check_data(state, command),
@@ -378,6 +380,15 @@ impl Bound {
         }
         if self.claims_of_others(state).any(|grant| matches!(grant, Grant::ContainerName(claimed) if claimed == name)) {
             return Err(self.object("container", name));
+        }
+        Ok(())
+    }
+
+    /// Refuses to start, stop or pause a container that is as good as root. The client could replace any other by a release.
+    pub(super) fn check_touched_tasks(&self, state: &State, records: &Records) -> Result<(), Forbidden> {
+        for task in records.tasks.values() {
+            let revision = records.revisions.get(&task.revision).unwrap_or_else(|| state.revision(task.revision));
+            self.check_released(state, &task.service, revision)?;
         }
         Ok(())
     }
@@ -542,6 +553,14 @@ impl Bound {
             }
         }
         Ok(())
+    }
+}
+
+/// Whether a change removes nothing. Such a change is judged by its plan: see [`Bound::check_touched_tasks`].
+fn keeps_containers(effect: &Effect) -> bool {
+    match effect {
+        Effect::Down(_) | Effect::Act(Action::Remove, _) => false,
+        Effect::Act(..) | Effect::Wait { .. } => true,
     }
 }
 
