@@ -20,12 +20,18 @@ struct Row {
     description: String,
 }
 
-/// Runs a `context` command. None of them connects to an agent or host.
-pub(crate) fn run(global: &Global, dialect: Dialect, command: ContextCommand) -> Result<Exit> {
+/// Runs a `context` command. None of them connects to an agent or host. `of_project`: the context that `.env` chooses.
+pub(crate) fn run(
+    global: &Global,
+    dialect: Dialect,
+    of_project: Option<&str>,
+    command: ContextCommand,
+) -> Result<Exit> {
     let mut known = Contexts::read()?;
+    let chosen = global.context.as_deref().or(of_project);
     match command {
-        ContextCommand::Ls(list) => ls(global, known, &list.format)?,
-        ContextCommand::Show => printer::line(&current(global, &known)),
+        ContextCommand::Ls(list) => ls(global, chosen, known, &list.format)?,
+        ContextCommand::Show => printer::line(&current(chosen, &known)),
         ContextCommand::Create { cert_path, description, name } => {
             Contexts::check_name(&name)?;
             if known.contexts.contains_key(&name) {
@@ -54,6 +60,8 @@ pub(crate) fn run(global: &Global, dialect: Dialect, command: ContextCommand) ->
             printer::line(&name);
             if let Some(variable) = ["ORCH_HOST", "ORCH_CONTEXT"].into_iter().find(|name| is_set(name)) {
                 printer::say(notice::context_overridden(&variable));
+            } else if of_project.is_some_and(|other| other != name) {
+                printer::say(notice::context_overridden(&"ORCH_CONTEXT in .env"));
             }
         }
         ContextCommand::Rm { force, names } => {
@@ -67,9 +75,9 @@ pub(crate) fn run(global: &Global, dialect: Dialect, command: ContextCommand) ->
     Ok(Exit::Done)
 }
 
-fn ls(global: &Global, known: Contexts, format: &str) -> Result<()> {
+fn ls(global: &Global, chosen: Option<&str>, known: Contexts, format: &str) -> Result<()> {
     let format = Format::parse(format)?;
-    let current = current(global, &known);
+    let current = current(chosen, &known);
     let here = Context { description: "this host".to_owned(), ..Context::default() };
     let all = [(DEFAULT_CONTEXT.to_owned(), here)].into_iter().chain(known.contexts);
     let row = |(name, context): (String, Context)| Row {
@@ -110,8 +118,8 @@ fn is_set(variable: &str) -> bool {
 }
 
 /// Name of the context that commands use now.
-fn current(global: &Global, known: &Contexts) -> String {
+fn current(chosen: Option<&str>, known: &Contexts) -> String {
     let variable = std::env::var("ORCH_CONTEXT").unwrap_or_default();
-    let name = [global.context.as_deref().unwrap_or_default(), &variable, &known.current].into_iter();
+    let name = [chosen.unwrap_or_default(), &variable, &known.current].into_iter();
     name.filter(|name| !name.is_empty()).map(str::to_owned).next().unwrap_or_else(|| DEFAULT_CONTEXT.to_owned())
 }

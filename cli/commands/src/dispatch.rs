@@ -8,8 +8,9 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use anyhow::Result;
-use orch_console::args::{Cli, ClusterCommand, Command, Config, ImageCommand, NodeCommand, SystemCommand, Up};
+use orch_console::args::{Cli, ClusterCommand, Command, Config, Global, ImageCommand, NodeCommand, SystemCommand, Up};
 use orch_console::connect::connect;
+use orch_console::contexts::Contexts;
 use orch_console::dialect::Dialect;
 use orch_console::docker_target::Target;
 use orch_console::exit::{Exit, Failure};
@@ -25,7 +26,7 @@ use orch_stack::inspect::{config, environment, events, graph, list, report, stat
 use orch_stack::lifecycle::{act, ci, create, down, edits, release, scale, up};
 use orch_stack::network::{egress, ingress, port_forward};
 use orch_stack::process::{copy, debug, one_off};
-use orch_stack::project::missing_stack;
+use orch_stack::project::{missing_stack, place, stack_file};
 use orch_stack::{logs, snapshot, watch};
 
 use crate::cluster::authority;
@@ -96,9 +97,10 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
     }
     // Run before the settings are resolved, because a broken context would make that fail.
     if let Command::Context(command) = cli.command {
-        return context::run(&cli.global, dialect, command).unwrap_or_else(report).into();
+        let of_project = context_of_project(&cli.global, dialect).ok().flatten();
+        return context::run(&cli.global, dialect, of_project.as_deref(), command).unwrap_or_else(report).into();
     }
-    let settings = match Settings::new(&cli.global, dialect, reach(&cli.command)) {
+    let settings = match settings(&mut cli, dialect) {
         Ok(settings) => settings,
         Err(failure) => return report(failure.into()).into(),
     };
@@ -107,6 +109,31 @@ fn run_arguments(arguments: Vec<OsString>, dialect: Dialect, daemon: Daemon) -> 
         Err(exit) if is_merged(exit) => Exit::Failed.into(),
         Ok(exit) | Err(exit) => exit.into(),
     }
+}
+
+/// The settings of a command. The context of `.env` counts as an option from here on, so that hints work in other folders, too.
+fn settings(cli: &mut Cli, dialect: Dialect) -> Result<Settings, Failure> {
+    let reach = reach(&cli.command);
+    let reads_only_files = matches!(cli.command, Command::Config(Config { command: None, .. }));
+    let has_host = reach != Reach::Local && !reads_only_files && grammar::takes_option("context", &cli.name);
+    let Some(name) = (if has_host { context_of_project(&cli.global, dialect)? } else { None }) else {
+        return Settings::new(&cli.global, dialect, reach);
+    };
+
+    let hint = "ORCH_CONTEXT in the project's .env names it; `orch context ls` lists all contexts";
+    Contexts::read()?.find(&name).map_err(|failure| failure.hint(hint))?;
+    cli.global.context = Some(name);
+    Ok(Settings { is_context_implied: true, ..Settings::new(&cli.global, dialect, reach)? })
+}
+
+/// The context that the project's `.env` names, unless an option or a variable chooses the host. Docker's commands have no project.
+fn context_of_project(global: &Global, dialect: Dialect) -> Result<Option<String>, Failure> {
+    if dialect == Dialect::Docker || is_host_chosen(global) { Ok(None) } else { stack_file::context(global) }
+}
+
+fn is_host_chosen(global: &Global) -> bool {
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    global.host.is_some() || global.context.is_some() || ["ORCH_HOST", "ORCH_CONTEXT"].iter().any(is_set)
 }
 
 /// A command about one machine must not go to another manager when that machine is lost.
@@ -123,11 +150,10 @@ fn reach(command: &Command) -> Reach {
 
 /// Takes the engine that is chosen for Docker's commands, unless one is chosen for orch or the command needs none.
 fn follow_dockers_target(cli: &mut Cli) -> Result<(), Failure> {
-    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let global = &mut cli.global;
-    let is_chosen =
-        global.host.is_some() || global.context.is_some() || ["ORCH_HOST", "ORCH_CONTEXT"].iter().any(is_set);
-    if is_chosen || matches!(cli.command, Command::Version { .. } | Command::Config(Config { command: None, .. })) {
+    if is_host_chosen(global)
+        || matches!(cli.command, Command::Version { .. } | Command::Config(Config { command: None, .. }))
+    {
         return Ok(());
     }
     match Target::find(None, None)? {
@@ -171,11 +197,11 @@ fn run(cli: Cli, settings: &Settings, daemon: Daemon) -> Result<Exit> {
         Command::Graph(args) => return graph::run(settings, &args),
         other => other,
     };
-    run_async(command, settings, daemon)
+    run_async(command, &cli.name, settings, daemon)
 }
 
-/// Runs a command that needs the async runtime.
-fn run_async(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+/// Runs a command that needs the async runtime. `name`: its words, such as `node drain`.
+fn run_async(command: Command, name: &str, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let services = missing_stack::services(&command, settings);
     match &command {
@@ -183,7 +209,7 @@ fn run_async(command: Command, settings: &Settings, daemon: Daemon) -> Result<Ex
         Command::Build(_) | Command::Image(ImageCommand::Build(_)) => orch_stack::trace::begin("build"),
         _ => {}
     }
-    let mut result = runtime.block_on(dispatch(command, settings, daemon));
+    let mut result = runtime.block_on(dispatch(command, name, settings, daemon));
     runtime.block_on(orch_stack::trace::send(!matches!(result, Ok(Exit::Done | Exit::Code(0)))));
     if let Err(error) = &result
         && let Some(services) = services
@@ -293,10 +319,35 @@ async fn select_copy(command: &Command, settings: &Settings) -> Result<Option<Se
     if starts || reads_file { deploy::copy::selected_by_name(settings, starts).await } else { Ok(None) }
 }
 
-async fn dispatch(command: Command, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+/// Whether a command in a folder without options means the copy that this folder has started. `ci` makes a copy of its own.
+fn follows_folder(command: &Command, name: &str) -> bool {
+    let is_of_stack = grammar::takes_option("file", name) || matches!(command, Command::Reset(_));
+    is_of_stack && !matches!(command, Command::Ci(_))
+}
+
+/// Whether a command gives a stack the containers of a stack file, and its user has not agreed to take over that of another project.
+fn may_take_over(command: &Command, dialect: Dialect) -> bool {
+    match command {
+        // Compose goes by the name alone, and so do the programs that call it.
+        _ if dialect.is_compose() => false,
+        Command::Up(args) => !args.yes,
+        Command::Create(args) => !args.yes,
+        Command::Plan(_) | Command::Run(_) | Command::Watch(_) => true,
+        _ => false,
+    }
+}
+
+async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+    let of_folder = if follows_folder(&command, name) { place::select_own_copy(settings).await } else { None };
+    let settings = of_folder.as_ref().unwrap_or(settings);
     let of_copy = select_copy(&command, settings).await?;
     let settings = of_copy.as_ref().unwrap_or(settings);
-    orch_console::deletion::confirm(settings, || deletion::confirmation(&command, settings))?;
+
+    orch_console::deletion::confirm(settings, grammar::is_change(name), || deletion::confirmation(&command, settings))?;
+    if may_take_over(&command, settings.dialect) {
+        place::refuse_other_project(settings).await?;
+    }
+
     match command {
         Command::Snapshot { command } => snapshot::run(settings, command).await,
         Command::Release { command } => release::run(settings, command).await,

@@ -123,7 +123,7 @@ pub struct Global {
     /// Host to connect to: ssh://[USER@]HOST[:PORT], tcp://HOST[:PORT] or unix://PATH; default: $ORCH_HOST
     #[arg(long, global = true, value_name = "URL", help_heading = COMMON_OPTIONS)]
     pub host: Option<String>,
-    /// Context to use; default: $ORCH_CONTEXT, else that of `orch context use`
+    /// Context to use; default: $ORCH_CONTEXT, also from `.env`, else that of `orch context use`
     #[arg(long, global = true, value_name = "NAME", help_heading = COMMON_OPTIONS)]
     pub context: Option<String>,
     /// Progress output
@@ -416,6 +416,9 @@ pub struct UpCommon {
 pub struct Up {
     #[command(flatten)]
     pub common: UpCommon,
+    /// Take the stack over, although it was last applied from another project
+    #[arg(short = 'y', long)]
+    pub yes: bool,
     #[command(flatten)]
     pub data: UpData,
     /// Run in the background
@@ -521,6 +524,9 @@ pub struct Plan {
 pub struct Create {
     #[command(flatten)]
     pub common: UpCommon,
+    /// Take the stack over, although it was last applied from another project
+    #[arg(short = 'y', long)]
+    pub yes: bool,
     /// Only these services and their dependencies
     pub services: Vec<String>,
 }

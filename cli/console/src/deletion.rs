@@ -1,4 +1,4 @@
-//! The question before a command deletes data through a context.
+//! Names the context of a change on another host, and asks before a command deletes data there.
 //!
 //! The current context applies to every folder, so a user who means a local stack can reach production. Only a person at a terminal is
 //! asked: scripts go on.
@@ -21,26 +21,32 @@ pub enum Confirmation {
     Own,
 }
 
-/// Names the context of a command on another host, and asks. `confirmation` returns `None` if the command deletes no data.
+/// Names the context of a command on another host, and asks. `is_change`: the command changes something. `confirmation` returns `None` if
+/// it deletes no data.
 ///
 /// # Errors
 /// When the user declines.
-pub fn confirm(settings: &Settings, confirmation: impl FnOnce() -> Option<Confirmation>) -> Result<(), Failure> {
+pub fn confirm(
+    settings: &Settings,
+    is_change: bool,
+    confirmation: impl FnOnce() -> Option<Confirmation>,
+) -> Result<(), Failure> {
     let (Some(context), Some(host), Some(_)) = (&settings.context, &settings.host, &settings.remote) else {
         return Ok(());
     };
-    // A question that goes into a file would look like a hang.
-    if settings.dry_run || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Ok(());
-    }
     let target = format!("context {context} ({host})");
-    let question = match confirmation() {
-        None => return Ok(()),
-        Some(Confirmation::Own) => {
+
+    // A question that goes into a file would look like a hang.
+    let may_ask = !settings.dry_run && std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    let confirmation = if may_ask { confirmation() } else { None };
+    let Some(Confirmation::Question(question)) = confirmation else {
+        if confirmation.is_some() {
             printer::say(notice::deletion_target(&target));
-            return Ok(());
+        } else if is_change && settings.is_context_implied && !settings.quiet {
+            // The first line of the command's progress: nothing is wrong, and there is nothing to do.
+            printer::message(&format!("using {target}"));
         }
-        Some(Confirmation::Question(question)) => question,
+        return Ok(());
     };
     if !confirmed(settings.dialect, &format!("{question} in {target}?")) {
         let hint = "answer y, or reach this machine with `--context default`; with `</dev/null`, orch does not ask";

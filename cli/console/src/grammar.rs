@@ -24,9 +24,8 @@ use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Subcomma
 use crate::args::{Cli, ContainerCommand, EgressCommand, Global, ReleaseCommand, STACK_OPTIONS, SnapshotCommand};
 use crate::flag_values;
 
-pub(crate) use self::shared_options::takes_option;
 pub use guesses::guess;
-pub use shared_options::check_dry_run;
+pub use shared_options::{check_dry_run, is_change, takes_option};
 
 /// Commands that work on a stack file.
 const STACK_COMMANDS: [&str; 47] = [
@@ -83,10 +82,8 @@ const STACK_COMMANDS: [&str; 47] = [
 const RESERVED_LETTERS: [(&str, char); 5] =
     [("inspect", 'f'), ("commit", 'p'), ("logs", 'f'), ("rm", 'f'), ("run", 'p')];
 
-/// Flags of Docker and Compose that are always in effect and therefore ignored: `exec` and `run` allocate a terminal if there is one, and
-/// `up` and `create` ask nothing.
-const IGNORED_FLAGS: [(&str, char, &str); 4] =
-    [("exec", 't', "tty"), ("run", 't', "tty"), ("up", 'y', "yes"), ("create", 'y', "yes")];
+/// Flags of Docker and Compose that are always in effect and therefore ignored: `exec` and `run` allocate a terminal if there is one.
+const IGNORED_FLAGS: [(&str, char, &str); 2] = [("exec", 't', "tty"), ("run", 't', "tty")];
 
 const FILE_ARGUMENT: &str = "file-after-verb";
 const PROJECT_ARGUMENT: &str = "project-name-after-verb";

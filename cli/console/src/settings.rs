@@ -76,6 +76,8 @@ pub struct Settings {
     pub hosts: Option<Arc<Remote>>,
     /// The name of the context, if the host is that of one.
     pub context: Option<String>,
+    /// The command line names neither that context nor a host, so the user may think of another one.
+    pub is_context_implied: bool,
     /// Folder of the client certificate for it.
     pub certificates: Option<PathBuf>,
     /// Whether to start an agent if none is running: only for the default socket; with an explicit `--host` the agent must exist.
@@ -112,6 +114,14 @@ pub struct Settings {
     pub stale_index: StaleIndex,
     /// Set by the command's clients when the cluster replaces its CA.
     pub has_new_ca: Arc<AtomicBool>,
+}
+
+impl Global {
+    /// `--project-directory`, or its variable.
+    pub fn project_folder(&self) -> Option<PathBuf> {
+        let variable = || std::env::var_os("ORCH_PROJECT_DIRECTORY").filter(|folder| !folder.is_empty());
+        self.project_directory.clone().or_else(|| variable().map(PathBuf::from))
+    }
 }
 
 impl Settings {
@@ -174,10 +184,7 @@ impl Settings {
                 .clone()
                 .map(|host| ("ORCH_HOST", host))
                 .or(global.context.clone().map(|name| ("ORCH_CONTEXT", name))),
-            project_directory: global
-                .project_directory
-                .clone()
-                .or(std::env::var_os("ORCH_PROJECT_DIRECTORY").filter(|it| !it.is_empty()).map(PathBuf::from)),
+            project_directory: global.project_folder(),
             profiles: or(&global.profiles, list("COMPOSE_PROFILES", ',')),
             typed_env_files: global.env_files.clone(),
             env_files: or(&global.env_files, list("COMPOSE_ENV_FILES", ',')),
@@ -185,6 +192,7 @@ impl Settings {
             remote: None,
             hosts: None,
             context: None,
+            is_context_implied: !is_typed,
             certificates: None,
             start_agent: true,
             data_dir,

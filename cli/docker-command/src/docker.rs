@@ -165,7 +165,8 @@ fn run(
     let arguments = ["orch".to_owned()].into_iter().chain(target).chain(["version".to_owned()]);
     let settings =
         Settings::new(&grammar::parse(arguments)?.global, Dialect::Docker, orch_console::settings::Reach::Host)?;
-    deletion::confirm(&settings, || confirmation(&command))?;
+    // Docker names no context for a change, and scripts read its messages.
+    deletion::confirm(&settings, false, || confirmation(&command))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let client = connect(&settings)?;

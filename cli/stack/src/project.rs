@@ -7,5 +7,6 @@ pub(crate) mod lock_file;
 pub mod missing_stack;
 pub(crate) mod named_service;
 pub mod names;
+pub mod place;
 pub(crate) mod shown_warnings;
 pub mod stack_file;

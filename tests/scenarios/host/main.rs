@@ -67,6 +67,7 @@ mod next_steps;
 mod objects;
 mod owners;
 mod paths;
+mod project_place;
 mod ready;
 mod redis;
 mod refusal;

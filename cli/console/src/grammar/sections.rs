@@ -8,7 +8,7 @@ type Section = (Option<&'static str>, &'static str);
 const UP: &[Section] = &[
     (None, "detach wait wait-timeout build watch report format force-recreate remove-orphans no-deps dry-run quiet"),
     (Some("Containers"), "no-recreate always-recreate-deps scale timeout no-start"),
-    (Some("Data"), "renew-anon-volumes snapshot from ttl share-binds change-passphrase"),
+    (Some("Data"), "renew-anon-volumes snapshot from ttl share-binds change-passphrase yes"),
     (Some("Images"), "pull no-build quiet-pull quiet-build"),
     (Some("Releases"), "rollback refuse-consequences"),
     (

@@ -11,6 +11,11 @@ const DRY_RUNS: &str = "up, create, down, start, stop, restart, kill, pause, unp
 /// Commands that change nothing, and therefore accept `--dry-run`. So does each `ls`, `ps` and `inspect`.
 const READERS: &str = "plan, config, status, why, images, volumes, outdated, port, logs, graph, top, stats, egress *, events, env, \
     version, release *";
+/// Commands that change what runs or is stored, or show such a change. They name a context that the user has not typed.
+const CHANGES: &str = "up, plan, create, run, watch, ci, down, start, stop, restart, kill, pause, unpause, rm, scale, rollback, undo, reset, \
+    snapshot create, snapshot restore, snapshot rm, service update, service scale, service rollback, job run, secret create, \
+    secret update, secret rm, config create, config update, config rm, volume rm, volume import, volume mv, node drain, node rm, \
+    ingress update";
 /// Commands that never ask an agent.
 const WITHOUT_AGENT: &str = "agent, completion, man, explain, version, graph, context *";
 /// Commands that choose services from the stack file.
@@ -68,8 +73,13 @@ pub(super) fn shown(option: &str, command: &str, is_list: bool) -> Shown {
     if applies { Shown::Yes } else { Shown::No }
 }
 
+/// Whether a command changes what runs or is stored.
+pub fn is_change(command: &str) -> bool {
+    is_in(CHANGES, command)
+}
+
 /// Whether the global option with this long name applies to a command line, which may go on with arguments.
-pub(crate) fn takes_option(option: &str, line: &str) -> bool {
+pub fn takes_option(option: &str, line: &str) -> bool {
     let group = line.split(' ').next().unwrap_or_default();
     // Only `config` has both a meaning of its own and commands.
     let command = if group == "config" { line } else { group };
@@ -96,7 +106,7 @@ mod tests {
     #[test]
     fn lists_name_only_commands_that_exist() {
         let root = crate::grammar::help::command("orch");
-        let lists = [DRY_RUNS, READERS, WITHOUT_AGENT, WITH_PROFILES, WITH_LOCK_FILE, WITH_PROGRESS];
+        let lists = [DRY_RUNS, READERS, CHANGES, WITHOUT_AGENT, WITH_PROFILES, WITH_LOCK_FILE, WITH_PROGRESS];
         for entry in lists.iter().flat_map(|list| list.split(", ")) {
             let found =
                 entry.trim_end_matches(" *").split(' ').try_fold(&root, |group, word| group.find_subcommand(word));

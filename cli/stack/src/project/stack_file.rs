@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
+use orch_console::args::Global;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
 use orch_console::settings::Settings;
@@ -373,6 +374,46 @@ pub(crate) fn own_identity(settings: &Settings) -> Option<(String, Vec<String>)>
     let loaded = load_spec(&request, &Disk);
     let original = loaded.spec.and_then(|spec| spec.copy).map(|copy| copy.original);
     Some((original.unwrap_or(loaded.name), loaded.stack_files))
+}
+
+/// The stack of a file, as the options and variables of a command name it.
+pub(crate) struct Identity {
+    pub(crate) name: String,
+    pub(crate) copy: Option<CopyOf>,
+    pub(crate) files: Vec<String>,
+    /// The image of each service of all profiles. `None` if the file has errors.
+    pub(crate) images: Option<BTreeMap<String, String>>,
+}
+
+/// `None` without a file that certainly tells the name. It prints no problems.
+pub(crate) fn identity(settings: &Settings) -> Option<Identity> {
+    let skip = Skip { consistency: true, env_files: true, ..Skip::default() };
+    let profiles = vec!["*".to_owned()];
+    let loaded = load_spec(&LoadRequest { read_contents: false, skip, profiles, ..request(settings).ok()? }, &Disk);
+    if !loaded.is_name_certain || loaded.name.is_empty() {
+        return None;
+    }
+
+    let images =
+        loaded.spec.map(|spec| spec.services.into_iter().map(|(name, service)| (name, service.image)).collect());
+    Some(Identity { name: loaded.name, copy: loaded.copy, files: loaded.stack_files, images })
+}
+
+/// The context that the project's `.env` names. The settings depend on it, so this takes the options as they are typed.
+///
+/// # Errors
+/// When that file has a mistake.
+pub fn context(global: &Global) -> Result<Option<String>, Failure> {
+    let Ok(working_dir) = current_folder() else { return Ok(None) };
+    let request = LoadRequest {
+        files: global.files.clone(),
+        working_dir,
+        project_directory: global.project_folder().map(|folder| folder.to_string_lossy().into_owned()),
+        env_files: global.env_files.clone(),
+        environment: text_variables().collect(),
+        ..LoadRequest::default()
+    };
+    orch_spec::load::selected_context(&request, &Disk).map_err(Failure::usage)
 }
 
 /// Which warnings about keys without an effect are printed.

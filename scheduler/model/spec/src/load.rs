@@ -223,10 +223,20 @@ pub fn selected_copy(request: &LoadRequest, source: &dyn Source, original: &str)
     loader.copy(&discover::Project { name: original.to_owned(), ..project })
 }
 
+/// The context that the environment files of a request name. Reads only those, and needs no stack file.
+///
+/// # Errors
+/// When a file that names one has a mistake.
+pub fn selected_context(request: &LoadRequest, source: &dyn Source) -> Result<Option<String>, String> {
+    let mut loader = Loader::new(request, source);
+    let project = loader.discover().unwrap_or_else(|| loader.without_files());
+    loader.context(&project)
+}
+
 /// One load.
 struct Loader<'a> {
-    /// An environment file with a mistake, which may select a copy.
-    unread_copy: Option<String>,
+    /// For the variable of the copy and that of the context, an environment file with a mistake that names it.
+    unread_selectors: BTreeMap<&'static str, String>,
     request: &'a LoadRequest,
     source: &'a dyn Source,
     files: Files,
@@ -267,7 +277,7 @@ impl<'a> Loader<'a> {
             scopes: 0,
             extended_nodes: 0,
             expanded: 0,
-            unread_copy: None,
+            unread_selectors: BTreeMap::new(),
             missing_secrets: Vec::new(),
             bases: BTreeMap::new(),
         }

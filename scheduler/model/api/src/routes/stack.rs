@@ -26,6 +26,8 @@ routes! {
         Deploy, Stack, ControlPlane;
     /// All stacks.
     STACKS: GET "/v1/stacks", () => Vec<StackSummary>, Read, Listed("/name"), ControlPlane;
+    /// The project of each stack, also of those that are down.
+    STACK_SOURCES: GET "/v1/stack-sources", () => Vec<crate::stack::control::StackSource>, Read, Listed("/name"), ControlPlane;
     /// A stack with its services, tasks, networks and volumes.
     STACK: GET "/v1/stacks/{name}", () => StackView, Read, Stack, ControlPlane;
     /// A stack as it is, then each change of it.

@@ -357,6 +357,34 @@ pub struct StackSummary {
     pub warnings: Vec<Notice>,
 }
 
+/// The project that a stack was last applied from. The stack may be down.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct StackSource {
+    /// The name of the stack.
+    pub name: String,
+    /// Absolute paths of its files.
+    pub files: Vec<String>,
+    /// Their git repository and the folder in it, such as `example.com/acme/shop#deploy`. Only while the stack is deployed.
+    pub repository: Option<String>,
+    /// Its name as a copy.
+    pub copy: Option<String>,
+    /// It has a time to live.
+    pub expires: bool,
+    /// `down` has not removed it.
+    pub is_deployed: bool,
+    /// It has named volumes.
+    pub has_volumes: bool,
+}
+
+impl StackSource {
+    /// Whether more is left of the stack than its history.
+    pub fn exists(&self) -> bool {
+        self.is_deployed || self.has_volumes
+    }
+}
+
 /// Whether the data of a stack is in a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

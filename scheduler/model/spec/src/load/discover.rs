@@ -28,6 +28,10 @@ pub const OVERRIDE_FILE_NAMES: [&str; 6] = [
     "docker-compose.override.yaml",
 ];
 
+const CONTEXT_VARIABLE: &str = "ORCH_CONTEXT";
+/// The variables that say which stack a folder means. They count in `.env` even if other files are named for interpolation.
+const SELECTORS: [&str; 2] = [copy::VARIABLE, CONTEXT_VARIABLE];
+
 /// What a stack is made of.
 #[derive(Debug, Default)]
 pub(super) struct Project {
@@ -100,21 +104,25 @@ impl Loader<'_> {
         }
         let paths: Vec<String> = named.iter().map(|file| self.typed_path(file)).collect();
         self.env_files_below(environment, &paths, None);
-        // Which stack a folder means does not depend on the files for interpolation.
+
         let default = join(folder, ".env");
-        if environment.get(copy::VARIABLE).is_none() && self.selects_copy(&default) {
+        for selector in SELECTORS {
+            if environment.get(selector).is_some() || !self.names_variable(&default, selector) {
+                continue;
+            }
+
             let mut with_default = environment.clone();
             self.default_env_file(&mut with_default, folder);
-            for (name, value, origin) in with_default.iter().filter(|(name, ..)| *name == copy::VARIABLE) {
+            for (name, value, origin) in with_default.iter().filter(|(name, ..)| *name == selector) {
                 environment.add_below(name, value, origin);
             }
         }
     }
 
-    /// Whether an environment file names the variable of copies. Other mistakes in a file that is not used must not matter.
-    fn selects_copy(&self, path: &str) -> bool {
+    /// Whether an environment file names a variable. Other mistakes in a file that is not used must not matter.
+    fn names_variable(&self, path: &str, variable: &str) -> bool {
         let bytes = self.source.is_file(path).then(|| self.source.read(path, MAX_ENV_FILE).ok()).flatten();
-        bytes.is_some_and(|bytes| String::from_utf8_lossy(&bytes).contains(copy::VARIABLE))
+        bytes.is_some_and(|bytes| String::from_utf8_lossy(&bytes).contains(variable))
     }
 
     fn default_env_file(&mut self, environment: &mut Environment, folder: &str) {
@@ -161,8 +169,8 @@ impl Loader<'_> {
                 list
             }
             Err(error) => {
-                if text.contains(copy::VARIABLE) {
-                    self.unread_copy = Some(path.to_owned());
+                for selector in SELECTORS.into_iter().filter(|selector| text.contains(selector)) {
+                    self.unread_selectors.insert(selector, path.to_owned());
                 }
                 self.report.add(
                     Diagnostic::error(
@@ -311,7 +319,7 @@ impl Loader<'_> {
     /// The copy of the project that the command line or the environment selects.
     pub(super) fn copy(&self, project: &Project) -> Result<Option<CopyOf>, String> {
         let given = self.request.copy.as_deref().or_else(|| project.environment.get(copy::VARIABLE));
-        if let (None, Some(path)) = (given, &self.unread_copy) {
+        if let (None, Some(path)) = (given, self.unread_selectors.get(copy::VARIABLE)) {
             return Err(format!(
                 "cannot tell which copy is meant: {path} has a mistake, and names {}; fix it, or use --copy",
                 copy::VARIABLE
@@ -319,6 +327,17 @@ impl Loader<'_> {
         }
         let given = given.filter(|name| !name.is_empty() && !project.name.is_empty());
         given.map(|name| CopyOf::new(&project.name, name, &self.request.hostname, &project.folder)).transpose()
+    }
+
+    /// The context that the environment selects.
+    pub(super) fn context(&self, project: &Project) -> Result<Option<String>, String> {
+        let given = project.environment.get(CONTEXT_VARIABLE).filter(|name| !name.is_empty());
+        if let (None, Some(path)) = (given, self.unread_selectors.get(CONTEXT_VARIABLE)) {
+            return Err(format!(
+                "cannot tell which context is meant: {path} has a mistake, and names {CONTEXT_VARIABLE}; fix it, or use --context"
+            ));
+        }
+        Ok(given.map(str::to_owned))
     }
 
     /// Gives the project the name and the variables of its copy.

@@ -100,6 +100,11 @@ pub struct UpOptions {
     pub unread_secrets: BTreeSet<String>,
 }
 
+/// Whether two values of [`UpOptions::repository`] are one. The host does not count: ssh knows it by an alias, and a mirror by another name.
+pub fn is_same_repository(one: &str, other: &str) -> bool {
+    one.split_once('/').map(|(_, path)| path) == other.split_once('/').map(|(_, path)| path)
+}
+
 /// Digests of the files that a service mounts, from each node that has some.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

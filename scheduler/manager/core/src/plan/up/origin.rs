@@ -4,6 +4,7 @@ use std::path::Path;
 
 use orch_notice as notice;
 use orch_spec::model::StackSpec;
+use orch_spec::request::is_same_repository;
 
 use super::legacy;
 use crate::log::command::UpOptions;
@@ -42,11 +43,10 @@ fn may_be_of_other_project(stack: &Stack, files: &[String], options: Option<&UpO
     }
 
     let Some(options) = options else { return stack.repository.is_none() };
-    match options.has_former_file {
-        Some(exists) => exists,
-        // CI and a laptop deploy one repository from different paths.
-        None => stack.repository.is_none() || stack.repository != options.repository,
-    }
+    // CI and a laptop deploy one repository from different paths.
+    let repositories = stack.repository.as_ref().zip(options.repository.as_ref());
+    !repositories.is_some_and(|(former, present)| is_same_repository(former, present))
+        && options.has_former_file != Some(false)
 }
 
 /// The stack that has the volumes of these files, if they make a new one now.

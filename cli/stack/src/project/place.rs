@@ -1,0 +1,128 @@
+//! Which stack belongs to the project of a command. A stack has only its name, so two projects can meet in one, and a folder that has
+//! started a copy would otherwise still mean the original.
+
+use std::path::Path;
+
+use anyhow::Result;
+use orch_api::client::{Client, ClientError};
+use orch_api::control::StackSource;
+use orch_api::routes;
+use orch_console::connect::connect_existing;
+use orch_console::exit::{Exit, Failure};
+use orch_console::settings::Settings;
+use orch_oci::Reference;
+use orch_spec::request::is_same_repository;
+
+use super::git;
+use super::stack_file::{self, Identity};
+
+/// The settings of the copy that a command without `-p` and `--copy` means, if it means one. Only on this machine: a server's original may
+/// come from CI, while a laptop's folder has started its copy.
+pub async fn select_own_copy(settings: &Settings) -> Option<Settings> {
+    let is_named = settings.project_name.is_some() || settings.copy.is_some();
+    let has_variable =
+        ["COMPOSE_PROJECT_NAME", orch_spec::copy::VARIABLE].iter().any(|name| std::env::var_os(name).is_some());
+    if is_named || has_variable || settings.remote.is_some() {
+        return None;
+    }
+
+    // The command itself reports an agent that does not answer.
+    let sources = sources(&connect_existing(settings).ok()??).await.ok()?;
+    if sources.iter().all(|source| source.copy.is_none()) {
+        return None;
+    }
+
+    let project = stack_file::identity(settings).filter(|project| project.copy.is_none())?;
+    let auto = Settings { copy: Some("auto".to_owned()), ..settings.clone() };
+    let auto = stack_file::copy_of(&auto, &project.name).ok()??;
+    let copy = own_copy(&sources, &project, &auto.name)?;
+    Some(Settings { copy: Some(copy.to_owned()), ..settings.clone() })
+}
+
+/// The one copy that belongs to a project's folder, if no other stack does. `auto`: the name that `--copy auto` has there.
+fn own_copy<'s>(sources: &'s [StackSource], project: &Identity, auto: &str) -> Option<&'s str> {
+    let is_here = |source: &StackSource| folder_of(&source.files) == folder_of(&project.files);
+    // That of `orch ci` expires, and is not the one that a person works on.
+    let mut here = sources.iter().filter(|source| is_here(source) && !source.expires && source.exists());
+    let (only, None) = (here.next()?, here.next()) else { return None };
+    let copy = only.copy.as_deref().filter(|copy| only.name == format!("{}-{copy}", project.name))?;
+
+    // In the main checkout, `up` after `down -v` must start the original again.
+    match sources.iter().find(|source| source.name == project.name) {
+        Some(original) => (!is_here(original)).then_some(copy),
+        None => (copy == auto).then_some(copy),
+    }
+}
+
+/// Refuses a command that would start containers in the stack of another project.
+///
+/// # Errors
+/// That refusal, or why the agent does not answer.
+pub async fn refuse_other_project(settings: &Settings) -> Result<()> {
+    let Some(project) = stack_file::identity(settings) else { return Ok(()) };
+    let Some(client) = connect_existing(settings)? else { return Ok(()) };
+    let sources = sources(&client).await?;
+
+    let stack = sources.iter().find(|source| source.name == project.name && source.exists());
+    let Some(stack) = stack.filter(|stack| is_of_other_project(settings, stack, &project, &sources)) else {
+        return Ok(());
+    };
+    let text = format!("stack {} belongs to another project: it comes from {}", stack.name, stack.files.join(", "));
+    let hint =
+        "`-p NAME` gives this project a stack of its own; if both are one project, `up --yes` takes the stack over";
+    Err(Failure::new(Exit::Failed, text).hint(hint).into())
+}
+
+/// Needs a sign that tells two projects apart. Another path alone is none: an admin and CI deploy one project from two folders.
+fn is_of_other_project(settings: &Settings, stack: &StackSource, project: &Identity, all: &[StackSource]) -> bool {
+    let (Some(former), Some(present)) = (folder_of(&stack.files), folder_of(&project.files)) else { return false };
+    if former == present {
+        return false;
+    }
+
+    let has_former_file = Path::new(&stack.files[0]).exists();
+    let former_repository = if has_former_file { git::repository(former) } else { stack.repository.clone() };
+    if let (Some(former), Some(present)) = (former_repository, git::repository(present)) {
+        return !is_same_repository(&former, &present);
+    }
+
+    let in_main_checkout = |folder: &Path| git::in_main_checkout(folder).or_else(|| folder.canonicalize().ok());
+    if has_former_file && in_main_checkout(former) == in_main_checkout(present) {
+        return false;
+    }
+    has_stack_of_own_name(settings, project, all) || has_former_file && replaces_programs(settings, stack, project)
+}
+
+/// Whether `-p` has turned a file from the stack that it has deployed under its own name, as in the wrong folder.
+fn has_stack_of_own_name(settings: &Settings, project: &Identity, all: &[StackSource]) -> bool {
+    let Some((own_name, _)) = stack_file::own_identity(settings) else { return false };
+    let is_own = |source: &StackSource| source.name == own_name && source.files.first() == project.files.first();
+    project.copy.is_none() && own_name != project.name && all.iter().any(|source| source.exists() && is_own(source))
+}
+
+/// Whether the former files of a stack have a service that the project lacks, or gives an image of another repository.
+fn replaces_programs(settings: &Settings, stack: &StackSource, project: &Identity) -> bool {
+    let files = stack.files.clone();
+    // Built images are named after the stack.
+    let project_name = Some(project.copy.as_ref().map_or(&project.name, |copy| &copy.original).clone());
+    let former = stack_file::identity(&Settings { files, project_name, project_directory: None, ..settings.clone() });
+    let (Some(former), Some(present)) = (former.and_then(|former| former.images), &project.images) else {
+        return false;
+    };
+
+    let repository = |image: &String| Reference::parse(image).ok().map(|image| image.repository());
+    former.iter().any(|(service, image)| present.get(service).is_none_or(|own| repository(own) != repository(image)))
+}
+
+/// Only the first file counts: further ones are overrides. `None` for standard input.
+fn folder_of(files: &[String]) -> Option<&Path> {
+    Path::new(files.first()?).parent().filter(|folder| folder.is_absolute())
+}
+
+/// None if the agent is of an older version, or refuses: the command then meets that refusal itself.
+async fn sources(client: &Client) -> Result<Vec<StackSource>, ClientError> {
+    match client.call(&routes::STACK_SOURCES, [], &()).await {
+        Err(ClientError::Refused(_)) => Ok(Vec::new()),
+        answer => answer,
+    }
+}

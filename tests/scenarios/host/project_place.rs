@@ -1,0 +1,153 @@
+//! Which stack and which host the folder of a project means.
+
+use orch_tests::host::{Host, RUN};
+use orch_tests::output::Output;
+
+const STACK: &str = "name: shop
+services: {db: {image: busybox, init: true, command: sleep infinity, volumes: ['data:/data']}}
+volumes: {data: {}}";
+
+/// A host with [`STACK`] in each of these folders.
+fn host_with(folders: &[&str]) -> Host {
+    let host = Host::with_busybox();
+    for folder in folders {
+        host.write(&format!("{folder}/compose.yaml"), STACK);
+    }
+    host
+}
+
+fn orch(host: &Host, folder: &str, arguments: &[&str]) -> Output {
+    host.invoke(arguments).folder(&host.folder().join(folder)).run()
+}
+
+fn set_origin(host: &Host, folder: &str, url: &str) {
+    host.bash(&format!("git init -q {folder} && git -C {folder} remote add origin {url}")).run().ok();
+}
+
+#[test]
+fn no_command_starts_containers_in_the_stack_of_another_project() {
+    let host = host_with(&["acme"]);
+    host.orch(&["image", "tag", "busybox", "mysql"]).ok();
+    host.write("globex/compose.yaml", &STACK.replace("busybox", "mysql"));
+    orch(&host, "acme", &["up", "-d"]).ok();
+    let refusal = ["stack shop belongs to another project", "acme/compose.yaml", "-p NAME", "up --yes"];
+
+    for command in [&["up", "-d"][..], &["-p", "shop", "up", "-d"], &["create"], &["run", "db", "true"], &["plan"]] {
+        orch(&host, "globex", command).fails().says(&refusal);
+    }
+    orch(&host, "globex", &["-p", "globex", "up", "-d"]).ok();
+    orch(&host, "acme", &["down"]).ok();
+    orch(&host, "globex", &["up", "-d"]).fails().says(&refusal);
+
+    orch(&host, "globex", &["up", "-d", "--yes"]).ok();
+    orch(&host, "globex", &["up", "-d"]).ok();
+    orch(&host, "acme", &["up", "-d"]).fails().says(&["globex/compose.yaml"]);
+    orch(&host, "globex", &["down", "-v"]).ok();
+    orch(&host, "acme", &["up", "-d"]).ok();
+}
+
+#[test]
+fn without_git_only_a_sign_of_another_project_refuses() {
+    let host = host_with(&["admin"]);
+    host.orch(&["image", "tag", "busybox", "busybox:2"]).ok();
+    let with_web =
+        STACK.replace("services: {", "services: {web: {image: busybox, init: true, command: sleep infinity}, ");
+    host.write("job/compose.yaml", &with_web.replace("busybox", "busybox:2"));
+    host.write("wiki/compose.yaml", &with_web.replace("shop", "wiki"));
+    orch(&host, "admin", &["up", "-d"]).ok();
+
+    orch(&host, "job", &["up", "-d"]).ok().says(&["was last applied from"]);
+    orch(&host, "admin", &["up", "-d"]).fails().says(&["another project"]);
+    orch(&host, "wiki", &["up", "-d"]).ok();
+    orch(&host, "wiki", &["-p", "shop", "up", "-d"]).fails().says(&["another project"]);
+}
+
+#[test]
+fn same_project_comes_from_any_path_without_a_word() {
+    let host = host_with(&["first", "job", "other"]);
+    let is_silent = |folder: &str| {
+        let said = orch(&host, folder, &["up", "-d"]).ok().stderr;
+        assert!(!said.contains("warning"), "{said}");
+    };
+    is_silent("first");
+    host.bash("mv first laptop && ln -s laptop link").run().ok();
+    set_origin(&host, "laptop", "git@alias:acme/shop.git");
+    set_origin(&host, "job", "https://ci:token@git.example/acme/shop");
+    set_origin(&host, "other", "https://git.example/globex/shop");
+
+    for folder in ["laptop", "job", "laptop", "job"] {
+        is_silent(folder);
+    }
+    orch(&host, "laptop", &["up", "-d"]).ok();
+    host.orch(&["-f", "link/compose.yaml", "up", "-d"]).ok();
+
+    // CI removes its checkout, and the stack remembers the repository.
+    orch(&host, "job", &["up", "-d"]).ok();
+    host.bash("rm -rf job").run().ok();
+    orch(&host, "other", &["up", "-d"]).fails().says(&["another project"]);
+    is_silent("laptop");
+}
+
+#[test]
+fn plain_commands_mean_the_only_copy_of_their_folder() {
+    let host = host_with(&["main", "branch"]);
+    let write = |folder: &str, text: &str| {
+        orch(&host, folder, &["exec", "-T", "db", "sh", "-c", &format!("echo {text} >/data/who")]).ok();
+    };
+    let read = |folder: &str| orch(&host, folder, &["exec", "-T", "db", "cat", "/data/who"]).ok().text().to_owned();
+    orch(&host, "main", &["up", "-d"]).ok();
+    write("main", "original");
+    orch(&host, "branch", &["up", "-d", "--copy", "fix"]).ok();
+    write("branch", "copy");
+
+    orch(&host, "branch", &["down"]).ok();
+    orch(&host, "branch", &["up", "-d"]).ok();
+    assert_eq!([read("main"), read("branch")], ["original", "copy"]);
+    let of_original = orch(&host, "branch", &["--copy", "", "exec", "-T", "db", "cat", "/data/who"]).ok();
+    assert_eq!(of_original.text(), "original");
+
+    // The main checkout has its original, also while that is down or removed.
+    orch(&host, "main", &["up", "-d", "--copy", "trial"]).ok();
+    for down in [&["down"][..], &["down", "-v"]] {
+        orch(&host, "main", down).ok();
+        orch(&host, "main", &["up", "-d"]).ok();
+        assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop", "shop-fix", "shop-trial"]);
+    }
+    orch(&host, "branch", &["down", "-v"]).ok();
+    assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop", "shop-trial"]);
+}
+
+#[test]
+fn env_file_of_a_project_names_its_context() {
+    let host = host_with(&["shop"]);
+    host.write("shop/src/empty", "");
+    host.write("shop/other.env", "A=1\n");
+    host.orch(&["context", "create", "here", "--host", &format!("unix://{RUN}/orch.sock")]).ok();
+    host.orch(&["context", "create", "missing", "--host", "unix:///missing.sock"]).ok();
+    host.orch(&["context", "use", "here"]).ok();
+    host.write("shop/.env", "ORCH_CONTEXT=missing\n");
+
+    for (folder, command) in [
+        ("shop", &["up", "-d"][..]),
+        ("shop/src", &["volume", "ls"]),
+        ("shop", &["--env-file", "other.env", "ps"]),
+        (".", &["-f", "shop/compose.yaml", "ps"]),
+    ] {
+        orch(&host, folder, command).fails().says(&["/missing.sock"]);
+    }
+    assert_eq!(
+        [".", "shop"].map(|folder| orch(&host, folder, &["context", "show"]).ok().text().to_owned()),
+        ["here", "missing"]
+    );
+    orch(&host, "shop", &["context", "use", "default"]).ok().says(&["ORCH_CONTEXT in .env"]);
+    orch(&host, "shop", &["--context", "here", "ls"]).ok();
+    host.invoke(&["ls"]).folder(&host.folder().join("shop")).env("ORCH_CONTEXT", "here").run().ok();
+
+    for (text, error) in
+        [("ORCH_CONTEXT=typo\n", "no such context: typo"), ("ORCH_CONTEXT=missing\nA B\n", "has a mistake")]
+    {
+        host.write("shop/.env", text);
+        orch(&host, "shop", &["-p", "shop", "down"]).fails().says(&[error, ".env"]);
+        orch(&host, "shop", &["context", "ls"]).ok();
+    }
+}
