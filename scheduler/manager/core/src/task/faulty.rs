@@ -79,7 +79,7 @@ fn fails_several(state: &State, id: &NodeId, node: &Node) -> bool {
 impl State {
     /// Records a failure reported by a task's node. Returns whether the task has failed often enough to move to another node.
     pub(crate) fn note_failure(&mut self, moment: Moment, id: &TaskId, old: &TaskStatus) -> bool {
-        if !self.places_tasks() {
+        if !self.places_tasks() || self.has_former_version(id) {
             return false;
         }
 
@@ -107,6 +107,16 @@ impl State {
             self.event(moment, "node", "faulty", &home.0, &name, "", &[("service", service)]);
         }
         true
+    }
+
+    /// Whether the service of a task has another version now. A version that is taken back goes on failing until its tasks have stopped.
+    fn has_former_version(&self, id: &TaskId) -> bool {
+        if legacy::blames_nodes_for_former_versions(self) {
+            return false;
+        }
+
+        let Some(task) = self.tasks.get(id).filter(|task| !task.one_off) else { return false };
+        self.service_record(&task.stack, &task.service).is_ok_and(|service| task.generation < service.generation)
     }
 
     /// Clears the nodes on which these services have failed: their version is taken back.

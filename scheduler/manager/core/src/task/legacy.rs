@@ -177,3 +177,8 @@ pub(super) fn only_awaited_service_migrates(state: &State) -> bool {
 pub(super) fn keeps_nodes_faulty(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, the failures of a task counted against its node after its service had got another version.
+pub(super) fn blames_nodes_for_former_versions(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

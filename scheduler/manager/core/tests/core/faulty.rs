@@ -142,3 +142,15 @@ fn node_is_no_longer_faulty_once_its_tasks_are_healthy() {
     fleet.observe("n1", NodeState::Ready);
     assert!(!is_faulty(&fleet));
 }
+
+#[test]
+fn failures_of_a_former_version_make_no_node_faulty() {
+    let mut fleet = Fleet::new(3);
+    up(&mut fleet, THREE_SERVICES);
+    let former = fleet.tasks("app").last().expect("it runs").id.clone();
+
+    fleet.up(&file(&THREE_SERVICES.replace("image: app", "image: app, command: fixed"))).expect("it is an update");
+    fail(&mut fleet, &former, 5);
+    assert!(fleet.state.tasks.contains_key(&former));
+    assert!(fleet.state.nodes.values().all(|node| node.faulty.is_empty()));
+}
