@@ -325,15 +325,18 @@ fn follows_folder(command: &Command, name: &str) -> bool {
     is_of_stack && !matches!(command, Command::Ci(_))
 }
 
-/// Whether a command gives a stack the containers of a stack file, and its user has not agreed to take over that of another project.
-fn may_take_over(command: &Command, dialect: Dialect) -> bool {
+/// Keeps a command from replacing the containers of another project with the same name, and from removing its data.
+async fn spare_other_project(command: &Command, settings: &Settings) -> Result<()> {
     match command {
         // Compose goes by the name alone, and so do the programs that call it.
-        _ if dialect.is_compose() => false,
-        Command::Up(args) => !args.yes,
-        Command::Create(args) => !args.yes,
-        Command::Plan(_) | Command::Run(_) | Command::Watch(_) => true,
-        _ => false,
+        _ if settings.dialect.is_compose() => Ok(()),
+        Command::Up(args) if !args.yes => place::refuse_takeover(settings).await,
+        Command::Create(args) if !args.yes => place::refuse_takeover(settings).await,
+        Command::Plan(_) | Command::Run(_) | Command::Watch(_) => place::refuse_takeover(settings).await,
+        Command::Down(args) if args.volumes => place::refuse_removal(settings).await,
+        Command::Rm(args) if args.volumes => place::refuse_removal(settings).await,
+        Command::Reset(_) => place::refuse_removal(settings).await,
+        _ => Ok(()),
     }
 }
 
@@ -344,9 +347,7 @@ async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Dae
     let settings = of_copy.as_ref().unwrap_or(settings);
 
     orch_console::deletion::confirm(settings, grammar::is_change(name), || deletion::confirmation(&command, settings))?;
-    if may_take_over(&command, settings.dialect) {
-        place::refuse_other_project(settings).await?;
-    }
+    spare_other_project(&command, settings).await?;
 
     match command {
         Command::Snapshot { command } => snapshot::run(settings, command).await,

@@ -25,7 +25,7 @@ fn set_origin(host: &Host, folder: &str, url: &str) {
 }
 
 #[test]
-fn no_command_starts_containers_in_the_stack_of_another_project() {
+fn no_command_replaces_or_removes_the_stack_of_another_project() {
     let host = host_with(&["acme"]);
     host.orch(&["image", "tag", "busybox", "mysql"]).ok();
     host.write("globex/compose.yaml", &STACK.replace("busybox", "mysql"));
@@ -35,6 +35,10 @@ fn no_command_starts_containers_in_the_stack_of_another_project() {
     for command in [&["up", "-d"][..], &["-p", "shop", "up", "-d"], &["create"], &["run", "db", "true"], &["plan"]] {
         orch(&host, "globex", command).fails().says(&refusal);
     }
+    for command in [&["down", "-v"][..], &["rm", "-fsv"], &["reset", "seed"]] {
+        orch(&host, "globex", command).fails().says(&["stack shop stays", "acme/compose.yaml", "-p shop"]);
+    }
+    orch(&host, "acme", &["exec", "-T", "db", "true"]).ok();
     orch(&host, "globex", &["-p", "globex", "up", "-d"]).ok();
     orch(&host, "acme", &["down"]).ok();
     orch(&host, "globex", &["up", "-d"]).fails().says(&refusal);
@@ -86,6 +90,9 @@ fn same_project_comes_from_any_path_without_a_word() {
     host.bash("rm -rf job").run().ok();
     orch(&host, "other", &["up", "-d"]).fails().says(&["another project"]);
     is_silent("laptop");
+
+    host.bash("mkdir laptop/deploy && mv laptop/compose.yaml laptop/deploy").run().ok();
+    is_silent("laptop/deploy");
 }
 
 #[test]

@@ -58,19 +58,39 @@ fn own_copy<'s>(sources: &'s [StackSource], project: &Identity, auto: &str) -> O
 ///
 /// # Errors
 /// That refusal, or why the agent does not answer.
-pub async fn refuse_other_project(settings: &Settings) -> Result<()> {
-    let Some(project) = stack_file::identity(settings) else { return Ok(()) };
-    let Some(client) = connect_existing(settings)? else { return Ok(()) };
-    let sources = sources(&client).await?;
+pub async fn refuse_takeover(settings: &Settings) -> Result<()> {
+    let Some(StackSource { name, files, .. }) = stack_of_other_project(settings).await? else { return Ok(()) };
 
-    let stack = sources.iter().find(|source| source.name == project.name && source.exists());
-    let Some(stack) = stack.filter(|stack| is_of_other_project(settings, stack, &project, &sources)) else {
-        return Ok(());
-    };
-    let text = format!("stack {} belongs to another project: it comes from {}", stack.name, stack.files.join(", "));
+    let text = format!("stack {name} belongs to another project: it comes from {}", files.join(", "));
     let hint =
         "`-p NAME` gives this project a stack of its own; if both are one project, `up --yes` takes the stack over";
     Err(Failure::new(Exit::Failed, text).hint(hint).into())
+}
+
+/// Refuses a command that would remove the data of another project. With `-p`, its user has named the stack.
+///
+/// # Errors
+/// As [`refuse_takeover`].
+pub async fn refuse_removal(settings: &Settings) -> Result<()> {
+    if settings.project_name.is_some() {
+        return Ok(());
+    }
+    let Some(StackSource { name, files, .. }) = stack_of_other_project(settings).await? else { return Ok(()) };
+
+    let text = format!("stack {name} stays: it belongs to another project, and comes from {}", files.join(", "));
+    Err(Failure::new(Exit::Failed, text)
+        .hint(format!("if you mean that stack, repeat the command with `-p {name}`, as in `orch -p {name} down`"))
+        .into())
+}
+
+/// The stack that has the name of the command's project, if it is that of another one.
+async fn stack_of_other_project(settings: &Settings) -> Result<Option<StackSource>> {
+    let Some(project) = stack_file::identity(settings) else { return Ok(None) };
+    let Some(client) = connect_existing(settings)? else { return Ok(None) };
+    let sources = sources(&client).await?;
+
+    let stack = sources.iter().find(|source| source.name == project.name && source.exists());
+    Ok(stack.filter(|stack| is_of_other_project(settings, stack, &project, &sources)).cloned())
 }
 
 /// Needs a sign that tells two projects apart. Another path alone is none: an admin and CI deploy one project from two folders.
@@ -83,7 +103,13 @@ fn is_of_other_project(settings: &Settings, stack: &StackSource, project: &Ident
     let has_former_file = Path::new(&stack.files[0]).exists();
     let former_repository = if has_former_file { git::repository(former) } else { stack.repository.clone() };
     if let (Some(former), Some(present)) = (former_repository, git::repository(present)) {
-        return !is_same_repository(&former, &present);
+        if is_same_repository(&former, &present) {
+            return false;
+        }
+        // Another folder of one repository has another project, or the file has moved there.
+        if !is_same_repository(without_folder(&former), without_folder(&present)) {
+            return true;
+        }
     }
 
     let in_main_checkout = |folder: &Path| git::in_main_checkout(folder).or_else(|| folder.canonicalize().ok());
@@ -91,6 +117,10 @@ fn is_of_other_project(settings: &Settings, stack: &StackSource, project: &Ident
         return false;
     }
     has_stack_of_own_name(settings, project, all) || has_former_file && replaces_programs(settings, stack, project)
+}
+
+fn without_folder(repository: &str) -> &str {
+    repository.split_once('#').map_or(repository, |(repository, _)| repository)
 }
 
 /// Whether `-p` has turned a file from the stack that it has deployed under its own name, as in the wrong folder.
