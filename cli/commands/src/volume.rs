@@ -3,7 +3,7 @@
 pub(crate) mod anonymous;
 mod archive;
 pub(crate) mod copies;
-pub(crate) mod folder;
+mod folder;
 pub(crate) mod prune;
 mod relocation;
 mod replicas;

@@ -1,12 +1,12 @@
-//! A folder of the host in place of a volume: its export, its move, and its size.
+//! A folder of the host in place of a volume: its export and its move.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use orch_api::client::Client;
-use orch_api::host_paths::{FolderMove, FolderQuery, FolderView};
+use orch_api::host_paths::{FolderMove, FolderQuery};
 use orch_api::routes;
 use orch_console::exit::{Exit, Failure};
 use orch_console::printer;
@@ -84,29 +84,4 @@ pub(super) async fn mv(client: &Client, path: &str, node: &str, timeout: Option<
     }
     printer::line(path);
     Ok(Exit::Done)
-}
-
-/// The folders with data, for `system df -v`. `None` if there are none, or the client may not see them.
-pub(crate) async fn size_table(client: &Client) -> Option<String> {
-    let folders = client.call(&routes::FOLDERS, [], &()).await.ok()?;
-    let mut by_node: BTreeMap<&String, Vec<String>> = BTreeMap::new();
-    for FolderView { path, node, .. } in &folders {
-        by_node.entry(node).or_default().push(path.clone());
-    }
-
-    let mut sizes = BTreeMap::new();
-    for (node, paths) in by_node {
-        sizes.insert(node, client.send(routes::FOLDER_SIZES.with([], &paths).on_node(node)).await.unwrap_or_default());
-    }
-
-    let mut rows = Vec::new();
-    for FolderView { path, stack, node } in &folders {
-        let bytes = sizes[node].get(path).map_or("-".to_owned(), |bytes| size(*bytes));
-        let mut row = vec![path.clone(), stack.clone(), bytes];
-        row.extend(Some(node.clone()).filter(|node| !node.is_empty()));
-        rows.push(row);
-    }
-
-    let titles = ["FOLDER", "STACK", "SIZE", "NODE"];
-    Some(printer::table(&titles[..rows.first()?.len()], &rows))
 }
