@@ -340,6 +340,12 @@ async fn spare_other_project(command: &Command, settings: &Settings) -> Result<(
     }
 }
 
+/// Whether a command applies the routes of a stack file. The copy of `ci` gets no public name: its jobs run side by side.
+fn deploys_routes(command: &Command) -> bool {
+    use Command::{Create, Plan, Run, Scale, Up, Watch};
+    matches!(command, Up(_) | Create(_) | Plan(_) | Run(_) | Scale(_) | Watch(_))
+}
+
 async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     let of_folder = if follows_folder(&command, name) { place::select_own_copy(settings).await } else { None };
     let settings = of_folder.as_ref().unwrap_or(settings);
@@ -348,6 +354,8 @@ async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Dae
 
     orch_console::deletion::confirm(settings, grammar::is_change(name), || deletion::confirmation(&command, settings))?;
     spare_other_project(&command, settings).await?;
+    let with_hosts = if deploys_routes(&command) { place::with_known_hosts(settings).await? } else { None };
+    let settings = with_hosts.as_ref().unwrap_or(settings);
 
     match command {
         Command::Snapshot { command } => snapshot::run(settings, command).await,

@@ -56,6 +56,8 @@ pub struct Settings {
     pub project_name: Option<String>,
     /// `--copy`.
     pub copy: Option<String>,
+    /// The host names of the agent's stacks, for a command that deploys a copy.
+    pub known_hosts: Option<orch_spec::copy::KnownHosts>,
     /// The address of the agent, if it is not the default one.
     pub host: Option<String>,
     /// `--host` or `--context` as a variable, for a command that orch runs.
@@ -178,6 +180,7 @@ impl Settings {
             files: global.files.clone(),
             project_name: global.project_name.clone(),
             copy: global.copy.clone(),
+            known_hosts: None,
             host: None,
             target_variable: global
                 .host

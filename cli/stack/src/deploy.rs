@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub mod copy;
 pub mod data;
+mod given_folders;
 pub(crate) mod host_check;
 pub(crate) mod local_files;
 pub(crate) mod outcome;

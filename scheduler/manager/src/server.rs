@@ -27,6 +27,7 @@ mod release;
 mod replaced_binds;
 mod service;
 pub mod snapshot;
+mod sources;
 mod stack_data;
 mod status;
 mod stream;
@@ -47,8 +48,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
 use orch_api::control::{
     ActRequest, ApplyResponse, DesiredRequest, DownRequest, Goal, ImageResolver, IndexResponse, NetworkCreate,
-    NetworkView, NodeView, Reachability, ScaleRequest, StackSource, StackSummary, StackView, TaskView, VolumeCreate,
-    VolumeView,
+    NetworkView, NodeView, Reachability, ScaleRequest, StackSummary, StackView, TaskView, VolumeCreate, VolumeView,
 };
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::query::TaskQuery;
@@ -117,7 +117,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
     let server = Server::new(control.clone(), images, host);
     Router::new()
         .serve(&routes::STACKS, stacks)
-        .serve(&routes::STACK_SOURCES, stack_sources)
+        .serve(&routes::STACK_SOURCES, sources::list)
         .serve(&routes::STACK, stack)
         .serve(&routes::WATCH_STACK, stream::watch)
         .serve(&routes::STACK_REACHABILITY, reachable)
@@ -255,10 +255,6 @@ async fn desired(Inject(server): Injected, Path(id): Path<String>, body: Body<De
 
 async fn stacks(Inject(server): Injected) -> Json<Vec<StackSummary>> {
     Json(server.control.read(|state| state.stacks.keys().filter_map(|name| view::summary(state, name)).collect()))
-}
-
-async fn stack_sources(Inject(server): Injected) -> Json<Vec<StackSource>> {
-    Json(server.control.read(view::sources))
 }
 
 async fn stack(Inject(server): Injected, Path(name): Path<String>) -> Reply<StackView> {

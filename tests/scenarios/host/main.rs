@@ -84,6 +84,7 @@ mod run_migrations;
 mod server_errors;
 mod snapshots;
 mod stack_builds;
+mod staging;
 mod starts;
 mod status;
 mod steps_and_data;

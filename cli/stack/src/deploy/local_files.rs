@@ -51,6 +51,8 @@ pub(crate) async fn load_with_data(
         return Err(Failure::reported(Exit::Usage).into());
     }
     let client = connect(settings)?;
+    super::given_folders::follow(settings, &client, &mut loaded).await?;
+
     let mut binds = Vec::new();
     for (name, service) in &loaded.spec.services {
         binds.extend(local_binds(&loaded.spec, name, &service.volumes, |path| loaded.is_of_project(name, path)));

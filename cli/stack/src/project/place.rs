@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::StackSource;
+use orch_api::error::Reason;
 use orch_api::routes;
-use orch_console::connect::connect_existing;
+use orch_console::connect::{connect, connect_existing};
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
 use orch_oci::Reference;
@@ -52,6 +53,29 @@ fn own_copy<'s>(sources: &'s [StackSource], project: &Identity, auto: &str) -> O
         Some(original) => (!is_here(original)).then_some(copy),
         None => (copy == auto).then_some(copy),
     }
+}
+
+/// The settings with the host names of all stacks, if they select a copy: it keeps the names of its file that no other stack has.
+///
+/// # Errors
+/// When the agent does not answer. The copy would otherwise lose its names.
+pub async fn with_known_hosts(settings: &Settings) -> Result<Option<Settings>> {
+    if !stack_file::copy_of(settings, "any").is_ok_and(|copy| copy.is_some()) {
+        return Ok(None);
+    }
+    // The command itself reports the errors of its file.
+    let Some(Identity { copy: Some(copy), images: Some(_), .. }) = stack_file::identity(settings) else {
+        return Ok(None);
+    };
+
+    let mut sources = match connect(settings)?.call(&routes::STACK_SOURCES, [], &()).await {
+        Err(ClientError::Refused(refusal)) if refusal.reason == Some(Reason::UnknownRoute) => return Ok(None),
+        answer => answer?,
+    };
+    // The original may return from a backup.
+    sources.retain(|source| source.exists() || source.name == copy.original);
+    let known_hosts = sources.into_iter().map(|source| Some((source.name, source.hosts?))).collect();
+    Ok(Some(Settings { known_hosts, ..settings.clone() }))
 }
 
 /// Refuses a command that would start containers in the stack of another project.
@@ -150,7 +174,7 @@ fn folder_of(files: &[String]) -> Option<&Path> {
 }
 
 /// None if the agent is of an older version, or refuses: the command then meets that refusal itself.
-async fn sources(client: &Client) -> Result<Vec<StackSource>, ClientError> {
+pub(crate) async fn sources(client: &Client) -> Result<Vec<StackSource>, ClientError> {
     match client.call(&routes::STACK_SOURCES, [], &()).await {
         Err(ClientError::Refused(_)) => Ok(Vec::new()),
         answer => answer,

@@ -263,6 +263,7 @@ fn request(settings: &Settings) -> Result<LoadRequest> {
         project_directory: settings.project_directory.as_ref().map(|folder| folder.to_string_lossy().into_owned()),
         project_name: settings.project_name.clone(),
         copy: settings.copy.clone(),
+        known_hosts: settings.known_hosts.clone(),
         hostname: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
         profiles: settings.profiles.clone(),
         env_files: settings.env_files.clone(),

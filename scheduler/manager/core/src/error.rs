@@ -350,6 +350,12 @@ pub enum Clash {
     /// A host has one source of certificates.
     #[error("all routes of {host} need the same `tls`, and service {service} of stack {stack} has another")]
     Tls { host: String, stack: String, service: String },
+    /// A stack copy asks for a host name of another stack.
+    #[error("a copy cannot serve {host}: stack {stack} has that name")]
+    HostForCopy { host: String, stack: String },
+    /// A stack asks for a host name of a stack copy.
+    #[error("the copy {stack} serves {host}, and shares it with no other stack")]
+    HostOfCopy { host: String, stack: String },
     /// A service publishes a port of the ingress.
     #[error("port {port}/tcp is needed by the ingress and by service {service} of stack {stack}")]
     IngressPort { port: u16, stack: String, service: String },
@@ -751,6 +757,8 @@ impl Clash {
                 "choose another host or path; `up --remove-orphans` frees those of a renamed service".to_owned()
             }
             Self::Tls { .. } => "`orch ingress ls` shows the source of each certificate".to_owned(),
+            Self::HostForCopy { .. } => "give the copy another host name".to_owned(),
+            Self::HostOfCopy { stack, .. } => format!("`orch -p {stack} --copy '' down` frees the name"),
             Self::IngressPort { .. } => "publish another port, or see `orch ingress update --help`".to_owned(),
             Self::PortRange { .. } => "widen the range, or omit the host port to use any free one".to_owned(),
             Self::Exhausted { .. } => {

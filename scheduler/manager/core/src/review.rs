@@ -12,6 +12,7 @@
 
 mod checks;
 mod consequences;
+mod copy_hosts;
 mod data;
 mod keep;
 mod legacy;

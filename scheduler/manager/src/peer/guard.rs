@@ -57,6 +57,11 @@ pub struct Admitted {
 }
 
 impl Admitted {
+    /// Whether it is a client that is bound to stacks.
+    pub fn is_bound(&self) -> bool {
+        !self.stacks.is_empty()
+    }
+
     /// Whether it may see a stack; something without a stack has the name "".
     pub fn sees(&self, stack: &str) -> bool {
         self.stacks.is_empty() || self.stacks.contains(stack)

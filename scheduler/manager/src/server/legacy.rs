@@ -107,3 +107,13 @@ pub(super) fn services_ignore_folders(state: &State) -> bool {
 pub(super) fn keeps_replaced_binds(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, a stack copy had only host names below `.localhost`.
+pub(super) fn copies_have_only_local_names(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
+
+/// Before 0.5, the grants of a stack outlived its erasure.
+pub(super) async fn require_end_of_grants(control: &Reader) -> Result<(), ErrorDetail> {
+    require(control, Level::V0_5, "no erasure of a stack's grants").await
+}

@@ -7,12 +7,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use orch_api::cluster::{FormerAuthority, OutdatedNode};
 use orch_api::control::{
-    EndpointView, NetworkView, NodeView, ServiceView, StackSource, StackSummary, StackView, TaskView, VolumeMoveView,
-    VolumeView, WaitView,
+    EndpointView, NetworkView, NodeView, ServiceView, StackSummary, StackView, TaskView, VolumeMoveView, VolumeView,
+    WaitView,
 };
 use orch_api::service::UpdateView;
 use orch_api::tls::digest;
-use orch_core::{Network, NetworkPhase, Node, NodeState, RevisionId, Rollout, Service, StackData, State, Task, Volume};
+use orch_core::{Network, NetworkPhase, Node, NodeState, RevisionId, Rollout, Service, State, Task, Volume};
 use orch_spec::id::NodeId;
 use orch_spec::model::{DependencyCondition, DeployMode, HealthTest, RestartPolicy, ServiceSpec};
 use orch_spec::task::{DesiredTask, Health, PortAssignment, TaskState, TaskStatus};
@@ -55,29 +55,6 @@ pub(crate) fn summary(state: &State, name: &str) -> Option<StackSummary> {
         backup: view::snapshot::backup(state, stack),
         warnings: orch_core::rebalance::warnings(state, stack),
     })
-}
-
-/// The projects of the deployed stacks, and of those that have left releases.
-pub(crate) fn sources(state: &State) -> Vec<StackSource> {
-    let with_volumes: BTreeSet<&String> = state.volumes.values().map(|volume| &volume.stack).collect();
-    let source = |name: &String, files: &[String], data: &StackData| StackSource {
-        name: name.clone(),
-        files: files.to_vec(),
-        copy: data.copy.as_ref().map(|copy| copy.name.clone()),
-        expires: data.expires_at.is_some(),
-        has_volumes: with_volumes.contains(name),
-        ..StackSource::default()
-    };
-
-    let mut sources = Vec::new();
-    for (name, stack) in &state.stacks {
-        let repository = stack.repository.clone();
-        sources.push(StackSource { repository, is_deployed: true, ..source(name, &stack.files, &stack.data) });
-    }
-    for (name, releases) in state.releases.iter().filter(|(name, _)| !state.stacks.contains_key(*name)) {
-        sources.push(source(name, &releases.files, &releases.data));
-    }
-    sources
 }
 
 /// The networks and volumes that a stack has created or uses.

@@ -78,6 +78,8 @@ pub struct LoadRequest {
     pub project_name: Option<String>,
     /// `--copy`; empty = the original. Without it, `ORCH_COPY` counts.
     pub copy: Option<String>,
+    /// The host names of the agent's stacks. Without them, a copy keeps none of its file.
+    pub known_hosts: Option<copy::KnownHosts>,
     /// The name of the machine, for `--copy auto`.
     pub hostname: String,
     /// `--profile`; those of `COMPOSE_PROFILES` are used when this is empty.
@@ -129,6 +131,7 @@ impl Default for LoadRequest {
             project_directory: None,
             project_name: None,
             copy: None,
+            known_hosts: None,
             hostname: String::new(),
             profiles: Vec::new(),
             env_files: Vec::new(),
@@ -360,7 +363,7 @@ impl<'a> Loader<'a> {
         key_check::warn_below_top(&mut self.report, tree);
         // After the profiles: what a service that is off does to a volume or the host's network does not count.
         if let Some(copy) = &project.copy {
-            copy::rewrite(&mut self.report, tree, copy);
+            copy::rewrite(&mut self.report, tree, copy, self.request.known_hosts.as_ref());
         }
         if !self.request.skip.interpolation {
             key_check::resolve_replication(&mut self.report, tree);

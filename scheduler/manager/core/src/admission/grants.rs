@@ -77,6 +77,22 @@ impl State {
         }
         warning
     }
+
+    /// The writable bind mounts that an admin has given a stack: the service, the path on the host, and that in the container.
+    pub fn given_folders(&self, stack: &str) -> Vec<(&str, &str, &str)> {
+        let mut folders = Vec::new();
+        for (service, entries) in self.grants.get(stack).into_iter().flat_map(|grants| &grants.services) {
+            for grant in given_among(entries) {
+                if let Grant::Bind(mount) = grant
+                    && let MountSource::Bind { path, .. } = &mount.source
+                    && !mount.read_only
+                {
+                    folders.push((service.as_str(), path.as_str(), mount.target.as_str()));
+                }
+            }
+        }
+        folders
+    }
 }
 
 /// The present specifications of a stack's services.

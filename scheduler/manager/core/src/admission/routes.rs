@@ -1,5 +1,7 @@
 //! Checks the planned routes of a stack against each other, and against those of other stacks.
 
+mod legacy;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
@@ -68,7 +70,10 @@ fn why_unservable(effects: Effects<'_>, planned: &Stack, served: ServedRoute<'_>
         return Some("the service needs a network with IPv4 that is not `internal`, macvlan or ipvlan");
     }
 
-    if planned.data.copy.is_some() && !host::is_localhost(&route.host) {
+    if legacy::copies_have_only_local_names(effects.state)
+        && planned.data.copy.is_some()
+        && !host::is_localhost(&route.host)
+    {
         return Some("a copy has only names below .localhost");
     }
     None

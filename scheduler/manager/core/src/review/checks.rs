@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use orch_notice::{self as notice, Notice};
 
-use super::{data, ports, protection, second_instance};
+use super::{copy_hosts, data, ports, protection, second_instance};
 use crate::admission::bound::Bound;
 use crate::admission::effects::Effects;
 use crate::admission::origin::Origin;
@@ -41,6 +41,7 @@ pub(super) fn check(effects: Effects<'_>, origin: Origin, bound: Option<&Bound>)
     protection::check_runtimes(effects)?;
     data::check_hidden_files(effects)?;
     data::check_copy(effects)?;
+    copy_hosts::check(effects)?;
     second_instance::check(effects)?;
     data::check_reset(effects)?;
     Ok(())

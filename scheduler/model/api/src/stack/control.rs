@@ -9,7 +9,7 @@ mod operation;
 mod state;
 mod volume;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -376,6 +376,25 @@ pub struct StackSource {
     pub is_deployed: bool,
     /// It has named volumes.
     pub has_volumes: bool,
+    /// The host names that it serves, or will when it returns. Null while a manager of an older version gives copies no public names.
+    pub hosts: Option<BTreeSet<String>>,
+    /// For a bound client: the paths of the host that an admin lets its services write to.
+    pub given_folders: Vec<GivenFolder>,
+    /// For a bound client: the folder that an admin has chosen for its backups.
+    pub given_repository: Option<String>,
+}
+
+/// A bind mount that an admin has given a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct GivenFolder {
+    /// That service.
+    pub service: String,
+    /// The path on the host.
+    pub path: String,
+    /// The path in the container.
+    pub target: String,
 }
 
 impl StackSource {

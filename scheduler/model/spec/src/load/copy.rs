@@ -3,12 +3,14 @@
 //! [`rewrite`] changes everything in the merged tree that only one stack can have. It runs before the typed model is made, so `config`
 //! shows the result.
 
+mod hosts;
 pub(crate) mod proxies;
 mod sealed;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+pub use hosts::KnownHosts;
 pub use sealed::{HostPath, seal};
 use sha2::{Digest, Sha256};
 
@@ -60,15 +62,16 @@ pub fn is_copy_address(address: IpAddr) -> bool {
     matches!(address.to_canonical(), IpAddr::V4(four) if four.octets()[0] == 127 && four.octets()[1] >= 128)
 }
 
-/// Makes the normalised tree of a stack file that of a copy.
-pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf) {
+/// Makes the normalised tree of a stack file that of a copy. Without `hosts`, it keeps no host name.
+pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf, hosts: Option<&KnownHosts>) {
     let stack = copy.stack();
     let (containers, images) = (container_names(tree, copy), image_names(tree, copy));
     if let Some(included) = tree.get_mut(crate::extension::snapshot::KEY).and_then(|policy| remove(policy, "include")) {
         crate::load::snapshot_folders::replace_included(tree, &included);
     }
     let written = written_volumes(tree);
-    crate::load::key_check::rewrite_routes_for_copy(tree, &copy.original, &copy.name);
+    let keeps_host = |name: &str| hosts.is_some_and(|known| copy.keeps_host(name, known));
+    crate::load::key_check::rewrite_routes_for_copy(tree, copy, keeps_host);
     if let Some(snapshots) = tree.get_mut(crate::extension::snapshot::KEY) {
         remove(snapshots, "schedule");
         remove(snapshots, "verify");

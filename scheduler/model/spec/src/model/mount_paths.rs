@@ -1,9 +1,9 @@
 //! The paths of the host in a stack's mounts, and their moves to other folders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::{MountSource, ServiceSpec, StackSpec, VolumeSpec};
+use super::{Data, MountSource, ServiceSpec, StackSpec, VolumeSpec};
 use crate::extension::snapshot::{self, included};
 use crate::syntax::paths;
 
@@ -23,6 +23,31 @@ impl StackSpec {
             self.extensions.insert(snapshot::KEY.to_owned(), policy.to_data());
         }
         self.move_mounts(&moves);
+    }
+
+    /// [`Self::move_mounts`], and the same for the folders that `x-snapshots` includes, leaves out, or has as its repository.
+    pub fn move_folders(&mut self, moves: &[(String, String)]) {
+        self.move_mounts(moves);
+
+        let Some(policy) = self.stored_policy() else { return };
+        let Data::Map(mut written) = policy.to_data() else { return };
+        let moved = |path: &String| {
+            let mut path = path.clone();
+            move_path(&mut path, moves);
+            path
+        };
+        if let Some(repo) = &policy.repo {
+            written.insert("repo".to_owned(), Data::Text(moved(repo)));
+        }
+        if !policy.include.is_empty() {
+            let include = policy.include.iter().map(|(key, path)| (key.clone(), Data::Text(moved(path))));
+            written.insert("include".to_owned(), Data::Map(include.collect()));
+        }
+        if !policy.exclude.is_empty() {
+            let sorted: BTreeSet<String> = policy.exclude.iter().map(moved).collect();
+            written.insert("exclude".to_owned(), Data::List(sorted.into_iter().map(Data::Text).collect()));
+        }
+        self.extensions.insert(snapshot::KEY.to_owned(), Data::Map(written));
     }
 
     /// Moves the mounts of each first folder, and of the paths in it, to the second.

@@ -53,6 +53,12 @@ pub fn wildcard(host: &str) -> Option<String> {
     host.split_once('.').filter(|(label, _)| !label.is_empty()).map(|(_, rest)| format!("*.{rest}"))
 }
 
+/// Whether one request could be for both: they are equal, or one is the wildcard of the other.
+pub fn overlap(one: &str, other: &str) -> bool {
+    let covers = |wide: &str, narrow: &str| wildcard(narrow).is_some_and(|wildcard| wildcard == wide);
+    one == other || covers(one, other) || covers(other, one)
+}
+
 /// The name in a copy of its stack. Like the ports of a copy, it is not served to other machines.
 pub(crate) fn in_copy(host: &str, copy: &str) -> String {
     let own =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::extension::ingress::{KEY, Route, host, users};
 use crate::model::lan::is_lan_driver;
-use crate::model::{NetworkMode, NetworkSpec, ServiceSpec, StackSpec};
+use crate::model::{CopyOf, NetworkMode, NetworkSpec, ServiceSpec, StackSpec};
 use crate::syntax::code;
 use crate::syntax::diagnostic::{Diagnostic, Report};
 use crate::syntax::node::Node;
@@ -101,16 +101,26 @@ fn routes(tree: &mut Node) -> impl Iterator<Item = &mut Node> {
     services.filter_map(|(_, entry)| entry.node.get_mut(KEY)).flat_map(Node::one_or_list_mut)
 }
 
-/// Gives all routes the names of a copy.
-pub(crate) fn rewrite_routes_for_copy(tree: &mut Node, original: &str, copy: &str) {
-    let name = |node: &Node| host::parse(node.as_text()?).ok();
-    let own: BTreeSet<String> = routes(tree).filter_map(|route| name(route.get("host").unwrap_or(route))).collect();
+/// Gives the routes of a copy names below `.localhost`, except those that it keeps.
+pub(crate) fn rewrite_routes_for_copy(tree: &mut Node, copy: &CopyOf, keeps: impl Fn(&str) -> bool) {
+    let name_in = |node: &Node| host::parse(node.as_text()?).ok();
+    let host_of = |route: &Node| name_in(route.get("host").unwrap_or(route));
+    let mut renamed: BTreeSet<String> = routes(tree).filter_map(|route| host_of(route)).collect();
+    renamed.retain(|name| !keeps(name));
+
     let rename = |node: &mut Node| {
-        if let Some(host) = name(node).filter(|host| own.contains(host)) {
-            *node = Node::text(host::in_copy(&host, copy), node.span);
+        if let Some(name) = name_in(node).filter(|name| renamed.contains(name)) {
+            *node = Node::text(host::in_copy(&name, &copy.name), node.span);
         }
     };
     for route in routes(tree) {
+        // The only client is the host itself, and an own certificate lacks the new name.
+        if host_of(route).is_some_and(|name| renamed.contains(&name))
+            && let Some(map) = route.as_map_mut()
+        {
+            map.retain(|key, entry| &**key != "allow" && (&**key != "tls" || entry.node.as_map().is_none()));
+        }
+
         rename(route);
         for key in ["host", "redirect"] {
             if let Some(host) = route.get_mut(key) {
@@ -118,11 +128,7 @@ pub(crate) fn rewrite_routes_for_copy(tree: &mut Node, original: &str, copy: &st
             }
         }
         if let Some(auth) = route.get_mut("forward_auth").and_then(Node::as_map_mut) {
-            auth.retain(|key, entry| &**key != "stack" || entry.node.as_text() != Some(original));
-        }
-        // The only client is the host itself, and an own certificate lacks the new name.
-        if let Some(map) = route.as_map_mut() {
-            map.retain(|key, entry| &**key != "allow" && (&**key != "tls" || entry.node.as_map().is_none()));
+            auth.retain(|key, entry| &**key != "stack" || entry.node.as_text() != Some(&copy.original));
         }
     }
 }

@@ -1,0 +1,76 @@
+//! What a command must know of the stacks before it reads its file: their projects, their host names, and the folders of an admin.
+
+use std::collections::BTreeSet;
+
+use axum::extract::State as Inject;
+use axum::{Extension, Json};
+use orch_api::control::{GivenFolder, StackSource};
+use orch_core::{StackData, State};
+use orch_spec::snapshot::is_folder;
+
+use super::{Injected, Reply, legacy};
+use crate::peer::guard::Admitted;
+
+pub(super) async fn list(Inject(server): Injected, caller: Option<Extension<Admitted>>) -> Reply<Vec<StackSource>> {
+    let is_bound = caller.is_some_and(|caller| caller.is_bound());
+    Ok(Json(server.control.read(|state| sources(state, is_bound))))
+}
+
+/// Those of the deployed stacks, and of the stacks that have left releases or grants.
+fn sources(state: &State, is_bound: bool) -> Vec<StackSource> {
+    let with_volumes: BTreeSet<&String> = state.volumes.values().map(|volume| &volume.stack).collect();
+    let names: BTreeSet<&String> =
+        state.stacks.keys().chain(state.releases.keys()).chain(state.grants.keys()).collect();
+
+    let mut sources = Vec::new();
+    for name in names {
+        let project = match (state.stacks.get(name), state.releases.get(name)) {
+            (Some(stack), _) => StackSource {
+                repository: stack.repository.clone(),
+                is_deployed: true,
+                ..of_project(&stack.files, &stack.data)
+            },
+            (None, Some(releases)) => of_project(&releases.files, &releases.data),
+            (None, None) => StackSource::default(),
+        };
+        sources.push(StackSource {
+            name: name.clone(),
+            has_volumes: with_volumes.contains(name),
+            hosts: hosts(state, name),
+            given_folders: if is_bound { given_folders(state, name) } else { Vec::new() },
+            given_repository: if is_bound { given_repository(state, name) } else { None },
+            ..project
+        });
+    }
+    sources
+}
+
+fn of_project(files: &[String], data: &StackData) -> StackSource {
+    StackSource {
+        files: files.to_vec(),
+        copy: data.copy.as_ref().map(|copy| copy.name.clone()),
+        expires: data.expires_at.is_some(),
+        ..StackSource::default()
+    }
+}
+
+fn hosts(state: &State, stack: &str) -> Option<BTreeSet<String>> {
+    if legacy::copies_have_only_local_names(state) {
+        return None;
+    }
+
+    Some(state.hosts_of(stack).into_iter().map(str::to_owned).collect())
+}
+
+fn given_folders(state: &State, stack: &str) -> Vec<GivenFolder> {
+    let mut folders = Vec::new();
+    for (service, path, target) in state.given_folders(stack) {
+        folders.push(GivenFolder { service: service.to_owned(), path: path.to_owned(), target: target.to_owned() });
+    }
+    folders
+}
+
+fn given_repository(state: &State, stack: &str) -> Option<String> {
+    let given = state.grants.get(stack)?.policy.as_ref()?;
+    given.policy.repo.clone().filter(|repo| is_folder(repo))
+}
