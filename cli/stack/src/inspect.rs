@@ -6,6 +6,7 @@ pub mod events;
 pub mod graph;
 pub mod list;
 mod planned_command;
+pub(crate) mod remains;
 pub mod report;
 pub mod statistics;
 pub mod status;

@@ -16,6 +16,7 @@ use orch_notice as notice;
 
 pub(crate) use self::note::note_stack;
 pub use self::note::note_volumes;
+use crate::inspect::remains;
 use crate::snapshot_work::show;
 
 /// A volume in the trash of a node.
@@ -133,9 +134,20 @@ pub(crate) async fn erase_stack(settings: &Settings, client: &Client, stack: &st
     for name in &erased.snapshots {
         show(settings, &format!("snapshot {name}"), "Removed");
     }
+    for name in &erased.clients {
+        show(settings, &format!("client {name}"), "Access ended");
+    }
+    for name in &erased.notifications {
+        show(settings, &format!("notification {name}"), "Ended for this stack");
+    }
+
+    printer::warnings(&erased.warnings);
     if !erased.kept_snapshots.is_empty() {
         let names = erased.kept_snapshots.join(" ");
         printer::say(notice::snapshots_still_have_data(&stack, &names));
     }
-    Ok(!erased.volumes.is_empty() || !erased.snapshots.is_empty())
+    remains::note_other_data(client, stack).await;
+    Ok([&erased.volumes, &erased.snapshots, &erased.clients, &erased.notifications]
+        .iter()
+        .any(|names| !names.is_empty()))
 }

@@ -24,6 +24,7 @@ mod old_managers;
 mod placement;
 mod preflight;
 mod release;
+mod remains;
 mod replaced_binds;
 mod service;
 pub mod snapshot;
@@ -118,6 +119,7 @@ pub fn routes(control: Control, images: Arc<dyn ImageResolver>, host: Option<(Da
     Router::new()
         .serve(&routes::STACKS, stacks)
         .serve(&routes::STACK_SOURCES, sources::list)
+        .serve(&routes::STACK_REMAINS, remains::list)
         .serve(&routes::STACK, stack)
         .serve(&routes::WATCH_STACK, stream::watch)
         .serve(&routes::STACK_REACHABILITY, reachable)

@@ -6,6 +6,7 @@ mod backup;
 mod clocks;
 mod cluster_builds;
 mod completion;
+mod customers;
 mod deployed_files;
 mod docker_api;
 mod egress;

@@ -460,7 +460,7 @@ fn bound_client_takes_no_request_from_another_stack() {
     up("shop.test").ok();
     assert_eq!(call(&hosts, &alice, &["ingress", "ls", "-q"]).ok().text(), "https://shop.test/");
     call(&hosts, &alice, &["ingress", "update", "--trusted-proxy", "0.0.0.0/0"]).fails();
-    call(&hosts, &alice, &["ingress", "logs"]).fails();
+    assert_eq!(call(&hosts, &alice, &["ingress", "logs"]).ok().text(), "");
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "notify ls",
             "POST /v1/stacks/{name}/binds/plan",
             "POST /v1/stacks/{name}/edits/plan",
+            "POST /v1/stacks/{name}/routes/requests",
             "logs",
             "attach",
             "port",
@@ -200,6 +201,7 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
         "only nodes and the leader send it",
         &[
             "DELETE /v1/node/stacks/{name}/former-logs",
+            "DELETE /v1/node/stacks/{name}/requests",
             "POST /v1/peer/*",
             "PUT /v1/peer/*",
             "DELETE /v1/peer/*",

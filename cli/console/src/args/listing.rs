@@ -197,7 +197,7 @@ pub struct Events {
 
 #[derive(Debug, Args)]
 pub struct Ls {
-    /// Also show stacks without a running container
+    /// Also show stacks without a running container, and what is left of removed ones
     #[arg(short = 'a', long)]
     pub all: bool,
     /// Filter by `name=PART`, a part of the stack name; repeatable

@@ -22,7 +22,7 @@ use orch_notice as notice;
 use orch_spec::task::{Health, TaskState};
 use serde::Serialize;
 
-use super::{planned_command, status};
+use super::{planned_command, remains, status};
 use crate::project::names::{self, Takes};
 use crate::project::stack_file;
 
@@ -379,7 +379,9 @@ pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     let mut stacks = client.call(&routes::STACKS, [], &()).await?;
     let is_for_people = format == Format::Table && !settings.quiet;
     let problems = if is_for_people { status::problems(&client).await } else { Vec::new() };
-    filter_stacks(&mut stacks, &args.filter, is_compose)?;
+    let deployed: Vec<String> = stacks.iter().map(|stack| stack.name.clone()).collect();
+    let is_wanted = name_filter(&args.filter, is_compose)?;
+    stacks.retain(|stack| is_wanted(&stack.name));
     if is_compose {
         for stack in &mut stacks {
             stack.status = compose_status(&client, &stack.name, args.all).await?;
@@ -412,6 +414,11 @@ pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
     printer::array_for_compose(settings.dialect, &format, settings.quiet, &rows, &titles, cells, |row| {
         row.stack.name.clone()
     })?;
+    // Scripts take every name of `-q` and of the JSON for a deployed stack.
+    if args.all && is_for_people && !is_compose {
+        remains::print(&client, &deployed, is_wanted).await?;
+    }
+
     let is_listed = |name: &str| rows.iter().any(|row| row.stack.name == name);
     status::warn(problems.iter().filter(|problem| problem.stack.is_empty() || is_listed(&problem.stack)));
     // An agent of 0.2.0 has no list of problems.
@@ -424,18 +431,20 @@ pub async fn ls(settings: &Settings, args: Ls) -> Result<Exit> {
 }
 
 /// orch keeps the stacks whose names contain all parts. Compose keeps those that match any of the regular expressions.
-fn filter_stacks(stacks: &mut Vec<StackSummary>, filters: &[String], is_compose: bool) -> Result<(), Failure> {
+fn name_filter(filters: &[String], is_compose: bool) -> Result<impl Fn(&str) -> bool, Failure> {
     let mut parts = Vec::new();
     for filter in filters {
         let invalid = || Failure::usage(format!("--filter {filter}: use name=PART"));
         parts.push(filter.strip_prefix("name=").ok_or_else(invalid)?);
     }
-    if is_compose && !parts.is_empty() {
-        stacks.retain(|stack| parts.iter().any(|part| docker::name_matches(&stack.name, part)));
-    } else {
-        stacks.retain(|stack| parts.iter().all(|part| stack.name.contains(part)));
-    }
-    Ok(())
+
+    Ok(move |name: &str| {
+        if is_compose && !parts.is_empty() {
+            parts.iter().any(|part| docker::name_matches(name, part))
+        } else {
+            parts.iter().all(|part| name.contains(part))
+        }
+    })
 }
 
 /// `exited(1), running(2)` as Compose counts: with the containers of `run`, and without `all` only those that have not stopped.

@@ -1,16 +1,14 @@
 //! `ingress …`, and what `up` says about the routes of its stack.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod requests;
+
+use std::collections::BTreeSet;
 use std::io::Read;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use orch_api::client::Client;
 use orch_api::clock::now_ms;
-use orch_api::control::{NodeState, NodeView};
-use orch_api::ingress::{
-    CertificateState, CertificateView, IngressUpdate, RequestLine, RequestQuery, Requests, RouteView,
-};
+use orch_api::ingress::{CertificateState, CertificateView, IngressUpdate, RouteView};
 use orch_api::routes;
 use orch_console::args::{self, IngressCommand};
 use orch_console::cells::milliseconds;
@@ -22,10 +20,6 @@ use orch_notice as notice;
 
 /// More than the server accepts, so a longer file need not be read to its end.
 const ROOTS_READ_MAX_BYTES: u64 = 2 << 20;
-/// Between two questions for new requests.
-const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
-/// A lost node must not hide the requests of the others.
-const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const HOW_TO_TRUST: &str = "\
 This authority signs only names below .localhost, .test, .internal, .local and .home.arpa. To trust it:
   Debian, Ubuntu   orch ingress ca | sudo tee /usr/local/share/ca-certificates/orch.crt; sudo update-ca-certificates
@@ -43,7 +37,7 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
             warn_of(&problems(&all));
         }
         IngressCommand::Logs { follow, tail, list, name } => {
-            logs(&client, &Format::parse(&list.format)?, name, follow, tail).await?
+            requests::show(&client, &Format::parse(&list.format)?, name, follow, tail).await?
         }
         IngressCommand::Ca => {
             let mut view = client.call(&routes::INGRESS, [], &()).await?;
@@ -170,63 +164,4 @@ pub async fn report(client: &Client, stack: &str, mut all: Vec<RouteView>, waits
             printer::message(&format!("{kind}: certificate of {host}: {}", certificate(view)));
         }
     }
-}
-
-async fn requests_of(client: &Client, node: &NodeView, query: RequestQuery) -> Result<Requests> {
-    anyhow::ensure!(node.state != NodeState::Down, "the node is down");
-    let call = client.send(routes::INGRESS_REQUESTS.with([], &query).on_node(&node.id));
-    Ok(tokio::time::timeout(NODE_TIMEOUT, call).await.context("the node does not answer")??)
-}
-
-async fn logs(
-    client: &Client,
-    format: &Format,
-    host: Option<String>,
-    follow: bool,
-    mut tail: Option<usize>,
-) -> Result<()> {
-    let mut cursors = BTreeMap::new();
-    let mut silent = BTreeSet::new();
-    let mut nodes = client.call(&routes::NODES, [], &()).await?;
-    loop {
-        let query =
-            |node: &NodeView| RequestQuery { after: cursors.get(&node.id).copied().unwrap_or(0), host: host.clone() };
-        let answers =
-            futures_util::future::join_all(nodes.iter().map(|node| requests_of(client, node, query(node)))).await;
-        let mut lines = Vec::new();
-        for (node, answer) in nodes.iter().zip(answers) {
-            match answer {
-                Ok(Requests { last, requests }) => {
-                    cursors.insert(node.id.clone(), last);
-                    silent.remove(&node.id);
-                    lines.extend(requests);
-                }
-                Err(error) if silent.insert(node.id.clone()) => {
-                    printer::say(notice::requests_missing(&node.hostname, &error))
-                }
-                Err(_) => {}
-            }
-        }
-        anyhow::ensure!(!cursors.is_empty() || nodes.is_empty(), "no node has sent its requests");
-        lines.sort_by(|one, other| one.time.cmp(&other.time));
-        let lines = &lines[lines.len().saturating_sub(tail.take().unwrap_or(usize::MAX))..];
-        if !lines.is_empty() {
-            printer::listing(format, *format == Format::Table, lines, &[], |_| Vec::new(), line)?;
-        }
-        if !follow {
-            return Ok(());
-        }
-        tokio::time::sleep(FOLLOW_INTERVAL).await;
-        nodes = client.call(&routes::NODES, [], &()).await.unwrap_or(nodes);
-    }
-}
-
-fn line(request: &RequestLine) -> String {
-    let RequestLine { time, node, client, host, method, path, status, bytes, duration_ms, container, reason } = request;
-    let reason = if reason.is_empty() { String::new() } else { format!("({reason})") };
-    let end = [container.as_str(), &reason].join(" ");
-    printer::inert(
-        format!("{time} {node} {client} {method} {host}{path} {status} {bytes}B {duration_ms:.1}ms {}", end.trim())
-            .trim_end(),
-    )
 }

@@ -29,6 +29,8 @@ kinds! {
         "node {hostname} does not answer; if its host runs, it serves routes without their new restrictions until its agent is back";
     Warning repeats requests_missing(node, error)
         "the requests of {node} are missing: {error}";
+    Warning repeats requests_not_erased(stack)
+        "a node that is down or of an older version still has the latest requests of stack {stack}; newer ones push them out";
     Warning once restrictions_follow_route(host, path, service)
         "{host}{path} keeps its restrictions, now at service {service}";
     Warning repeats route_in_trouble(why)

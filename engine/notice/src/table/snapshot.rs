@@ -125,6 +125,8 @@ kinds! {
         "only the data is restored: the snapshot has no specification";
     Note once snapshots_still_have_data(stack, names)
         "snapshots still have data; `orch -p {stack} snapshot rm {names}` removes them";
+    Note once stack_has_other_data(stack, places)
+        "data of stack {stack} stays in {places}";
     Warning repeats undo_goes_on(stack)
         "an earlier `undo` of stack {stack} goes on; this one only waits for it";
     Warning once verification_still_ends(copy)

@@ -123,8 +123,16 @@ fn check_command(state: &State, bound: Option<&Bound>, command: &Command) -> Res
     let Some(client) = bound else { return Ok(()) };
 
     client.check_command(state, command)?;
-    if let Command::Data(DataCommand::Restore(restore)) = command {
-        check_restore(state, bound, state.source_of(restore)?, &restore.target)?;
+    match command {
+        Command::Data(DataCommand::Restore(restore)) => {
+            check_restore(state, bound, state.source_of(restore)?, &restore.target)?;
+        }
+        Command::Data(DataCommand::Remove { ids }) => {
+            for snapshot in ids.iter().filter_map(|id| state.snapshots.get(id)).filter(|it| it.is_of_erased_stack) {
+                state.check_owns_snapshot(client, snapshot)?;
+            }
+        }
+        _ => {}
     }
     Ok(())
 }

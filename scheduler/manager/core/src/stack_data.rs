@@ -16,6 +16,7 @@ mod import_size;
 mod kept_secrets;
 mod last_save;
 mod latest;
+mod leaving;
 mod legacy;
 mod lineage;
 mod ownership;
@@ -37,6 +38,7 @@ pub use binds::writable_binds;
 pub use folder_move::FolderMove;
 pub use folder_survey::FolderChange;
 pub use kept_secrets::missing_secrets;
+pub use leaving::Remains;
 use orch_spec::id::NodeId;
 use orch_spec::snapshot::Cause;
 pub use replica::ReplicaGroup;
@@ -113,12 +115,13 @@ impl State {
     pub(crate) fn newest_snapshot(&self, stack: &str) -> Option<&StackSnapshot> {
         self.snapshots
             .values()
-            .filter(|snapshot| snapshot.is_listed() && !snapshot.is_imported)
+            .filter(|snapshot| snapshot.is_listed() && !snapshot.is_imported && !snapshot.is_of_erased_stack)
             .filter(|snapshot| !snapshot.content.spec.services.is_empty() && snapshot.taker() == stack)
             .max_by_key(|snapshot| snapshot.named)
     }
 
     /// Refuses to give up a node with snapshots that only a person may remove, or that have the only copy of replaced or removed data.
+    /// One that a repository has is no loss.
     ///
     /// # Errors
     /// Names them.
@@ -128,7 +131,8 @@ impl State {
             let is_kept =
                 matches!(snapshot.cause, Cause::Manual | Cause::Failover | Cause::Restore) || snapshot.is_of_down();
             let on_its_way = snapshot.awaited.iter().filter(|_| snapshot.is_of_down());
-            if is_kept && snapshot.parts.iter().chain(on_its_way).any(|part| part.node == *node) {
+            let is_saved = snapshot.repos.iter().any(|repo| !self.has_found_damage(&snapshot.stack, repo));
+            if is_kept && !is_saved && snapshot.parts.iter().chain(on_its_way).any(|part| part.node == *node) {
                 names.push(format!("{}/{}", snapshot.stack, snapshot.name));
             }
         }
@@ -286,6 +290,10 @@ impl State {
                 self.renew(stack, moment.now_ms.saturating_add(*ttl_ms), *since)?
             }
             DataCommand::Expire { stack, at } => self.expire(moment, stack, *at, changes)?,
+            DataCommand::EndGrants { stack } => self.end_grants(moment, stack, changes)?,
+            DataCommand::InRepository { stack, repo, times, is_gone } => {
+                self.record_in_repository(stack, repo, times, *is_gone)
+            }
         }
 
         // Snapshots in progress hold volumes.

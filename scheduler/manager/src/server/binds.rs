@@ -103,7 +103,7 @@ fn is_sent(bind: &LocalBind, rule: &Rule, lacking: &BTreeMap<NodeId, BTreeSet<St
 }
 
 /// The paths that a node lacks; `None` if it does not answer, or runs an older version.
-async fn lacking(nodes: &Nodes, node: &NodeId, paths: &[String]) -> Option<BTreeSet<String>> {
+pub(super) async fn lacking(nodes: &Nodes, node: &NodeId, paths: &[String]) -> Option<BTreeSet<String>> {
     let mut all = BTreeSet::new();
     for some in paths.chunks(PATHS_PER_CALL) {
         let call = routes::EMPTY_PATHS.with([], &PathsQuery { path: some.to_vec(), skips_hidden: false }).into_raw();

@@ -304,7 +304,9 @@ async fn depart(host: &Host, force: bool) -> Result<(), ErrorDetail> {
             Ok(()) => return Ok(()),
             // The node was already removed and did not know it.
             Err(CallError::Refused(detail)) if detail.code == ErrorCode::Removed => return Ok(()),
-            Err(CallError::Refused(detail)) if detail.code == ErrorCode::InUse => return Err(detail),
+            Err(CallError::Refused(detail)) if matches!(detail.code, ErrorCode::InUse | ErrorCode::Conflict) => {
+                return Err(detail);
+            }
             Err(error) => {
                 let text = format!("cannot notify a manager: {}: {}", manager.address, chain(&error));
                 why = ErrorDetail::new(ErrorCode::Unavailable, text);

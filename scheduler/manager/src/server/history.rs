@@ -1,5 +1,5 @@
-//! Collects what the nodes remember of a stack: the logs of its removed containers, and its samples. A node that does not answer
-//! gives a warning, and the rest is still of use.
+//! Collects what the nodes remember of a stack: the logs of its removed containers, its samples, and the requests for its routes. A node
+//! that does not answer gives a warning, and the rest is still of use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::fan_out::fan_out;
 use orch_api::history::{FormerLine, FormerLogQuery, Usage, UsagePeriod, UsageQuery};
+use orch_api::ingress::{RequestQuery, Requests, StackRequestQuery, StackRequests};
 use orch_api::route::RawCall;
 use orch_api::router::Serve;
 use orch_api::routes;
@@ -33,7 +34,10 @@ const MAX_USAGE_BYTES: usize = 32 << 20;
 const CHUNK_LINES: usize = 256;
 
 pub(super) fn routes() -> Router<Arc<Server>> {
-    Router::new().serve(&routes::FORMER_LOGS, former_logs).serve(&routes::STACK_USAGE, usage)
+    Router::new()
+        .serve(&routes::FORMER_LOGS, former_logs)
+        .serve(&routes::STACK_USAGE, usage)
+        .serve(&routes::STACK_INGRESS_REQUESTS, requests)
 }
 
 /// The answer of each node with its host name, or a warning.
@@ -63,6 +67,47 @@ fn missing(hostname: &str, why: &str) -> Notice {
 /// Has the nodes remove the logs of a stack whose data is deleted. A node that is down keeps them until they expire.
 pub(super) fn remove_logs(server: Arc<Server>, stack: String) {
     tokio::spawn(async move { ask_all(&server, || routes::REMOVE_FORMER_LOGS.with([&stack], &()).into_raw()).await });
+}
+
+/// Has the proxies forget the requests of a stack, which have the addresses of its visitors. Returns a warning for each node that keeps them.
+pub(super) async fn erase_requests(server: &Server, stack: &str) -> Vec<Notice> {
+    let answers = ask_all(server, || routes::ERASE_INGRESS_REQUESTS.with([stack], &()).into_raw()).await;
+    let has_failed = answers.iter().any(Result::is_err);
+    Vec::from_iter(has_failed.then(|| notice::requests_not_erased(&stack)))
+}
+
+async fn requests(
+    Inject(server): Injected,
+    Path(stack): Path<String>,
+    body: super::Body<StackRequestQuery>,
+) -> Reply<StackRequests> {
+    let Json(StackRequestQuery { after, host }) = body?;
+    let ask = |node: Node| {
+        let query = RequestQuery { after: after.get(&node.id).copied().unwrap_or(0), host: host.clone() };
+        let server = &server;
+        async move { (requests_of(server, &node, &query).await, node) }
+    };
+
+    let mut all = StackRequests::default();
+    for (answer, node) in fan_out(Cluster::nodes(&*server), ask).await {
+        match answer {
+            Ok(Requests { last, requests }) => {
+                all.last.insert(node.id, last);
+                all.requests.extend(requests.into_iter().filter(|request| request.stack == stack));
+            }
+            Err(why) => drop(all.missing.insert(node.hostname, why.to_owned())),
+        }
+    }
+    Ok(Json(all))
+}
+
+async fn requests_of(server: &Server, node: &Node, query: &RequestQuery) -> Result<Requests, &'static str> {
+    let nodes = server.nodes.as_ref().filter(|_| !node.is_down).ok_or("the node is down")?;
+    let call = routes::INGRESS_REQUESTS.with([], query).into_raw();
+    match tokio::time::timeout(NODE_TIMEOUT, nodes.ask(&node.id, call)).await {
+        Ok(Ok(answer)) => serde_json::from_value(answer).map_err(|_| "its answer is incomplete"),
+        Ok(Err(_)) | Err(_) => Err("the node does not answer"),
+    }
 }
 
 async fn usage(Inject(server): Injected, Path(stack): Path<String>, query: Asked<UsageQuery>) -> Reply<Usage> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Path, Query, State as Inject};
+use axum::extract::{DefaultBodyLimit, Extension, Path, Query, State as Inject};
 use orch_api::control::{ApplyRequest, Goal, ImageResolver, IndexResponse};
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::router::Serve;
@@ -24,6 +24,7 @@ use super::up::Up;
 use super::{Asked, Body, Server, image, legacy, stack_data};
 use crate::control::request;
 use crate::http::refused::{MAX_JSON_BYTES, Reply};
+use crate::peer::guard::Admitted;
 use crate::peer::volumes::Nodes;
 use crate::stack_data::job::{Job, interrupted};
 use crate::stack_data::{Capture, Data, Manner, Repository, Source, Stopped, Undone, Verification, refused};
@@ -55,12 +56,18 @@ pub fn routes(data: Data, nodes: Nodes, images: Arc<dyn ImageResolver>) -> Route
         .with_state(Arc::new(Snapshots { server, data }))
 }
 
-async fn list(Inject(snapshots): Injected, query: Asked<SnapshotQuery>) -> Reply<Vec<SnapshotView>> {
+async fn list(
+    Inject(snapshots): Injected,
+    caller: Option<Extension<Admitted>>,
+    query: Asked<SnapshotQuery>,
+) -> Reply<Vec<SnapshotView>> {
     let Query(SnapshotQuery { stack }) = query?;
+    let is_bound = caller.is_some_and(|caller| caller.is_bound());
     Ok(Json(snapshots.server.control.read(|state| {
         state
             .listed_snapshots(stack.as_deref().map(|stack| state.original_of(stack)))
             .into_iter()
+            .filter(|snapshot| !(is_bound && snapshot.is_of_erased_stack))
             .map(|snapshot| view::snapshot::listed(state, snapshot))
             .collect()
     })))
@@ -82,7 +89,7 @@ async fn trash(Inject(snapshots): Injected, Path(stack): Path<String>, body: Bod
 }
 
 async fn erase_trash(Inject(snapshots): Injected, Path(stack): Path<String>) -> Reply<Erased> {
-    Ok(Json(snapshots.data.erase_trash_of(&stack).await?))
+    Ok(Json(super::remains::erase(&snapshots.server, &snapshots.data, &stack).await?))
 }
 
 async fn begin(Inject(snapshots): Injected, Path(stack): Path<String>, body: Body<SnapshotRequest>) -> Reply<WorkView> {

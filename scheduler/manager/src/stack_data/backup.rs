@@ -253,6 +253,36 @@ impl Repository<'_> {
         self.record(&backup.stack, Some(backup)).await
     }
 
+    /// Lets the cluster know that the repository has a snapshot of the nodes. That of a bound client lacks secrets, and is hers to remove.
+    async fn record_as_saved(&self, snapshot: &StackSnapshot) -> Result<(), ErrorDetail> {
+        if self.is_bound || self.data.read(legacy::snapshots_know_no_repositories) {
+            return Ok(());
+        }
+
+        let (stack, repo) = (snapshot.stack.clone(), self.access.repo.clone());
+        let times = BTreeSet::from([snapshot.created_at]);
+        self.data.propose(DataCommand::InRepository { stack, repo, times, is_gone: false }).await.map(drop)
+    }
+
+    /// The reverse, for those of a stack's snapshots whose time of creation `is_gone` selects.
+    async fn record_as_unsaved(&self, stack: &str, is_gone: impl Fn(u64) -> bool) -> Result<(), ErrorDetail> {
+        let repo = self.access.repo.clone();
+        let mut times = BTreeSet::new();
+        self.data.read(|state| {
+            for snapshot in state.listed_snapshots(Some(stack)) {
+                if is_gone(snapshot.created_at) && snapshot.repos.iter().any(|known| same_repo(known, &repo)) {
+                    times.insert(snapshot.created_at);
+                }
+            }
+        });
+        if times.is_empty() {
+            return Ok(());
+        }
+
+        let stack = stack.to_owned();
+        self.data.propose(DataCommand::InRepository { stack, repo, times, is_gone: true }).await.map(drop)
+    }
+
     /// Records damage that an error tells of, so that the next push reuses no damaged block. Returns the error with that way out.
     pub(super) async fn note_damage(&self, stack: &str, error: ErrorDetail) -> ErrorDetail {
         if error.reason != Some(Reason::Damaged) || self.data.read(legacy::backups_have_no_records) {
@@ -371,6 +401,9 @@ impl Repository<'_> {
         {
             self.record_newest_of(stack, &backups).await?;
         }
+        if let Some(stack) = stack.filter(|_| name.is_none()) {
+            self.record_as_unsaved(stack, |time| backups.iter().all(|backup| backup.time != time)).await?;
+        }
         Ok(backups)
     }
 
@@ -466,6 +499,7 @@ impl Repository<'_> {
             if self.damage.is_empty() {
                 if !dry_run {
                     self.record_if_newer(&snapshot).await?;
+                    self.record_as_saved(&snapshot).await?;
                 }
                 return Ok(WorkResult { warnings, ..result(&snapshot, true) });
             }
@@ -513,6 +547,7 @@ impl Repository<'_> {
         }
 
         self.record_if_newer(&snapshot).await?;
+        self.record_as_saved(&snapshot).await?;
         Ok(WorkResult { warnings, created_repository, ..result(&snapshot, false) })
     }
 
@@ -602,6 +637,9 @@ impl Repository<'_> {
             self.record_if_newer(&snapshot).await?;
         }
 
+        if !self.is_bound {
+            snapshot.repos.insert(self.access.repo.clone());
+        }
         let pulled = WorkResult { warnings, ..result(&snapshot, false) };
         match self.data.propose(DataCommand::Import(Box::new(snapshot.clone()))).await {
             // Another job has pulled it meanwhile.
@@ -670,6 +708,10 @@ impl Repository<'_> {
         backups: Vec<StoredBackup>,
         are_expired: bool,
     ) -> Result<(), ErrorDetail> {
+        for backup in &backups {
+            self.record_as_unsaved(&backup.stack, |time| time == backup.time).await?;
+        }
+
         let backups = backups.into_iter().map(|backup| backup.id).collect();
         let _turn = tokio::time::timeout(OTHER_WORK_TIMEOUT, self.turns().write_owned()).await;
         self.here("freeing space", RepositoryAction::Remove { backups, are_expired }).await.map(drop)

@@ -42,3 +42,8 @@ pub(super) fn sees_no_writes(state: &State) -> bool {
 pub(super) fn ignores_mounted_migrations(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, the record of a snapshot did not say which repositories have it.
+pub(super) fn snapshots_know_no_repositories(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

@@ -134,6 +134,7 @@ pub fn routes(shared: Arc<Shared>) -> Router {
         .serve(&routes::SAVE_IMAGES, image::save)
         .serve(&routes::NODE_EVENTS, event::events)
         .serve(&routes::INGRESS_REQUESTS, ingress::requests)
+        .serve(&routes::ERASE_INGRESS_REQUESTS, ingress::erase_requests)
         .serve(&routes::NODE_TRASH, trash::list)
         .serve(&routes::ERASE_FROM_TRASH, trash::erase)
         .serve(&routes::BRING_BACK_VOLUME, trash::bring_back)

@@ -18,6 +18,8 @@ const MAX_RECORDS: usize = 10_000;
 /// The requests for one host and service.
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
+    /// The stack of that service; empty for the requests without a route.
+    stack: Arc<str>,
     by_status: Mutex<BTreeMap<u16, u64>>,
     pub(crate) answers: Mutex<Answers>,
     /// Each request that waits for a container holds a reference.
@@ -25,6 +27,10 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
+    pub(crate) fn of_stack(stack: &str) -> Self {
+        Self { stack: stack.into(), ..Self::default() }
+    }
+
     pub(crate) fn read(&self) -> impl Iterator<Item = (u16, u64)> + use<> {
         self.by_status.lock().clone().into_iter()
     }
@@ -58,10 +64,17 @@ pub(crate) fn now() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
+#[derive(Clone)]
+struct Ended {
+    /// The microsecond of its end, raised where needed so that it can serve as its number, also in the next process.
+    number: u64,
+    stack: Arc<str>,
+    record: Record,
+}
+
 #[derive(Default)]
 pub(crate) struct History {
-    /// Each with the microsecond of its end, raised where needed so that it can serve as its number, also in the next process.
-    records: Mutex<VecDeque<(u64, Record)>>,
+    records: Mutex<VecDeque<Ended>>,
     pub(crate) durations: Arc<Histogram>,
 }
 
@@ -75,19 +88,24 @@ impl History {
         }
         let now = time.as_micros() as u64;
         let mut records = self.records.lock();
-        let number = records.back().map_or(now, |(last, _)| now.max(last + 1));
+        let number = records.back().map_or(now, |last| now.max(last.number + 1));
         if records.len() == MAX_RECORDS {
             records.pop_front();
         }
-        records.push_back((number, record));
+        records.push_back(Ended { number, stack: Arc::clone(&counter.stack), record });
+    }
+
+    pub(crate) fn erase(&self, stack: &str) {
+        self.records.lock().retain(|ended| *ended.stack != *stack);
     }
 
     /// The number of the last request, and those after this one.
     pub(crate) fn after(&self, known: u64) -> (u64, Vec<RequestLine>) {
         let records = self.records.lock();
-        let new: Vec<_> = records.range(records.partition_point(|(number, _)| *number <= known)..).cloned().collect();
+        let new: Vec<_> = records.range(records.partition_point(|ended| ended.number <= known)..).cloned().collect();
         drop(records);
-        let line = |(number, it): (u64, Record)| RequestLine {
+        let line = |Ended { number, stack, record: it }| RequestLine {
+            stack: stack.to_string(),
             time: format!("{:.6}", jiff::Timestamp::from_microsecond(number.cast_signed()).unwrap_or_default()),
             node: String::new(),
             client: it.client.map(|address| address.to_string()).unwrap_or_default(),
@@ -100,6 +118,6 @@ impl History {
             container: it.container.map(|container| container.name.to_string()).unwrap_or_default(),
             reason: it.reason.to_owned(),
         };
-        (new.last().map_or(known, |(number, _)| *number), new.into_iter().map(line).collect())
+        (new.last().map_or(known, |ended| ended.number), new.into_iter().map(line).collect())
     }
 }

@@ -116,6 +116,11 @@ impl Proxy {
     pub fn requests(&self, after: u64) -> io::Result<(u64, Vec<RequestLine>)> {
         self.call(&Call::Requests(after), &[])
     }
+
+    /// Makes it forget the requests of a stack.
+    pub fn erase_requests(&self, stack: &str) -> io::Result<()> {
+        self.call(&Call::EraseRequests(stack.to_owned()), &[])
+    }
 }
 
 /// Between calls, it is readable only when the process has ended.

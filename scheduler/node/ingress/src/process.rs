@@ -89,6 +89,7 @@ impl Process {
             Call::Statistics => return send(agent, &self.server.statistics(), &[]),
             Call::Requests(after) => return send(agent, &self.server.history.after(after), &[]),
             Call::Answers => return send(agent, &self.server.answers(), &[]),
+            Call::EraseRequests(stack) => self.server.history.erase(&stack),
             Call::Retire => self.retire(),
             Call::Change(node, change) => self.server.change(&node, &change),
             Call::Configure(node, routes) => {

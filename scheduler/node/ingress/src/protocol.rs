@@ -47,6 +47,8 @@ pub(crate) enum Call {
     Requests(u64),
     /// Answered by the routes that have server errors, or whose release is new.
     Answers,
+    /// Forgets the requests of this stack.
+    EraseRequests(String),
 }
 
 /// The counters of a proxy.

@@ -100,7 +100,7 @@ impl Table {
             return Arc::clone(known);
         }
 
-        let counter = Arc::new(Counter::default());
+        let counter = Arc::new(Counter::of_stack(&route.stack));
         for ((host, service), former) in self.counters.iter().filter(|((host, _), _)| *host == key.0) {
             let stays = all.iter().any(|other| other.route.host == *host && *service == counter_name(other));
             let mut answers = former.answers.lock();

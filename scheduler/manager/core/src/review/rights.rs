@@ -2,7 +2,7 @@
 //!
 //! Such a client must not reach the host or the containers of others. The log takes none of its commands without a review, so no route
 //! of the API is a way around. The client's own settings are limited, and so are those that others have given its stacks: it could otherwise enter a
-//! privileged container, or share its namespaces and mounts. Only a release may keep those: see `granted`.
+//! privileged container, or share its namespaces and mounts. `granted` says which it may keep.
 //!
 //! What belongs to others is open to the client only as far as an admin has given it to the stack: see `admission::grants`.
 
@@ -61,15 +61,6 @@ impl Keeper<'_> {
     }
 }
 
-/// What a request of a bound client may do with the settings that only an admin can deploy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum AdminSettings {
-    /// Those that are deployed or granted may stay. Changes of such services are judged by their plan.
-    MayStay,
-    /// The request is judged as if the client had set them all.
-    Refused,
-}
-
 impl Bound {
     pub(super) fn require_stack(&self, stack: &str) -> Result<(), Forbidden> {
         if self.stacks.contains(stack) {
@@ -93,22 +84,22 @@ impl Bound {
         }
     }
 
-    /// Checks a service as a request states it. A stored one goes to [`Self::check_revision`].
-    fn check_stated_service(&self, name: &str, spec: &ServiceSpec) -> Result<(), Forbidden> {
-        self.check_service(name, spec, true)
+    /// Checks a service as a request states it, without what an admin has given it. A stored one goes to [`Self::check_revision`].
+    fn check_given_service(&self, state: &State, service: ServiceRef<'_>, spec: &ServiceSpec) -> Result<(), Forbidden> {
+        let mut rest = spec.clone();
+        granted::remove_recorded(state, service, &mut rest);
+        self.check_service(service.name, &rest, true)
     }
 
     /// Checks a stack file before it is planned.
-    fn check_spec(&self, state: &State, spec: &StackSpec, settings: AdminSettings) -> Result<(), Forbidden> {
+    fn check_spec(&self, state: &State, spec: &StackSpec) -> Result<(), Forbidden> {
         self.require_stack(&spec.name)?;
         // A copy shares the snapshots of its original.
         if let Some(copy) = &spec.copy {
             self.require_stack(&copy.original)?;
         }
 
-        let may_keep = settings == AdminSettings::MayStay;
-        let present = if may_keep { state.stacks.get(&spec.name) } else { None };
-
+        let present = state.stacks.get(&spec.name);
         for (name, service) in &spec.services {
             // A deployed service that has settings of an admin is judged by its plan, which shows what changes.
             if let Some(deployed) = present.and_then(|stack| stack.services.get(name))
@@ -116,12 +107,7 @@ impl Bound {
             {
                 continue;
             }
-
-            let mut rest = service.clone();
-            if may_keep {
-                granted::remove_recorded(state, ServiceRef { stack: &spec.name, name }, &mut rest);
-            }
-            self.check_stated_service(name, &rest)?;
+            self.check_given_service(state, ServiceRef { stack: &spec.name, name }, service)?;
         }
 
         self.check_volume_options(state, spec, present.is_some())
@@ -152,26 +138,25 @@ impl Bound {
         Ok(())
     }
 
-    /// Checks a present stack, whose services others may have applied.
+    /// Checks a present stack, whose services others may have applied. The client could replace each by a release, and so reach all that it
+    /// has, unless it is as good as root.
     pub(super) fn check_present(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
         self.require_stack(stack)?;
-        for (service, revision) in running_revisions(state, stack) {
-            self.check_revision(state, service, state.revision(revision))?;
+        for (name, revision) in running_revisions(state, stack) {
+            self.check_within_service(state, ServiceRef { stack, name }, state.revision(revision))?;
         }
         Ok(())
     }
 
-    /// Checks a stack whose data the client reads or replaces. Its releases reach that data too, unless a service is as good as root.
+    /// Checks a stack whose data the client reads or replaces. An included folder may have more files than its services mount.
     fn check_present_data(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
-        if includes_folders(state, stack) {
-            return self.check_present(state, stack);
-        }
+        self.check_present(state, stack)?;
 
-        self.require_stack(stack)?;
-        for (service, revision) in running_revisions(state, stack) {
-            self.check_released(state, service, state.revision(revision))?;
+        let given = state.given_folders(stack);
+        if included_folders(state, stack).iter().all(|folder| given.iter().any(|(_, path, _)| path == folder)) {
+            return Ok(());
         }
-        Ok(())
+        Err(self.setting(format!("stack {stack}"), "x-snapshots.include"))
     }
 
     pub(super) fn check_revision(&self, state: &State, service: &str, revision: &Revision) -> Result<(), Forbidden> {
@@ -187,10 +172,10 @@ impl Bound {
     /// A restore writes the data of all services, and the included folders of the host.
     pub(super) fn check_restore(&self, state: &State, request: &ApplyStack) -> Result<(), Forbidden> {
         let stack = &request.spec.name;
-        self.check_spec(state, &request.spec, AdminSettings::MayStay)?;
+        self.check_spec(state, &request.spec)?;
         self.check_volume_options(state, &request.spec, false)?;
         self.check_present_data(state, stack)?;
-        if includes_folders(state, stack) || !request.spec.snapshot_policy().include.is_empty() {
+        if !included_folders(state, stack).is_empty() || !request.spec.snapshot_policy().include.is_empty() {
             return Err(self.setting(format!("stack {stack}"), "x-snapshots.include"));
         }
         Ok(())
@@ -206,6 +191,7 @@ impl Bound {
             }
             DataCommand::Reserve { stack, .. }
             | DataCommand::BackedUp { stack, .. }
+            | DataCommand::InRepository { stack, .. }
             | DataCommand::Damaged { stack, .. }
             | DataCommand::Verified { stack, .. } => self.require_stack(stack),
             DataCommand::Renew { stack, .. } => self.check_present(state, stack),
@@ -225,6 +211,7 @@ impl Bound {
             | DataCommand::Replicated { .. }
             | DataCommand::FailOver { .. }
             | DataCommand::Scheduled { .. }
+            | DataCommand::EndGrants { .. }
             | DataCommand::Expire { .. } => self.require_stack(NO_STACK),
         }
     }
@@ -232,10 +219,14 @@ impl Bound {
     pub(super) fn check_command(&self, state: &State, command: &Command) -> Result<(), Forbidden> {
         let of_task = |id| state.tasks.get(id).map_or(NO_STACK, |task| task.stack.as_str());
         match command {
-            Command::ApplyStack(request) => self.check_spec(state, &request.spec, AdminSettings::MayStay),
+            Command::ApplyStack(request) => self.check_spec(state, &request.spec),
             Command::RunOneOff(request) => self.check_one_off(state, request),
             Command::UpdateService(request) => {
-                self.check_stated_service(&request.service, &request.spec)?;
+                self.check_given_service(
+                    state,
+                    ServiceRef { stack: &request.stack, name: &request.service },
+                    &request.spec,
+                )?;
                 self.check_present(state, &request.stack)
             }
             Command::RemoveStack(request) => self.check_present(state, &request.stack),
@@ -245,7 +236,7 @@ impl Bound {
             Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
             Command::Scale(request) => self.check_present(state, &request.stack),
-            Command::RollbackService { stack, service } => self.check_service_rollback(state, stack, service),
+            Command::RollbackService { stack, .. } => self.check_present(state, stack),
             Command::Act(request) => {
                 for task in &request.tasks {
                     self.require_stack(of_task(task))?;
@@ -309,27 +300,23 @@ impl Bound {
     }
 
     fn check_one_off(&self, state: &State, request: &RunOneOff) -> Result<(), Forbidden> {
-        self.check_stated_service(&request.service, &request.one_off)?;
+        self.check_given_service(
+            state,
+            ServiceRef { stack: &request.stack, name: &request.service },
+            &request.one_off,
+        )?;
         if request.container_name.as_deref().is_some_and(host_rights::is_like_id) {
             return Err(self.setting(format!("service {}", request.service), "container_name"));
         }
 
         if let Some(spec) = &request.spec {
-            self.check_spec(state, spec, AdminSettings::Refused)?;
+            self.check_spec(state, spec)?;
         }
         self.check_present(state, &request.stack)?;
         if let Some(name) = &request.container_name {
             self.check_container_name(state, &request.stack, name)?;
         }
         Ok(())
-    }
-
-    fn check_service_rollback(&self, state: &State, stack: &str, service: &str) -> Result<(), Forbidden> {
-        self.check_present(state, stack)?;
-        match state.service_rollback_target(stack, service) {
-            Ok(target) => self.check_revision(state, service, state.revision(target.revision)),
-            Err(_) => Ok(()),
-        }
     }
 
     /// A network of the client's stacks, or one that an admin has connected the stack to.
@@ -611,9 +598,10 @@ fn running_revisions<'s>(state: &'s State, stack: &str) -> BTreeSet<(&'s String,
     of_services.chain(state.stack_tasks(stack).map(|task| (&task.service, task.revision))).collect()
 }
 
-/// Whether the snapshots of a stack have folders of the host.
-fn includes_folders(state: &State, stack: &str) -> bool {
-    state.settings_of(stack).and_then(|settings| settings.policy).is_some_and(|policy| !policy.include.is_empty())
+/// The folders of the host that the snapshots of a stack have.
+fn included_folders(state: &State, stack: &str) -> Vec<String> {
+    let policy = state.settings_of(stack).and_then(|settings| settings.policy);
+    policy.map(|policy| policy.include.values().cloned().collect()).unwrap_or_default()
 }
 
 impl State {

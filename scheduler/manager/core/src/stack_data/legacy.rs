@@ -146,6 +146,8 @@ pub(super) fn without_unknown_fields(state: &State, pulled: &StackSnapshot) -> S
         content.host_names.clear();
         content.prepared_services.clear();
         known.kept_until = None;
+        known.repos.clear();
+        known.is_of_erased_stack = false;
     }
     known
 }

@@ -296,9 +296,11 @@ impl State {
         self.security.clients.get(&bound.client).map_or(u64::MAX, |grant| grant.created_at)
     }
 
-    /// Refuses a client the snapshot of a removal from before her time, as the trash does.
+    /// Refuses a client the snapshot of a removal from before her time, as the trash does, and all those of an erased stack.
     pub(crate) fn check_owns_snapshot(&self, bound: &Bound, snapshot: &StackSnapshot) -> Result<(), Refusal> {
-        if snapshot.is_of_down() && !snapshot.is_imported && snapshot.created_at < self.owner_since(bound) {
+        let is_earlier_removal =
+            snapshot.is_of_down() && !snapshot.is_imported && snapshot.created_at < self.owner_since(bound);
+        if is_earlier_removal || snapshot.is_of_erased_stack {
             return Err(DataFault::FormerOwner { name: snapshot.name.clone() }.into());
         }
         Ok(())

@@ -167,6 +167,20 @@ impl State {
             .is_some_and(|record| record.damaged.iter().any(|damaged| same_repo(damaged, repo)))
     }
 
+    pub(super) fn record_in_repository(&mut self, stack: &str, repo: &str, times: &BTreeSet<u64>, is_gone: bool) {
+        for snapshot in self.snapshots.values_mut() {
+            if snapshot.stack != stack || !times.contains(&snapshot.created_at) {
+                continue;
+            }
+
+            snapshot.repos.retain(|known| !same_repo(known, repo));
+            // The backup lacks the volumes that are still to come.
+            if !is_gone && snapshot.awaited.is_empty() {
+                snapshot.repos.insert(repo.to_owned());
+            }
+        }
+    }
+
     pub(super) fn record_damage(&mut self, stack: &str, repo: &str, is_repaired: bool) {
         let damaged = &mut self.stack_backups.entry(stack.to_owned()).or_default().damaged;
         damaged.retain(|known| !same_repo(known, repo));

@@ -190,6 +190,12 @@ pub struct StackSnapshot {
     /// Another cluster has sent it to the repository that it comes from.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_foreign: bool,
+    /// The repositories that are known to have it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub repos: BTreeSet<String>,
+    /// Its stack was erased since. A bound client of a later stack with that name must not get it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_erased_stack: bool,
     /// The record comes from a backup of the cluster.
     pub may_be_gone: bool,
     /// [`StackData::repository`], for the next `up` after a `down`.

@@ -297,14 +297,15 @@ fn she_restores_a_stack_with_a_folder_of_data_but_none_that_reaches_further() {
     };
     let included = file("") + "x-snapshots: {include: [/srv/u]}";
     for (file, refused) in
-        [(file(""), None), (file("privileged: true"), Some("privileged")), (included, Some("/srv/u"))]
+        [(file(""), None), (file("privileged: true"), Some("privileged")), (included, Some("x-snapshots.include"))]
     {
         let mut fleet = fleet();
         up(&mut fleet, ADMIN, DATA).unwrap();
         snapshot(&mut fleet, "plain");
         up(&mut fleet, ADMIN, &file).unwrap();
         let alice = ALICE.map(|name| Initiator::Client(name.to_owned()));
-        assert_eq!(fleet.state.check_data_access(alice.as_ref(), "web", false).is_ok(), refused.is_none(), "{file}");
+        let may_read = fleet.state.check_data_access(alice.as_ref(), "web", false).is_ok();
+        assert_eq!(may_read, refused != Some("privileged"), "{file}");
         if let Some(word) = refused {
             assert_forbidden(restore(&mut fleet, ALICE, "plain"), word);
         } else {

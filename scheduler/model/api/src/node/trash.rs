@@ -112,4 +112,34 @@ pub struct Erased {
     pub snapshots: Vec<String>,
     /// The names of the stack's other snapshots, which stay.
     pub kept_snapshots: Vec<String>,
+    /// The clients that were bound to the stack. One that had no other stack is revoked.
+    pub clients: Vec<String>,
+    /// The notifications that named the stack. One that named no other stack is removed.
+    pub notifications: Vec<String>,
+    /// What could not be erased.
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub warnings: Vec<orch_notice::Notice>,
+}
+
+/// What is left of a stack that is not deployed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct StackRemains {
+    /// The name of the stack.
+    pub name: String,
+    /// Its named volumes.
+    pub volumes: Vec<String>,
+    /// The names of its snapshots.
+    pub snapshots: Vec<String>,
+    /// The repositories with its backups.
+    pub repositories: Vec<String>,
+    /// The folders that it has written to.
+    pub folders: Vec<crate::node::host_paths::FolderView>,
+    /// Its copies that are deployed.
+    pub copies: Vec<String>,
+    /// The clients that are bound to it.
+    pub clients: Vec<String>,
+    /// The notifications that name it.
+    pub notifications: Vec<String>,
 }

@@ -1,7 +1,9 @@
 //! The ingress.
 
 use crate::routes::route::{Json, Query};
-use crate::stack::ingress::{CertificateView, IngressUpdate, IngressView, RequestQuery, Requests, RouteView};
+use crate::stack::ingress::{
+    CertificateView, IngressUpdate, IngressView, RequestQuery, Requests, RouteView, StackRequestQuery, StackRequests,
+};
 
 routes! {
     /// The settings of the ingress.
@@ -18,4 +20,9 @@ routes! {
     RENEW_CERTIFICATE: POST "/v1/ingress/certificates/{name}", () => CertificateView, Deploy, Closed, ControlPlane;
     /// The latest requests of this node's proxy.
     INGRESS_REQUESTS: GET "/v1/node/requests", Query<RequestQuery> => Requests, Read, Closed, NamedNode;
+    /// The latest requests for the routes of a stack, on all nodes.
+    STACK_INGRESS_REQUESTS: POST "/v1/stacks/{name}/routes/requests", Json<StackRequestQuery> => StackRequests,
+        Read, Stack, ControlPlane;
+    /// Makes this node's proxy forget the requests of a stack. Managers call it for `down -v --erase`.
+    ERASE_INGRESS_REQUESTS: DELETE "/v1/node/stacks/{name}/requests", () => (), Manager, Closed, CalledNode;
 }

@@ -1,7 +1,7 @@
 //! Stacks, services, tasks and their events.
 
 use crate::cluster::placement::TaskMoveRequest;
-use crate::node::trash::{Erased, StackTrash, TrashScope};
+use crate::node::trash::{Erased, StackRemains, StackTrash, TrashScope};
 use crate::routes::query::{ClusterEventQuery, ServiceQuery, TaskQuery};
 use crate::routes::route::{Json, Lines, Query};
 use crate::stack::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestLine};
@@ -28,6 +28,8 @@ routes! {
     STACKS: GET "/v1/stacks", () => Vec<StackSummary>, Read, Listed("/name"), ControlPlane;
     /// The project of each stack, also of those that are down.
     STACK_SOURCES: GET "/v1/stack-sources", () => Vec<crate::stack::control::StackSource>, Read, Listed("/name"), ControlPlane;
+    /// What is left of each stack that is not deployed.
+    STACK_REMAINS: GET "/v1/stack-remains", () => Vec<StackRemains>, Read, Closed, ControlPlane;
     /// A stack with its services, tasks, networks and volumes.
     STACK: GET "/v1/stacks/{name}", () => StackView, Read, Stack, ControlPlane;
     /// A stack as it is, then each change of it.
@@ -73,7 +75,7 @@ routes! {
     RESET_STACK: POST "/v1/stacks/{name}/reset", Json<ResetRequest> => WorkResult, Deploy, Stack, ControlPlane;
     /// What the nodes still have of the volumes that were removed from a stack.
     STACK_TRASH: POST "/v1/stacks/{name}/trash", Json<TrashScope> => StackTrash, Deploy, Stack, ControlPlane;
-    /// Erases that, and the snapshots that `down -v` has left.
+    /// Erases that, and the snapshots that `down -v` has left. Unless the client is bound, it also ends the grants of a stack that is gone.
     ERASE_STACK_TRASH: POST "/v1/stacks/{name}/trash/erase", () => Erased, Deploy, Stack, ControlPlane;
     /// Waits a moment for the end of work on snapshots.
     AWAIT_WORK: POST "/v1/stacks/{name}/work/{id}", () => WorkView, Deploy, Stack, ControlPlane;

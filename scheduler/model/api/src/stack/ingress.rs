@@ -153,4 +153,31 @@ pub struct RequestLine {
     /// Why the proxy has refused it; empty otherwise.
     #[serde(default)]
     pub reason: String,
+    /// The stack of its route; empty if it has none.
+    #[serde(default)]
+    pub stack: String,
+}
+
+/// Which requests of a stack are wanted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct StackRequestQuery {
+    /// The `last` of an earlier answer.
+    pub after: std::collections::BTreeMap<String, u64>,
+    /// Only those for this name or wildcard.
+    pub host: Option<String>,
+}
+
+/// The latest requests of a stack on all nodes.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct StackRequests {
+    /// By the ID of each node that has answered, where the next query continues.
+    pub last: std::collections::BTreeMap<String, u64>,
+    /// Node after node, the oldest first.
+    pub requests: Vec<RequestLine>,
+    /// By host name, why the requests of a node are missing.
+    pub missing: std::collections::BTreeMap<String, String>,
 }

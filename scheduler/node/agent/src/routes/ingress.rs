@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::{Path, Query, State};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::ingress::{RequestQuery, Requests};
 use orch_ingress::Proxy;
@@ -29,6 +29,19 @@ pub(super) async fn requests(State(shared): State<Arc<Shared>>, Query(query): Qu
             request.node.clone_from(&node);
         }
         Ok(Json(Requests { last, requests }))
+    })
+    .await
+}
+
+pub(super) async fn erase_requests(State(shared): State<Arc<Shared>>, Path(stack): Path<String>) -> Answer<()> {
+    blocking(move || {
+        // The requests are only in the memory of a running proxy.
+        if let Ok(proxy) = Proxy::connect(&shared.config.ingress_dir()) {
+            proxy
+                .erase_requests(&stack)
+                .map_err(|error| ErrorDetail::new(ErrorCode::Failed, format!("ask the proxy: {error}")))?;
+        }
+        Ok(Json(()))
     })
     .await
 }

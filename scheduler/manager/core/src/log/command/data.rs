@@ -64,6 +64,8 @@ pub enum DataCommand {
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
     /// The newest backup of a stack in a repository is this one, or there is none.
     BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
+    /// A repository has the snapshots of a stack with these times of creation, or with `is_gone` no longer has them.
+    InRepository { stack: String, repo: String, times: BTreeSet<u64>, is_gone: bool },
     /// A backup of a stack in a repository has damaged blocks, or those were taken out of it.
     Damaged { stack: String, repo: String, is_repaired: bool },
     /// A verification of a backup in the stack's repository has ended. `chosen` is the backup of a manual one; `latest` = that which was the newest at its start.
@@ -72,6 +74,8 @@ pub enum DataCommand {
     Renew { stack: String, ttl_ms: u64, since: Option<u64> },
     /// Remove a stack with its volumes, if its time to live still ends `at` this time.
     Expire { stack: String, at: u64 },
+    /// End all that was given to a stack which is gone, so that the next stack of its name starts without it.
+    EndGrants { stack: String },
 }
 
 /// The options of a snapshot that will be listed.

@@ -90,6 +90,8 @@ impl DataCommand {
             Self::Verified { .. } => "verified",
             Self::Renew { .. } => "renew",
             Self::Expire { .. } => "expire",
+            Self::EndGrants { .. } => "end_grants",
+            Self::InRepository { .. } => "in_repository",
         }
     }
 }

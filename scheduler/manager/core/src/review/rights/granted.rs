@@ -99,6 +99,19 @@ impl Bound {
         self.check_revision(state, name, &without_granted(state, revision, Some(revision)))
     }
 
+    /// Refuses a container that has more than a release of its service could have, as after an admin's `run --volume`.
+    pub(super) fn check_within_service(
+        &self,
+        state: &State,
+        service: ServiceRef<'_>,
+        revision: &Revision,
+    ) -> Result<(), Forbidden> {
+        let deployed = state.service_record(service.stack, service.name).ok();
+        let mut rest = without_granted(state, revision, deployed.map(|deployed| &**state.revision(deployed.revision)));
+        remove_recorded(state, service, Arc::make_mut(&mut rest.spec));
+        self.check_revision(state, service.name, &rest)
+    }
+
     /// Refuses to share namespaces or mounts with a service that reaches the host, also through others, or with an old container of one.
     fn check_joined(
         &self,

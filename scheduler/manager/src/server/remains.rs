@@ -1,0 +1,95 @@
+//! The routes for a stack that has left: what remains of it, and its erasure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::extract::State as Inject;
+use orch_api::error::ErrorDetail;
+use orch_api::fan_out::fan_out;
+use orch_api::host_paths::FolderView;
+use orch_api::trash::{Erased, StackRemains};
+use orch_core::stack_data::Remains;
+use orch_core::{DataCommand, State};
+use orch_spec::id::NodeId;
+
+use super::{Injected, Reply, Server, binds, history, legacy};
+use crate::control::request;
+use crate::stack_data::{Data, refused};
+use crate::view::node_name::hostname;
+
+pub(super) async fn list(Inject(server): Injected) -> Reply<Vec<StackRemains>> {
+    let mut all = server.control.read(|state| {
+        let mut all = state.remains();
+        all.retain(|name, _| !state.stacks.contains_key(name));
+        for remains in all.values_mut() {
+            remains.folders.retain(|(_, node)| state.nodes.contains_key(node));
+        }
+        all
+    });
+
+    let deleted = deleted_folders(&server, &all).await;
+    for remains in all.values_mut() {
+        remains.folders.retain(|(path, node)| deleted.get(node).is_none_or(|paths| !paths.contains(path)));
+    }
+
+    all.retain(|_, remains| *remains != Remains::default());
+    Ok(Json(server.control.read(|state| all.into_iter().map(|(name, remains)| view(state, name, remains)).collect())))
+}
+
+/// By node, the folders that are missing or empty. A node that does not answer still has its folders.
+async fn deleted_folders(server: &Server, all: &BTreeMap<String, Remains>) -> BTreeMap<NodeId, BTreeSet<String>> {
+    let mut questions: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+    for (path, node) in all.values().flat_map(|remains| &remains.folders) {
+        questions.entry(node.clone()).or_default().push(path.clone());
+    }
+
+    let nodes = server.nodes.as_ref();
+    let answers = fan_out(questions, |(node, paths)| async move {
+        let lacking = binds::lacking(nodes?, &node, &paths).await?;
+        Some((node, lacking))
+    });
+    answers.await.into_iter().flatten().collect()
+}
+
+fn view(state: &State, name: String, remains: Remains) -> StackRemains {
+    let Remains { volumes, snapshots, repositories, folders, copies, clients, notifications } = remains;
+    let folder = |(path, node): (String, NodeId)| {
+        let node = if state.has_several_nodes() { hostname(state, &node) } else { String::new() };
+        FolderView { path, stack: name.clone(), node }
+    };
+
+    StackRemains {
+        volumes: Vec::from_iter(volumes),
+        snapshots: Vec::from_iter(snapshots),
+        repositories: Vec::from_iter(repositories),
+        folders: folders.into_iter().map(folder).collect(),
+        copies: Vec::from_iter(copies),
+        clients: Vec::from_iter(clients),
+        notifications: Vec::from_iter(notifications),
+        name,
+    }
+}
+
+/// Erases the removed data of a stack. If the stack is gone, its requests go too, and an admin ends its grants. A bound client could
+/// otherwise lift the protections of an admin, and lock her colleagues out.
+pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<Erased, ErrorDetail> {
+    let mut erased = data.erase_trash_of(stack).await?;
+    if server.control.read(|state| state.stacks.contains_key(stack)) {
+        return Ok(erased);
+    }
+
+    // A proxy runs only while some stack has a route.
+    if server.control.read(|state| state.routes().next().is_some()) {
+        erased.warnings = history::erase_requests(server, stack).await;
+    }
+    if server.control.read(|state| state.is_bound(request::initiator().as_ref())).map_err(refused)? {
+        return Ok(erased);
+    }
+
+    legacy::require_end_of_grants(&server.control).await?;
+    let remains = server.control.read(|state| state.remains().remove(stack)).unwrap_or_default();
+    data.propose(DataCommand::EndGrants { stack: stack.to_owned() }).await?;
+    erased.clients = Vec::from_iter(remains.clients);
+    erased.notifications = Vec::from_iter(remains.notifications);
+    Ok(erased)
+}
