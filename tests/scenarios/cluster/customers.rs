@@ -78,18 +78,19 @@ fn ci_deploys_a_stack_with_a_database_folder_and_backups_from_its_own_checkout()
     admin.stack(&shop("environment: [V=1]"));
     admin.up();
     admin.exec("db", "echo 42 orders >/data/orders");
-    let db = admin.container("db")["id"].clone();
+    let start_of_db = || admin.exec("db", "cut -d' ' -f22 /proc/1/stat");
+    let db = start_of_db();
 
     laptop.write("data/.gitkeep", "");
     laptop.stack(&shop("environment: [V=2]"));
     let deployed = call(&hosts, &ci, &["up", "--rollback"]).ok();
     assert!(!deployed.transcript().contains("./data"), "{}", deployed.transcript());
     assert_eq!(admin.exec("web", "echo $V").trim(), "2");
-    assert_eq!(admin.container("db")["id"], db);
 
     laptop.stack(&shop("environment: [V=3], healthcheck: {test: 'false', interval: 200ms, retries: 1}"));
-    let failed = call(&hosts, &ci, &["up", "--rollback"]).fails().says(&["rolled back"]);
+    let failed = call(&hosts, &ci, &["up", "--rollback"]).fails().says(&["is back at release 2"]);
     assert!(!failed.transcript().contains("not allowed"), "{}", failed.transcript());
+    assert_eq!(start_of_db(), db);
     assert_eq!(admin.exec("web", "echo $V").trim(), "2");
 
     laptop.stack(&shop("environment: [V=2]"));

@@ -89,7 +89,7 @@ fn known(client: &'static str, own: PathBuf, role: &'static str, name: &str, may
     let name = name.to_owned();
     let no_ticket = move |rule: &Rule| forbidden(NO_TICKET).filter(|_| rule.access == "Ticket" && role == "worker");
     let manager = move |rule: &Rule| {
-        let text = format!("{role} {name} may not do this; it needs {}", needs(rule));
+        let text = format!("{name} has the role {role}, and may not do this; it needs {}", needs(rule));
         if may.contains(&rule.access.as_str()) { no_ticket(rule) } else { forbidden(&text) }
     };
     let worker =

@@ -17,7 +17,6 @@ pub const LEFT_OUT: &[(&str, &[&str])] = &[
             "notify ls",
             "POST /v1/stacks/{name}/binds/plan",
             "POST /v1/stacks/{name}/edits/plan",
-            "POST /v1/stacks/{name}/routes/requests",
             "logs",
             "attach",
             "port",

@@ -263,7 +263,7 @@ fn authorize(
         admission.admit(certificate)?
     };
     if !rule.allows(role) {
-        let text = format!("{role} {} may not do this; it needs {}", subject.name, rule.needs());
+        let text = format!("{} has the role {role}, and may not do this; it needs {}", subject.name, rule.needs());
         return Err(ErrorDetail::new(ErrorCode::Forbidden, text));
     }
 

@@ -79,11 +79,11 @@ pub(super) async fn erase_requests(server: &Server, stack: &str) -> Vec<Notice> 
 async fn requests(
     Inject(server): Injected,
     Path(stack): Path<String>,
-    body: super::Body<StackRequestQuery>,
+    query: Asked<StackRequestQuery>,
 ) -> Reply<StackRequests> {
-    let Json(StackRequestQuery { after, host }) = body?;
+    let Query(query) = query?;
     let ask = |node: Node| {
-        let query = RequestQuery { after: after.get(&node.id).copied().unwrap_or(0), host: host.clone() };
+        let query = query.for_node(&node.id);
         let server = &server;
         async move { (requests_of(server, &node, &query).await, node) }
     };

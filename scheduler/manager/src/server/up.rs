@@ -267,7 +267,11 @@ pub(super) async fn run(
     let plannable = Plannable::wait(&server, &name).await;
 
     let mut warnings = Vec::new();
+    let mut unread_secrets = BTreeSet::new();
     if let Some(spec) = request.stack.as_mut().filter(|spec| spec.name == name) {
+        if !spec.snapshot_policy().secrets().any(|key| request.spec.uses_secret(key)) {
+            unread_secrets = server.control.read(|state| keep_unread_secrets(state, spec));
+        }
         let chosen = std::slice::from_ref(&request.service);
         warnings = server.control.read(|state| keep_secrets(state, spec, chosen, request.no_deps, None))?;
         let files = shared_binds::protect_code(server.data.as_ref(), &server.control, spec).await;
@@ -294,6 +298,7 @@ pub(super) async fn run(
         remove_orphans: request.remove_orphans,
         ignore_orphans: request.ignore_orphans,
         remove_ended: request.remove_ended,
+        unread_secrets,
         images,
     };
     let checked = plannable.check(Command::RunOneOff(command)).await?;

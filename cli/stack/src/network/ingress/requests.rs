@@ -86,7 +86,7 @@ async fn requests_of(client: &Client, node: &NodeView, query: RequestQuery) -> R
 async fn read_stacks(client: &Client, stacks: &mut BTreeMap<String, Cursors>, host: Option<&String>) -> Result<News> {
     let mut news = News::default();
     for (stack, cursors) in stacks {
-        let query = StackRequestQuery { after: cursors.clone(), host: host.cloned() };
+        let query = StackRequestQuery::continuing(cursors, host.cloned());
         let StackRequests { last, requests, missing } =
             client.call(&routes::STACK_INGRESS_REQUESTS, [stack], &query).await.map_err(needs_newer_agent)?;
 

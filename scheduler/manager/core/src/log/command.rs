@@ -499,6 +499,9 @@ pub struct RunOneOff {
     /// The container is removed when it has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remove_ended: bool,
+    /// See [`UpOptions::unread_secrets`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unread_secrets: BTreeSet<String>,
     /// Image reference → image id.
     pub images: BTreeMap<String, String>,
 }

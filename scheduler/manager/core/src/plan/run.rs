@@ -41,7 +41,7 @@ pub(crate) fn plan(state: &State, request: &RunOneOff, moment: Moment) -> Result
     let selection = up::select(&mut draft, &spec, std::slice::from_ref(&request.service), request.no_deps)?;
     let needed: BTreeSet<String> = selection.all.into_iter().filter(|name| *name != request.service).collect();
     if request.spec.is_some() {
-        draft.records.note_sent_secrets(&spec);
+        draft.records.note_sent_secrets_except(&spec, &request.unread_secrets);
         let selection = Selection { chosen: needed.clone(), all: needed, is_of_up: false };
         // Running services are not changed: a one-off is no reason to replace a database.
         let options = UpOptions { no_recreate: true, ..UpOptions::default() };

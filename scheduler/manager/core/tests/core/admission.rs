@@ -154,6 +154,7 @@ impl Draw<'_> {
                 remove_orphans: false,
                 ignore_orphans: false,
                 remove_ended: false,
+                unread_secrets: Default::default(),
                 images: BTreeMap::new(),
             }),
             Command::RunOneOff(_) => {

@@ -385,6 +385,7 @@ impl Script {
             use_aliases: false,
             remove_orphans: false,
             remove_ended: words.contains(&"--rm"),
+            unread_secrets: Default::default(),
             images,
         };
         let result = self.world.apply(Command::RunOneOff(command)).result;

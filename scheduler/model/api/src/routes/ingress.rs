@@ -21,7 +21,7 @@ routes! {
     /// The latest requests of this node's proxy.
     INGRESS_REQUESTS: GET "/v1/node/requests", Query<RequestQuery> => Requests, Read, Closed, NamedNode;
     /// The latest requests for the routes of a stack, on all nodes.
-    STACK_INGRESS_REQUESTS: POST "/v1/stacks/{name}/routes/requests", Json<StackRequestQuery> => StackRequests,
+    STACK_INGRESS_REQUESTS: GET "/v1/stacks/{name}/routes/requests", Query<StackRequestQuery> => StackRequests,
         Read, Stack, ControlPlane;
     /// Makes this node's proxy forget the requests of a stack. Managers call it for `down -v --erase`.
     ERASE_INGRESS_REQUESTS: DELETE "/v1/node/stacks/{name}/requests", () => (), Manager, Closed, CalledNode;

@@ -1,5 +1,7 @@
 //! The ingress: its routes, settings and requests.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// A route.
@@ -163,10 +165,24 @@ pub struct RequestLine {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct StackRequestQuery {
-    /// The `last` of an earlier answer.
-    pub after: std::collections::BTreeMap<String, u64>,
+    /// The `last` of an earlier answer, as `NODE:NUMBER,NODE:NUMBER`.
+    pub after: String,
     /// Only those for this name or wildcard.
     pub host: Option<String>,
+}
+
+impl StackRequestQuery {
+    /// The query that continues after the `last` of an earlier answer.
+    pub fn continuing(last: &BTreeMap<String, u64>, host: Option<String>) -> Self {
+        let cursors: Vec<String> = last.iter().map(|(node, number)| format!("{node}:{number}")).collect();
+        Self { after: cursors.join(","), host }
+    }
+
+    /// The part for one node.
+    pub fn for_node(&self, node: &str) -> RequestQuery {
+        let after = self.after.split(',').find_map(|cursor| cursor.strip_prefix(node)?.strip_prefix(':')?.parse().ok());
+        RequestQuery { after: after.unwrap_or(0), host: self.host.clone() }
+    }
 }
 
 /// The latest requests of a stack on all nodes.
@@ -175,9 +191,9 @@ pub struct StackRequestQuery {
 #[serde(default)]
 pub struct StackRequests {
     /// By the ID of each node that has answered, where the next query continues.
-    pub last: std::collections::BTreeMap<String, u64>,
+    pub last: BTreeMap<String, u64>,
     /// Node after node, the oldest first.
     pub requests: Vec<RequestLine>,
     /// By host name, why the requests of a node are missing.
-    pub missing: std::collections::BTreeMap<String, String>,
+    pub missing: BTreeMap<String, String>,
 }
