@@ -259,7 +259,10 @@ async fn leave_cluster(manager: &Manager, node: &NodeId) -> Result<(), ErrorDeta
         match remove_from_log(manager, node).await {
             Ok(()) => break,
             // A leader that is to be removed hands the leadership over first.
-            Err(detail) if detail.code == ErrorCode::Unavailable && tokio::time::Instant::now() < until => {
+            Err(detail)
+                if matches!(detail.code, ErrorCode::Unavailable | ErrorCode::LeaderChanged)
+                    && tokio::time::Instant::now() < until =>
+            {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             Err(detail) if detail.code == ErrorCode::NotFound => break,
