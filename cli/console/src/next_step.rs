@@ -9,6 +9,8 @@ use crate::args::Global;
 
 /// How a command begins in a sentence.
 const OPENING: &str = "`orch ";
+/// How a command begins inside another one.
+const INNER_OPENING: &str = "$(orch ";
 
 /// The options by which the user has chosen a host and a stack. A static, as the other settings of messages: any function may print one.
 static SELECTION: OnceLock<Vec<Selector>> = OnceLock::new();
@@ -65,10 +67,14 @@ pub fn alone(command: &str) -> String {
 }
 
 fn complete(text: &str, selection: &[Selector]) -> String {
-    let mut pieces = text.split(OPENING);
+    complete_after(INNER_OPENING, &complete_after(OPENING, text, selection), selection)
+}
+
+fn complete_after(opening: &str, text: &str, selection: &[Selector]) -> String {
+    let mut pieces = text.split(opening);
     let mut completed = pieces.next().unwrap_or_default().to_owned();
     for rest in pieces {
-        completed += OPENING;
+        completed += opening;
         for selector in selection.iter().filter(|selector| is_needed(selector, rest)) {
             completed += &selector.words;
             completed.push(' ');
@@ -80,7 +86,7 @@ fn complete(text: &str, selection: &[Selector]) -> String {
 
 /// `rest`: the text after `orch`.
 fn is_needed(selector: &Selector, rest: &str) -> bool {
-    let words: Vec<&str> = rest.split('`').next().unwrap_or_default().split(' ').collect();
+    let words: Vec<&str> = rest.split(['`', '(', ')']).next().unwrap_or_default().split(' ').collect();
     let is_of_host = matches!(selector.option, "context" | "host");
     let own: &[&str] = if is_of_host { &["--context", "--host"] } else { &["-p", "--copy", "-f"] };
     if words.iter().any(|word| own.contains(word)) {
@@ -104,6 +110,14 @@ mod tests {
     fn completed(typed: &str, text: &str) -> String {
         let cli = crate::grammar::parse(typed.split(' ')).unwrap();
         complete(text, &selectors(&cli.global, crate::grammar::takes_option))
+    }
+
+    #[test]
+    fn inner_command_gets_the_context_too() {
+        assert_eq!(
+            completed("orch --context eu ls", "`orch -p shop snapshot push $(orch -p shop snapshot create)`"),
+            "`orch --context eu -p shop snapshot push $(orch --context eu -p shop snapshot create)`"
+        );
     }
 
     #[test]

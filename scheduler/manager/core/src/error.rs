@@ -682,7 +682,7 @@ impl VolumeFault {
             Self::Unfinished { name, node } => {
                 Some(format!("it ends when the service is ready; `orch volume pin {name} {node}` returns to the former copy"))
             }
-            Self::Unfit { .. } => Some("`orch service explain` shows what each node lacks".to_owned()),
+            Self::Unfit { service, .. } => Some(format!("`orch service explain {service}` shows what each node lacks")),
         }
     }
 }

@@ -142,7 +142,11 @@ impl Admission for Members {
             let hint = "`orch cluster leave` on that host gives it a new identity; then it can join again";
             return Err(ErrorDetail::new(ErrorCode::Removed, text).with_hint(hint));
         }
-        let hint = "a client needs a new certificate; a node needs `orch cluster leave --force` and a new join";
+        let hint = if role.is_node() {
+            "that node needs `orch cluster leave --force` and a new join"
+        } else {
+            "an admin can create a new certificate with `orch cluster client create NAME`"
+        };
         Err(ErrorDetail::new(ErrorCode::Forbidden, format!("{role} {name} is unknown or was revoked")).with_hint(hint))
     }
 
