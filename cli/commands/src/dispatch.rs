@@ -325,17 +325,19 @@ fn follows_folder(command: &Command, name: &str) -> bool {
     is_of_stack && !matches!(command, Command::Ci(_))
 }
 
-/// Keeps a command from replacing the containers of another project with the same name, and from removing its data.
-async fn spare_other_project(command: &Command, settings: &Settings) -> Result<()> {
+/// Keeps a command from changing the stack of another project with the same name.
+async fn spare_other_project(command: &Command, name: &str, settings: &Settings) -> Result<()> {
     match command {
         // Compose goes by the name alone, and so do the programs that call it.
         _ if settings.dialect.is_compose() => Ok(()),
-        Command::Up(args) if !args.yes => place::refuse_takeover(settings).await,
-        Command::Create(args) if !args.yes => place::refuse_takeover(settings).await,
-        Command::Plan(_) | Command::Run(_) | Command::Watch(_) => place::refuse_takeover(settings).await,
-        Command::Down(args) if args.volumes => place::refuse_removal(settings).await,
-        Command::Rm(args) if args.volumes => place::refuse_removal(settings).await,
-        Command::Reset(_) => place::refuse_removal(settings).await,
+        Command::Up(args) if args.yes => Ok(()),
+        Command::Create(args) if args.yes => Ok(()),
+        // The next `up` of the other project would take the images of a build for its own.
+        Command::Build(_) => place::refuse_takeover(settings).await,
+        _ if deploys_routes(command) && !matches!(command, Command::Scale(_)) => place::refuse_takeover(settings).await,
+        Command::Exec(_) | Command::Cp(_) => place::refuse_change(settings).await,
+        Command::Undo(args) if !args.volumes.is_empty() => Ok(()),
+        _ if grammar::is_change(name) && follows_folder(command, name) => place::refuse_change(settings).await,
         _ => Ok(()),
     }
 }
@@ -347,13 +349,15 @@ fn deploys_routes(command: &Command) -> bool {
 }
 
 async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+    let of_name = place::without_copy_of_folder(settings).await;
+    let settings = of_name.as_ref().unwrap_or(settings);
     let of_folder = if follows_folder(&command, name) { place::select_own_copy(settings).await } else { None };
     let settings = of_folder.as_ref().unwrap_or(settings);
     let of_copy = select_copy(&command, settings).await?;
     let settings = of_copy.as_ref().unwrap_or(settings);
 
     orch_console::deletion::confirm(settings, grammar::is_change(name), || deletion::confirmation(&command, settings))?;
-    spare_other_project(&command, settings).await?;
+    spare_other_project(&command, name, settings).await?;
     let with_hosts = if deploys_routes(&command) { place::with_known_hosts(settings).await? } else { None };
     let settings = with_hosts.as_ref().unwrap_or(settings);
 

@@ -139,6 +139,7 @@ fn reader_gets_the_requests_of_her_own_sites_from_all_nodes_and_none_of_a_former
     admin.up();
     assert_eq!(logs(&client(&hosts, "next", "read", &["wiki"]), &[]).text(), "");
     admin.orch(&["ingress", "logs"]).ok().prints(&["shop.test/passwd"]);
+    assert_eq!(admin.orch(&["-p", "wiki", "ingress", "logs"]).ok().text(), "");
 }
 
 #[test]
@@ -156,8 +157,8 @@ fn ls_shows_what_a_stack_has_left_and_erasing_it_ends_its_grants() {
     admin.orch(&["snapshot", "create", "monday"]).ok();
     admin.orch(&["snapshot", "push", "monday"]).ok();
 
-    // A bound client ends no grant.
-    call(&hosts, &ci, &["-p", "shop", "down", "-v", "--erase", "--yes"]).ok();
+    call(&hosts, &ci, &["-p", "shop", "down", "-v", "--yes"]).fails().says(&["x-snapshots.include"]);
+    admin.orch(&["down", "-v"]).ok();
     let data = admin.folder().join("data").display().to_string();
     admin.orch(&["ls", "-a"]).ok().prints(&["shop", &data, "monday", "backups", "ci.", "agency.", "chat"]);
     assert_eq!(admin.orch(&["ls", "-a", "-q"]).ok().text(), "");
@@ -176,9 +177,14 @@ fn ls_shows_what_a_stack_has_left_and_erasing_it_ends_its_grants() {
     laptop.stack(&format!("name: shop\nservices: {{db: {{{IDLE}}}}}"));
     call(&hosts, &next, &["up", "-d", "--wait"]).ok();
     assert_eq!(call(&hosts, &next, &["snapshot", "ls", "-q"]).ok().text(), "");
-    for command in [["restore", "monday"], ["rm", "monday"], ["restore", "latest"]] {
-        call(&hosts, &next, &[&["snapshot"], &command[..]].concat()).fails();
+    for command in ["restore monday", "rm monday", "create --force monday", "restore latest"] {
+        let words: Vec<&str> = ["snapshot"].into_iter().chain(command.split(' ')).collect();
+        call(&hosts, &next, &words).fails();
     }
+
+    // A bound client ends no grant.
+    call(&hosts, &next, &["down", "-v", "--erase", "--yes"]).ok();
+    call(&hosts, &next, &["ls"]).ok();
 
     admin.orch(&["-p", "shop", "down", "-v", "--erase"]).ok();
     admin.orch(&["snapshot", "rm", "monday"]).ok();
@@ -207,6 +213,10 @@ fn df_has_the_volumes_and_folders_of_all_nodes() {
     let report = admin.orch(&["system", "df", "--format", "json"]).ok().json();
     assert_eq!(report["folders"][0]["node"], "host2");
     assert!(report["folders"][0]["bytes"].as_u64() >= Some(5_000_000), "{report}");
+
+    admin.orch(&["down", "-v", "--erase"]).ok().says(&["photos on host2"]);
+    admin.orch(&["ls", "-a"]).ok().prints(&["photos on host2"]);
+    admin.orch(&["system", "df", "-v"]).ok().prints(&["photos"]);
 }
 
 #[test]
@@ -237,4 +247,65 @@ secrets: {{backup: {{file: pass}}}}"
 
     admin.orch(&["snapshot", "push", "monday"]).ok();
     worker.orch(&["cluster", "leave"]).ok();
+}
+
+#[test]
+fn leader_leaves_at_the_first_try_but_not_with_a_repository_that_only_it_has_seen() {
+    let hosts = Hosts::managers(3);
+    hosts.load("busybox");
+    let leader = hosts.host(hosts.leader(1));
+    let placed = format!("deploy: {{placement: {{constraints: [node.hostname == host{}]}}}}", hosts.leader(1));
+    leader.stack(&format!(
+        "name: shop\nservices: {{db: {{image: busybox, init: true, command: sleep 999, volumes: ['data:/d'], {placed}}}}}\nvolumes: {{data: }}"
+    ));
+    leader.up();
+    leader.write("pass", "correct-horse");
+    leader.orch(&["snapshot", "create", "monday"]).ok();
+    leader.orch(&["snapshot", "push", "monday", "--repo", "backups", "--passphrase-file", "pass"]).ok();
+    leader.orch(&["down", "-v"]).ok();
+
+    leader.orch(&["cluster", "leave"]).fails().says(&["shop/monday"]);
+    leader.orch(&["snapshot", "rm", "monday"]).ok();
+    leader.orch(&["cluster", "leave"]).ok();
+}
+
+#[test]
+fn next_customer_gets_neither_the_image_nor_a_volume_of_an_erased_stack() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    let former = client(&hosts, "former", "deploy", &["blog"]);
+    let deploy = |customer: &str, volumes: &str| {
+        admin.write("web/Dockerfile", &format!("FROM busybox\nRUN echo {customer} >/who\n"));
+        let web = "build: web, init: true, command: sleep 999, deploy: {mode: global, update_config: {monitor: 200ms}}";
+        admin.stack(&format!("name: blog\nservices: {{web: {{{web}, {volumes}"));
+        admin.up();
+    };
+    deploy("first", "volumes: ['up:/up']}}\nvolumes: {up: }");
+    admin.orch(&["snapshot", "create", "monday"]).ok();
+    deploy("first", "}}");
+
+    admin.orch(&["down", "-v", "--erase"]).ok().says(&["keep their access", "orch -p blog down -v --erase"]);
+    call(&hosts, &former, &["ls"]).ok();
+    admin.orch(&["-p", "blog", "down", "-v", "--erase"]).ok().says(&["client former."]);
+    assert_eq!(admin.orch(&["volume", "ls", "-q"]).ok().text(), "");
+
+    deploy("second", "}}");
+    assert_eq!(admin.exec("web", "cat /who").trim(), "second");
+}
+
+#[test]
+fn ci_is_refused_a_folder_with_code_instead_of_keeping_the_admins() {
+    let hosts = cluster();
+    let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
+    let ci = client(&hosts, "ci", "deploy", &["blog"]);
+    for (host, version) in [(admin, "1"), (laptop, "2")] {
+        host.write("site/index.html", version);
+        host.stack(&format!("name: blog\nservices: {{web: {{{IDLE}, volumes: ['./site:/site']}}}}"));
+    }
+    admin.up();
+
+    call(&hosts, &ci, &["up", "-d"]).fails().says(&["add `:ro`", "is not allowed"]);
+    laptop.stack(&format!("name: blog\nservices: {{web: {{{IDLE}, volumes: ['./site:/site:ro']}}}}"));
+    call(&hosts, &ci, &["up", "-d", "--wait"]).ok();
+    assert_eq!(admin.exec("web", "cat /site/index.html").trim(), "2");
 }

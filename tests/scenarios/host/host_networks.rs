@@ -119,7 +119,7 @@ fn down_spares_the_stack_of_another_project_with_the_same_name() {
         host.invoke(arguments).folder(&host.folder().join(project).join("docker")).run()
     };
     in_project("shop", &["up", "-d"]).ok();
-    in_project("blog", &["down", "-v"]).fails().says(&["stack docker stays", "shop/docker", "orch -p docker down"]);
+    in_project("blog", &["down", "-v"]).fails().says(&["stack docker stays", "shop/docker", "-p docker"]);
     in_project("shop", &["exec", "-T", "db", "true"]).ok();
     in_project("moved", &["down", "-v"]).ok().says(&["was last applied from"]);
     host.leaves_no_trace();

@@ -35,9 +35,15 @@ fn no_command_replaces_or_removes_the_stack_of_another_project() {
     for command in [&["up", "-d"][..], &["-p", "shop", "up", "-d"], &["create"], &["run", "db", "true"], &["plan"]] {
         orch(&host, "globex", command).fails().says(&refusal);
     }
-    for command in [&["down", "-v"][..], &["rm", "-fsv"], &["reset", "seed"]] {
-        orch(&host, "globex", command).fails().says(&["stack shop stays", "acme/compose.yaml", "-p shop"]);
+    orch(&host, "globex", &["build"]).fails().says(&refusal);
+    orch(&host, "acme", &["snapshot", "create", "seed"]).ok();
+    let removals = ["down -v", "down", "rm -fsv", "stop", "kill", "scale db=0", "exec -T db true", "rollback"];
+    let of_data = ["reset seed", "undo", "snapshot rm seed", "snapshot create --force seed", "snapshot restore seed"];
+    for command in removals.into_iter().chain(of_data) {
+        let words: Vec<&str> = command.split(' ').collect();
+        orch(&host, "globex", &words).fails().says(&["stack shop stays", "acme/compose.yaml", "-p shop"]);
     }
+    orch(&host, "globex", &["-p", "shop", "snapshot", "rm", "seed"]).ok();
     orch(&host, "acme", &["exec", "-T", "db", "true"]).ok();
     orch(&host, "globex", &["-p", "globex", "up", "-d"]).ok();
     orch(&host, "acme", &["down"]).ok();
@@ -85,6 +91,13 @@ fn same_project_comes_from_any_path_without_a_word() {
     orch(&host, "laptop", &["up", "-d"]).ok();
     host.orch(&["-f", "link/compose.yaml", "up", "-d"]).ok();
 
+    // A restore keeps the repository.
+    orch(&host, "laptop", &["snapshot", "create", "monday"]).ok();
+    orch(&host, "laptop", &["snapshot", "restore", "monday"]).ok();
+    is_silent("job");
+    let said = orch(&host, "laptop", &["down"]).ok().stderr;
+    assert!(!said.contains("warning"), "{said}");
+
     // CI removes its checkout, and the stack remembers the repository.
     orch(&host, "job", &["up", "-d"]).ok();
     host.bash("rm -rf job").run().ok();
@@ -120,8 +133,35 @@ fn plain_commands_mean_the_only_copy_of_their_folder() {
         orch(&host, "main", &["up", "-d"]).ok();
         assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop", "shop-fix", "shop-trial"]);
     }
-    orch(&host, "branch", &["down", "-v"]).ok();
-    assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop", "shop-trial"]);
+    for _ in 0..2 {
+        orch(&host, "branch", &["down", "-v", "--erase"]).ok();
+        assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop", "shop-trial"]);
+    }
+    orch(&host, "branch", &["up", "-d"]).ok();
+    assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop", "shop-fix", "shop-trial"]);
+
+    // It also keeps the original that CI has deployed since.
+    host.write("job/compose.yaml", STACK);
+    orch(&host, "job", &["up", "-d"]).ok();
+    write("main", "production");
+    assert_eq!(read("job"), "production");
+}
+
+#[test]
+fn copy_of_an_env_file_counts_only_for_its_own_project() {
+    let host = host_with(&["shop", "wiki"]);
+    host.write("wiki/compose.yaml", &STACK.replace("shop", "wiki"));
+    for folder in ["shop", "wiki"] {
+        set_origin(&host, folder, &format!("https://git.example/acme/{folder}"));
+        orch(&host, folder, &["up", "-d"]).ok();
+    }
+    host.write("shop/.env", "ORCH_COPY=staging\n");
+    orch(&host, "shop", &["up", "-d"]).ok();
+
+    for (named, meant) in [("wiki", "wiki"), ("shop", "shop-staging"), ("shop-staging", "shop-staging")] {
+        let listed = orch(&host, "shop", &["-p", named, "ps", "--format", "json"]).ok().json_lines();
+        assert_eq!(listed[0]["stack"], meant);
+    }
 }
 
 #[test]

@@ -68,3 +68,20 @@ fn copy_does_not_take_the_name_of_an_original_that_is_unknown_down_or_removed() 
     host.orch(&["--copy", "", "down", "-v"]).ok();
     stays_local("third");
 }
+
+#[test]
+fn copy_takes_no_name_of_a_profile_or_of_another_stack_that_is_down() {
+    let host = host();
+    write(&host, "{host: blog.test, tls: none}");
+    host.orch(&["-p", "blog", "up", "-d", "--wait"]).ok();
+    host.orch(&["-p", "blog", "down"]).ok();
+    write(&host, "{host: shop.test, tls: none}");
+    host.up();
+
+    write(&host, "{host: blog.test, tls: none}");
+    up_copy(&host, "fix").ok().says(&["http://blog.test.fix.localhost/"]);
+
+    write(&host, "{host: admin.test, tls: none}, profiles: [tools]");
+    let up = ["--profile", "tools", "up", "-d", "--wait", "--copy", "fix"];
+    host.orch(&up).ok().says(&["http://admin.test.fix.localhost/"]);
+}

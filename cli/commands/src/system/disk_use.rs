@@ -86,7 +86,12 @@ async fn of_nodes(client: &Client) -> Nodes {
 
 /// Empty if the client may not see them.
 async fn folders(client: &Client) -> Vec<Folder> {
-    let views = client.call(&routes::FOLDERS, [], &()).await.unwrap_or_default();
+    let mut views = client.call(&routes::FOLDERS, [], &()).await.unwrap_or_default();
+    for remains in client.call(&routes::STACK_REMAINS, [], &()).await.unwrap_or_default() {
+        let left: Vec<_> = remains.folders.into_iter().filter(|left| !views.contains(left)).collect();
+        views.extend(left);
+    }
+
     let mut by_node: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for FolderView { path, node, .. } in &views {
         by_node.entry(node.clone()).or_default().push(path.clone());

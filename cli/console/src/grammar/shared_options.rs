@@ -12,8 +12,8 @@ const DRY_RUNS: &str = "up, create, down, start, stop, restart, kill, pause, unp
 const READERS: &str = "plan, config, status, why, images, volumes, outdated, port, logs, graph, top, stats, egress *, events, env, \
     version, release *";
 /// Commands that change what runs or is stored, or show such a change. They name a context that the user has not typed.
-const CHANGES: &str = "up, plan, create, run, watch, ci, down, start, stop, restart, kill, pause, unpause, rm, scale, rollback, undo, reset, \
-    snapshot create, snapshot restore, snapshot rm, service update, service scale, service rollback, job run, secret create, \
+const CHANGES: &str = "up, plan, create, run, watch, ci, build, down, start, stop, restart, kill, pause, unpause, rm, scale, rollback, undo, reset, \
+    snapshot create, snapshot restore, snapshot rm, snapshot push, service update, service scale, service rollback, job run, secret create, \
     secret update, secret rm, config create, config update, config rm, volume rm, volume import, volume mv, node drain, node rm, \
     ingress update";
 /// Commands that never ask an agent.

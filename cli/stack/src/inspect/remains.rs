@@ -80,11 +80,14 @@ pub(crate) async fn note_other_data(client: &Client, stack: &str) {
 pub(crate) async fn print_planned_erasure(client: &Client, stack: &str) {
     let clients = client.call(&routes::CLIENTS, [], &()).await.unwrap_or_default();
     for bound in clients.iter().filter(|bound| bound.stacks.iter().any(|own| own == stack)) {
-        printer::message(&format!("would end the access of client {}", bound.name));
+        printer::message(&format!("would end the access of client {}, if no container or volume stays", bound.name));
     }
 
     let notifications = client.call(&routes::NOTIFICATIONS, [], &()).await.unwrap_or_default();
     for notification in notifications.iter().filter(|it| it.stacks.iter().any(|own| own == stack)) {
-        printer::message(&format!("would end notification {} for this stack", notification.name));
+        printer::message(&format!(
+            "would end notification {} for this stack, if no container or volume stays",
+            notification.name
+        ));
     }
 }

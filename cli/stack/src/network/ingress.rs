@@ -31,13 +31,17 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
     match command {
         IngressCommand::Ls(list) => {
             let format = Format::parse(&list.format)?;
-            let all = client.call(&routes::INGRESS_ROUTES, [], &()).await?;
+            let mut all = client.call(&routes::INGRESS_ROUTES, [], &()).await?;
+            if let Some(stack) = named_stack(settings)? {
+                all.retain(|route| route.stack == stack);
+            }
             let titles = ["HOST", "PATH", "SERVICE", "READY", "CERTIFICATE"];
             printer::listing(&format, settings.quiet, &all, &titles, cells, |route| route.url.clone())?;
             warn_of(&problems(&all));
         }
         IngressCommand::Logs { follow, tail, list, name } => {
-            requests::show(&client, &Format::parse(&list.format)?, name, follow, tail).await?
+            let filter = requests::Filter { stack: named_stack(settings)?, host: name };
+            requests::show(&client, &Format::parse(&list.format)?, &filter, follow, tail).await?
         }
         IngressCommand::Ca => {
             let mut view = client.call(&routes::INGRESS, [], &()).await?;
@@ -76,6 +80,14 @@ pub async fn run(settings: &Settings, command: IngressCommand) -> Result<Exit> {
         }
     }
     Ok(Exit::Done)
+}
+
+/// The stack of `-p` or `--copy`. The folder alone selects none: the ingress is that of all stacks.
+fn named_stack(settings: &Settings) -> Result<Option<String>> {
+    if settings.project_name.is_none() && settings.copy.is_none() {
+        return Ok(None);
+    }
+    crate::project::stack_file::name(settings).map(Some)
 }
 
 fn update(args: args::IngressUpdate) -> Result<IngressUpdate> {

@@ -42,17 +42,49 @@ pub async fn select_own_copy(settings: &Settings) -> Option<Settings> {
 
 /// The one copy that belongs to a project's folder, if no other stack does. `auto`: the name that `--copy auto` has there.
 fn own_copy<'s>(sources: &'s [StackSource], project: &Identity, auto: &str) -> Option<&'s str> {
-    let is_here = |source: &StackSource| folder_of(&source.files) == folder_of(&project.files);
-    // That of `orch ci` expires, and is not the one that a person works on.
-    let mut here = sources.iter().filter(|source| is_here(source) && !source.expires && source.exists());
-    let (only, None) = (here.next()?, here.next()) else { return None };
-    let copy = only.copy.as_deref().filter(|copy| only.name == format!("{}-{copy}", project.name))?;
+    let folder = folder_of(&project.files)?;
+    let is_here = |source: &StackSource| {
+        folder_of(&source.files) == Some(folder) || source.projects.iter().any(|known| Path::new(known) == folder)
+    };
 
-    // In the main checkout, `up` after `down -v` must start the original again.
-    match sources.iter().find(|source| source.name == project.name) {
-        Some(original) => (!is_here(original)).then_some(copy),
-        None => (copy == auto).then_some(copy),
+    // A folder that has deployed the original keeps meaning it, also after CI's next release, and after `down -v`.
+    let original = sources.iter().find(|source| source.name == project.name);
+    if original.is_some_and(is_here) {
+        return None;
     }
+
+    // That of `orch ci` expires, and is not the one that a person works on.
+    let here: Vec<&StackSource> = sources.iter().filter(|source| is_here(source) && !source.expires).collect();
+    let existing: Vec<&StackSource> = here.iter().copied().filter(|source| source.exists()).collect();
+    let only = match existing[..] {
+        [only] => only,
+        // After the copy's `down -v`, the next command must not turn on the original.
+        [] => here.into_iter().max_by_key(|source| source.applied)?,
+        _ => return None,
+    };
+
+    let copy = only.copy.as_deref().filter(|copy| only.name == format!("{}-{copy}", project.name))?;
+    (original.is_some() || copy == auto).then_some(copy)
+}
+
+/// The settings without the copy that `.env` selects, if `-p` names a stack to which that file does not belong.
+pub async fn without_copy_of_folder(settings: &Settings) -> Option<Settings> {
+    let name = settings.project_name.as_ref()?;
+    if settings.copy.is_some() || std::env::var_os(orch_spec::copy::VARIABLE).is_some() {
+        return None;
+    }
+    let copy = stack_file::copy_of(settings, name).ok()??;
+
+    let sources = sources(&connect_existing(settings).ok()??).await.ok()?;
+    let existing = |name: &str| sources.iter().find(|source| source.name == name && source.exists());
+    let named = existing(name)?;
+    let plain = Settings { copy: Some(String::new()), ..settings.clone() };
+    if named.copy.is_some() {
+        return existing(&copy.stack()).is_none().then_some(plain);
+    }
+
+    let project = stack_file::identity(&plain)?;
+    is_of_other_project(&plain, named, &project, &sources).then_some(plain)
 }
 
 /// The settings with the host names of all stacks, if they select a copy: it keeps the names of its file that no other stack has.
@@ -73,7 +105,7 @@ pub async fn with_known_hosts(settings: &Settings) -> Result<Option<Settings>> {
         answer => answer?,
     };
     // The original may return from a backup.
-    sources.retain(|source| source.exists() || source.name == copy.original);
+    sources.retain(|source| source.may_return || source.name == copy.original);
     let known_hosts = sources.into_iter().map(|source| Some((source.name, source.hosts?))).collect();
     Ok(Some(Settings { known_hosts, ..settings.clone() }))
 }
@@ -86,16 +118,16 @@ pub async fn refuse_takeover(settings: &Settings) -> Result<()> {
     let Some(StackSource { name, files, .. }) = stack_of_other_project(settings).await? else { return Ok(()) };
 
     let text = format!("stack {name} belongs to another project: it comes from {}", files.join(", "));
-    let hint =
-        "`-p NAME` gives this project a stack of its own; if both are one project, `up --yes` takes the stack over";
+    let hint = "if you mean that stack, go to its folder; `-p NAME` gives this project a stack of its own; \
+                if both are one project, `up --yes` takes the stack over";
     Err(Failure::new(Exit::Failed, text).hint(hint).into())
 }
 
-/// Refuses a command that would remove the data of another project. With `-p`, its user has named the stack.
+/// Refuses any other command that would change the stack of another project. With `-p`, its user has named the stack.
 ///
 /// # Errors
 /// As [`refuse_takeover`].
-pub async fn refuse_removal(settings: &Settings) -> Result<()> {
+pub async fn refuse_change(settings: &Settings) -> Result<()> {
     if settings.project_name.is_some() {
         return Ok(());
     }
@@ -103,7 +135,7 @@ pub async fn refuse_removal(settings: &Settings) -> Result<()> {
 
     let text = format!("stack {name} stays: it belongs to another project, and comes from {}", files.join(", "));
     Err(Failure::new(Exit::Failed, text)
-        .hint(format!("if you mean that stack, repeat the command with `-p {name}`, as in `orch -p {name} down`"))
+        .hint(format!("if you mean that stack, go to its folder, or repeat the command with `-p {name}`"))
         .into())
 }
 

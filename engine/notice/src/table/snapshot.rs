@@ -125,6 +125,8 @@ kinds! {
         "only the data is restored: the snapshot has no specification";
     Note once snapshots_still_have_data(stack, names)
         "snapshots still have data; `orch -p {stack} snapshot rm {names}` removes them";
+    Warning repeats erasure_incomplete(stack)
+        "stack {stack} still has containers or volumes, so its clients keep their access; `orch -p {stack} down -v --erase` erases all";
     Note once stack_has_other_data(stack, places)
         "data of stack {stack} stays in {places}";
     Warning repeats undo_goes_on(stack)

@@ -29,8 +29,8 @@ use crate::admission::effects::Effects;
 use crate::admission::origin::Origin;
 use crate::admission::reviewed::{has_plan, has_update_that_rolls_back};
 use crate::answer::Changes;
-use crate::error::Refusal;
-use crate::log::command::{Command, DataCommand, Entry, Outcome, RestoreTarget};
+use crate::error::{DataFault, Refusal};
+use crate::log::command::{Command, DataCommand, Entry, Naming, Outcome, RestoreTarget};
 use crate::log::review::Review;
 use crate::state::{StackSnapshot, State, Unconfirmed};
 use crate::verdict::{Verdict, Verdicts};
@@ -128,8 +128,13 @@ fn check_command(state: &State, bound: Option<&Bound>, command: &Command) -> Res
             check_restore(state, bound, state.source_of(restore)?, &restore.target)?;
         }
         Command::Data(DataCommand::Remove { ids }) => {
-            for snapshot in ids.iter().filter_map(|id| state.snapshots.get(id)).filter(|it| it.is_of_erased_stack) {
-                state.check_owns_snapshot(client, snapshot)?;
+            for snapshot in ids.iter().filter_map(|id| state.snapshots.get(id)) {
+                check_not_of_erased_stack(snapshot)?;
+            }
+        }
+        Command::Data(DataCommand::Begin { stack, naming: Some(Naming { name: Some(name), .. }), .. }) => {
+            if let Ok(replaced) = state.snapshot_named(state.original_of(stack), name) {
+                check_not_of_erased_stack(replaced)?;
             }
         }
         _ => {}
@@ -137,7 +142,15 @@ fn check_command(state: &State, bound: Option<&Bound>, command: &Command) -> Res
     Ok(())
 }
 
-/// The same for what a restore from `source` brings back.
+/// A bound client neither removes nor replaces what a former owner of her stack's name has left.
+fn check_not_of_erased_stack(snapshot: &StackSnapshot) -> Result<(), DataFault> {
+    if snapshot.is_of_erased_stack {
+        return Err(DataFault::FormerOwner { name: snapshot.name.clone() });
+    }
+    Ok(())
+}
+
+/// The rights for what a restore from `source` brings back.
 fn check_restore(
     state: &State,
     bound: Option<&Bound>,

@@ -131,7 +131,7 @@ impl State {
             let is_kept =
                 matches!(snapshot.cause, Cause::Manual | Cause::Failover | Cause::Restore) || snapshot.is_of_down();
             let on_its_way = snapshot.awaited.iter().filter(|_| snapshot.is_of_down());
-            let is_saved = snapshot.repos.iter().any(|repo| !self.has_found_damage(&snapshot.stack, repo));
+            let is_saved = self.is_saved_without(snapshot, node);
             if is_kept && !is_saved && snapshot.parts.iter().chain(on_its_way).any(|part| part.node == *node) {
                 names.push(format!("{}/{}", snapshot.stack, snapshot.name));
             }
@@ -291,8 +291,8 @@ impl State {
             }
             DataCommand::Expire { stack, at } => self.expire(moment, stack, *at, changes)?,
             DataCommand::EndGrants { stack } => self.end_grants(moment, stack, changes)?,
-            DataCommand::InRepository { stack, repo, times, is_gone } => {
-                self.record_in_repository(stack, repo, times, *is_gone)
+            DataCommand::InRepository { stack, repo, times, seen_by } => {
+                self.record_in_repository(stack, repo, times, seen_by)
             }
         }
 

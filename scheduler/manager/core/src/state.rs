@@ -21,6 +21,7 @@ mod member;
 mod network;
 mod node;
 mod notification;
+mod places;
 mod problem;
 mod quieted;
 mod release;
@@ -73,6 +74,7 @@ pub use network::{
 pub(crate) use network::{leave_network, volume_driver};
 pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
 pub use notification::{Message, Notification, NotificationCommand, NotificationSettings};
+pub use places::Places;
 pub use problem::{Problem, ProblemKind};
 pub use quieted::Quieted;
 pub use release::{MigratedFiles, Release, ReleaseOrigin, ReleaseResult, Releases, Series};
@@ -193,6 +195,9 @@ pub struct State {
     /// The mounts that had no writes just before a change, by stack. They stay until the containers of that time have stopped.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unwritten: BTreeMap<String, Vec<MountedFiles>>,
+    /// The folders of each stack's projects, and those that it has left.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub places: BTreeMap<String, Places>,
     /// The host names that replicas keep, by stack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub host_names: BTreeMap<String, HostNames>,
@@ -291,7 +296,7 @@ impl State {
     }
 
     /// Whether a stack is deployed, or is down and has left its data. A stack copy does not return.
-    pub(crate) fn may_return(&self, stack: &str) -> bool {
+    pub fn may_return(&self, stack: &str) -> bool {
         self.stacks.contains_key(stack)
             || self.releases.get(stack).is_some_and(|it| !it.is_reset && it.data.copy.is_none())
     }

@@ -92,6 +92,9 @@ async fn requests(
     for (answer, node) in fan_out(Cluster::nodes(&*server), ask).await {
         match answer {
             Ok(Requests { last, requests }) => {
+                if requests.iter().any(|request| request.stack.is_empty() && !request.container.is_empty()) {
+                    all.missing.insert(node.hostname, "its older proxy does not tell stacks apart".to_owned());
+                }
                 all.last.insert(node.id, last);
                 all.requests.extend(requests.into_iter().filter(|request| request.stack == stack));
             }

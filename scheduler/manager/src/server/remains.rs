@@ -1,21 +1,29 @@
 //! The routes for a stack that has left: what remains of it, and its erasure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State as Inject;
-use orch_api::error::ErrorDetail;
+use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::fan_out::fan_out;
 use orch_api::host_paths::FolderView;
+use orch_api::query::ImageRemovalQuery;
+use orch_api::routes;
 use orch_api::trash::{Erased, StackRemains};
+use orch_api::volume::{Cluster, Node};
 use orch_core::stack_data::Remains;
 use orch_core::{DataCommand, State};
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 
 use super::{Injected, Reply, Server, binds, history, legacy};
 use crate::control::request;
 use crate::stack_data::{Data, refused};
 use crate::view::node_name::hostname;
+
+/// For the removal of one image with its layers.
+const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn list(Inject(server): Injected) -> Reply<Vec<StackRemains>> {
     let mut all = server.control.read(|state| {
@@ -74,7 +82,8 @@ fn view(state: &State, name: String, remains: Remains) -> StackRemains {
 /// otherwise lift the protections of an admin, and lock her colleagues out.
 pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<Erased, ErrorDetail> {
     let mut erased = data.erase_trash_of(stack).await?;
-    if server.control.read(|state| state.stacks.contains_key(stack)) {
+    if !server.control.read(|state| state.is_erasable(stack)) {
+        erased.warnings.push(notice::erasure_incomplete(&stack));
         return Ok(erased);
     }
 
@@ -88,8 +97,32 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
 
     legacy::require_end_of_grants(&server.control).await?;
     let remains = server.control.read(|state| state.remains().remove(stack)).unwrap_or_default();
+    // The next stack of this name would take them for its own builds.
+    let images = server.control.read(|state| state.own_images(stack));
+    erased.warnings.extend(remove_images(server, &images).await);
+
     data.propose(DataCommand::EndGrants { stack: stack.to_owned() }).await?;
     erased.clients = Vec::from_iter(remains.clients);
     erased.notifications = Vec::from_iter(remains.notifications);
     Ok(erased)
+}
+
+/// Takes these names from the images of all nodes. Returns a warning for each node that keeps one.
+async fn remove_images(server: &Server, images: &BTreeSet<String>) -> Vec<Notice> {
+    let Some(nodes) = &server.nodes else { return Vec::new() };
+    let remove = |node: Node| async move {
+        let mut warnings = Vec::new();
+        for name in images {
+            let call = routes::REMOVE_IMAGE.with([], &ImageRemovalQuery { name: name.clone(), force: true }).into_raw();
+            let why = match tokio::time::timeout(NODE_TIMEOUT, nodes.ask(&node.id, call)).await {
+                Ok(Ok(_)) => continue,
+                Ok(Err(error)) if matches!(error.code, ErrorCode::NotFound | ErrorCode::ImageMissing) => continue,
+                Ok(Err(error)) => format!("{}: {}", node.hostname, error.message),
+                Err(_) => format!("{} does not answer", node.hostname),
+            };
+            warnings.push(notice::image_not_removed(name, &"was not", &why));
+        }
+        warnings
+    };
+    fan_out(Cluster::nodes(server), remove).await.into_iter().flatten().collect()
 }

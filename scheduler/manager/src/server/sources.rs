@@ -12,15 +12,32 @@ use super::{Injected, Reply, legacy};
 use crate::peer::guard::Admitted;
 
 pub(super) async fn list(Inject(server): Injected, caller: Option<Extension<Admitted>>) -> Reply<Vec<StackSource>> {
-    let is_bound = caller.is_some_and(|caller| caller.is_bound());
+    let bound_to = caller.map(|caller| caller.0.stacks).unwrap_or_default();
+    if let Some(data) = &server.data {
+        // A folder that came with files may have been written to since its last survey.
+        for stack in &bound_to {
+            let has_code =
+                |state: &State| state.given_folders(stack).iter().any(|(_, path, _)| state.is_code_folder(stack, path));
+            if server.control.read(has_code) {
+                data.survey_folders(stack, BTreeSet::new(), false).await;
+            }
+        }
+    }
+
+    let is_bound = !bound_to.is_empty();
     Ok(Json(server.control.read(|state| sources(state, is_bound))))
 }
 
-/// Those of the deployed stacks, and of the stacks that have left releases or grants.
+/// Those of the deployed stacks, and of the stacks that have left a record.
 fn sources(state: &State, is_bound: bool) -> Vec<StackSource> {
     let with_volumes: BTreeSet<&String> = state.volumes.values().map(|volume| &volume.stack).collect();
-    let names: BTreeSet<&String> =
-        state.stacks.keys().chain(state.releases.keys()).chain(state.grants.keys()).collect();
+    let names: BTreeSet<&String> = state
+        .stacks
+        .keys()
+        .chain(state.releases.keys())
+        .chain(state.grants.keys())
+        .chain(state.places.keys())
+        .collect();
 
     let mut sources = Vec::new();
     for name in names {
@@ -33,7 +50,12 @@ fn sources(state: &State, is_bound: bool) -> Vec<StackSource> {
             (None, Some(releases)) => of_project(&releases.files, &releases.data),
             (None, None) => StackSource::default(),
         };
+        let places = state.places.get(name).cloned().unwrap_or_default();
         sources.push(StackSource {
+            may_return: state.may_return(name),
+            projects: places.projects,
+            applied: places.applied,
+            copy: if project.files.is_empty() { places.copy } else { project.copy.clone() },
             name: name.clone(),
             has_volumes: with_volumes.contains(name),
             hosts: hosts(state, name),
@@ -62,9 +84,13 @@ fn hosts(state: &State, stack: &str) -> Option<BTreeSet<String>> {
     Some(state.hosts_of(stack).into_iter().map(str::to_owned).collect())
 }
 
+/// Not those with code: the client's checkout has other code, which would never get there.
 fn given_folders(state: &State, stack: &str) -> Vec<GivenFolder> {
     let mut folders = Vec::new();
     for (service, path, target) in state.given_folders(stack) {
+        if state.is_code_folder(stack, path) {
+            continue;
+        }
         folders.push(GivenFolder { service: service.to_owned(), path: path.to_owned(), target: target.to_owned() });
     }
     folders

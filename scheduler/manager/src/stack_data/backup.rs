@@ -254,23 +254,28 @@ impl Repository<'_> {
     }
 
     /// Lets the cluster know that the repository has a snapshot of the nodes. That of a bound client lacks secrets, and is hers to remove.
-    async fn record_as_saved(&self, snapshot: &StackSnapshot) -> Result<(), ErrorDetail> {
+    async fn record_as_saved(&self, snapshot: &StackSnapshot, seen_by: BTreeSet<NodeId>) -> Result<(), ErrorDetail> {
         if self.is_bound || self.data.read(legacy::snapshots_know_no_repositories) {
             return Ok(());
         }
 
         let (stack, repo) = (snapshot.stack.clone(), self.access.repo.clone());
         let times = BTreeSet::from([snapshot.created_at]);
-        self.data.propose(DataCommand::InRepository { stack, repo, times, is_gone: false }).await.map(drop)
+        self.data.propose(DataCommand::InRepository { stack, repo, times, seen_by }).await.map(drop)
     }
 
-    /// The reverse, for those of a stack's snapshots whose time of creation `is_gone` selects.
+    /// The nodes that open the repository in a push or pull of a snapshot.
+    fn users_of(&self, snapshot: &StackSnapshot) -> BTreeSet<NodeId> {
+        snapshot.parts.iter().map(|part| &part.node).chain([self.data.own_node()]).cloned().collect()
+    }
+
+    /// The reverse of [`Self::record_as_saved`], for those of a stack's snapshots whose time of creation `is_gone` selects.
     async fn record_as_unsaved(&self, stack: &str, is_gone: impl Fn(u64) -> bool) -> Result<(), ErrorDetail> {
         let repo = self.access.repo.clone();
         let mut times = BTreeSet::new();
         self.data.read(|state| {
             for snapshot in state.listed_snapshots(Some(stack)) {
-                if is_gone(snapshot.created_at) && snapshot.repos.iter().any(|known| same_repo(known, &repo)) {
+                if is_gone(snapshot.created_at) && snapshot.repos.keys().any(|known| same_repo(known, &repo)) {
                     times.insert(snapshot.created_at);
                 }
             }
@@ -280,7 +285,7 @@ impl Repository<'_> {
         }
 
         let stack = stack.to_owned();
-        self.data.propose(DataCommand::InRepository { stack, repo, times, is_gone: true }).await.map(drop)
+        self.data.propose(DataCommand::InRepository { stack, repo, times, seen_by: BTreeSet::new() }).await.map(drop)
     }
 
     /// Records damage that an error tells of, so that the next push reuses no damaged block. Returns the error with that way out.
@@ -499,7 +504,7 @@ impl Repository<'_> {
             if self.damage.is_empty() {
                 if !dry_run {
                     self.record_if_newer(&snapshot).await?;
-                    self.record_as_saved(&snapshot).await?;
+                    self.record_as_saved(&snapshot, BTreeSet::from([self.data.own_node().clone()])).await?;
                 }
                 return Ok(WorkResult { warnings, ..result(&snapshot, true) });
             }
@@ -547,7 +552,7 @@ impl Repository<'_> {
         }
 
         self.record_if_newer(&snapshot).await?;
-        self.record_as_saved(&snapshot).await?;
+        self.record_as_saved(&snapshot, self.users_of(&snapshot)).await?;
         Ok(WorkResult { warnings, created_repository, ..result(&snapshot, false) })
     }
 
@@ -638,7 +643,7 @@ impl Repository<'_> {
         }
 
         if !self.is_bound {
-            snapshot.repos.insert(self.access.repo.clone());
+            snapshot.repos.insert(self.access.repo.clone(), self.users_of(&snapshot));
         }
         let pulled = WorkResult { warnings, ..result(&snapshot, false) };
         match self.data.propose(DataCommand::Import(Box::new(snapshot.clone()))).await {

@@ -30,6 +30,13 @@ enum Source {
     Stacks(BTreeMap<String, Cursors>),
 }
 
+/// Which requests are shown.
+pub(super) struct Filter {
+    pub(super) stack: Option<String>,
+    /// A name or a wildcard.
+    pub(super) host: Option<String>,
+}
+
 /// The requests since the last question.
 #[derive(Default)]
 struct News {
@@ -101,7 +108,7 @@ async fn read_stacks(client: &Client, stacks: &mut BTreeMap<String, Cursors>, ho
 pub(super) async fn show(
     client: &Client,
     format: &Format,
-    host: Option<String>,
+    filter: &Filter,
     follow: bool,
     mut tail: Option<usize>,
 ) -> Result<()> {
@@ -109,7 +116,7 @@ pub(super) async fn show(
     let mut silent = BTreeSet::new();
     let mut has_had_answer = false;
     loop {
-        let News { mut requests, missing, has_answer } = source.read(client, host.as_ref()).await?;
+        let News { mut requests, missing, has_answer } = source.read(client, filter.host.as_ref()).await?;
         for (node, why) in missing.iter().filter(|(node, _)| !silent.contains(*node)) {
             printer::say(notice::requests_missing(node, why));
         }
@@ -117,6 +124,11 @@ pub(super) async fn show(
         anyhow::ensure!(has_had_answer || missing.is_empty(), "no node has sent its requests");
         silent = missing.into_keys().collect();
 
+        // An older proxy does not tell the stack.
+        if let Some(stack) = &filter.stack {
+            requests
+                .retain(|request| request.stack == *stack || request.stack.is_empty() && !request.container.is_empty());
+        }
         requests.sort_by(|one, other| one.time.cmp(&other.time));
         let shown = &requests[requests.len().saturating_sub(tail.take().unwrap_or(usize::MAX))..];
         if !shown.is_empty() {

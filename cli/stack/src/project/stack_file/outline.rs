@@ -1,6 +1,7 @@
 //! What the stack file says to a command that changes a deployed stack. Such a command works without most of the file's values.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use anyhow::Result;
 use orch_console::exit::{Exit, Failure};
@@ -14,6 +15,7 @@ use orch_spec::model::{MountSource, MountSpec};
 use orch_spec::request::{FileView, Outline, OutlinedService, Selection, SelectionFault, Services};
 
 use super::{Disk, News, name_to_change, print_problems, read_model, request};
+use crate::project::git;
 
 /// What could be read of a stack file, with all profiles.
 struct Read {
@@ -166,6 +168,7 @@ fn read_all(settings: &Settings) -> Option<Read> {
             mounts: mounts.filter(|(_, keys)| !keys.is_empty()).collect(),
             jobs: jobs.map(|(name, _)| name.to_string()).collect(),
             files: loaded.stack_files.clone(),
+            repository: loaded.stack_files.first().and_then(|file| git::repository(Path::new(file).parent()?)),
             error: loaded.problems.iter().find(|problem| problem.is_error()).map(|problem| problem.message.clone()),
         },
         stack: if is_named { Some(loaded.name.clone()) } else { None },

@@ -31,6 +31,9 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), Refusal> {
 
         if let Some(owner) = owner {
             let owner = state.routes().find(|present| present.route.place() == route.place()).unwrap_or(owner);
+            if owner.stack != planned.name && is_public_copy(state, owner) {
+                return Err(Clash::HostOfCopy { host: route.host.clone(), stack: owner.stack.to_owned() }.into());
+            }
             let route = format!("{}{}", route.host, route.path);
             return Err(Clash::Route { route, stack: owner.stack.to_owned(), service: owner.service.to_owned() }.into());
         }
@@ -45,6 +48,10 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), Refusal> {
     }
 
     Ok(check_ports_of_all(effects)?)
+}
+
+fn is_public_copy(state: &State, served: ServedRoute<'_>) -> bool {
+    !host::is_localhost(&served.route.host) && state.stacks[served.stack].data.copy.is_some()
 }
 
 /// Why the proxies cannot serve a route of the planned stack.

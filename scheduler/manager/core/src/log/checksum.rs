@@ -110,6 +110,7 @@ impl State {
             stack_backups,
             kept_binds,
             folders,
+            places,
             host_names,
             grants,
             ingress,
@@ -147,6 +148,7 @@ impl State {
         sum.add_items(stack_backups);
         sum.add_items(kept_binds);
         sum.add_items(folders);
+        sum.add_items(places);
         sum.add_items(host_names);
         sum.add_items(grants);
         sum.add_items(tracked);

@@ -120,6 +120,7 @@ fn deployed<'s>(state: &'s State, name: &'s str) -> Deployed<'s> {
         with_tasks: stack.into_iter().flat_map(|stack| stack.tasks.keys()).map(String::as_str).collect(),
         volumes: volumes.map(|volume| (volume.name.as_str(), volume.key.as_str())).collect(),
         files: stack.map_or(&[], |stack| &stack.files),
+        repository: stack.and_then(|stack| stack.repository.as_deref()),
         is_copy: stack.is_some_and(|stack| stack.data.copy.is_some()),
         mounts: mounts.into_iter().collect(),
         with_left_volumes: state.anonymous_volumes(name).map(|(.., volume)| volume.service.as_str()).collect(),

@@ -55,7 +55,9 @@ pub(crate) fn plan_up_or_restore(
     let spec = revision::fill_external(state, &request.spec);
     state.check_not_restoring(&spec.name)?;
 
-    let mut draft = start_draft(state, &spec, (&request.files, Some(&request.options)), moment)?;
+    // A restore comes from no checkout, so the stack keeps its repository.
+    let is_restore = restored.is_some_and(|restored| restored.replaces_data);
+    let mut draft = start_draft(state, &spec, (&request.files, (!is_restore).then_some(&request.options)), moment)?;
     if let Some(restored) = restored {
         stack_data::begin_restore(&mut draft, &spec, restored);
     }

@@ -54,6 +54,9 @@ impl State {
         let stack = records.stack?;
         let name = stack.name.clone();
         let has_new_services = may_change_needs || !records.consequences.is_empty();
+        if records.stated.is_some_and(|stated| stated.is_file) {
+            self.note_project(&stack);
+        }
         if let Some(grants) = records.grants {
             self.store_grants(&name, grants);
         }

@@ -43,7 +43,9 @@ pub(super) fn check(effects: Effects<'_>) -> Result<(), Clash> {
         if host::is_localhost(name) {
             continue;
         }
-        let mut others = state.stacks.keys().chain([&copy.original]).filter(|other| **other != planned.name);
+        let returning = state.releases.keys().filter(|other| state.may_return(other));
+        let mut others =
+            state.stacks.keys().chain(returning).chain([&copy.original]).filter(|other| **other != planned.name);
         if let Some(other) = others.find(|other| state.hosts_of(other).iter().any(|taken| host::overlap(taken, name))) {
             return Err(Clash::HostForCopy { host: name.clone(), stack: other.clone() });
         }

@@ -229,9 +229,11 @@ impl Bound {
                 )?;
                 self.check_present(state, &request.stack)
             }
-            Command::RemoveStack(request) => self.check_present(state, &request.stack),
+            Command::RemoveStack(request) => self.check_removal(state, &request.stack, request.volumes),
             Command::Change { stack, change } if keeps_containers(&change.effect) => self.require_stack(stack),
-            Command::Change { stack, .. } => self.check_present(state, stack),
+            Command::Change { stack, change } => {
+                self.check_removal(state, stack, matches!(&change.effect, Effect::Down(options) if options.volumes))
+            }
             Command::RollbackStack { stack, .. } | Command::Confirm { stack, .. } => self.require_stack(stack),
             Command::Data(command) => self.check_data(state, command),
             Command::StartRun(request) => self.check_present(state, &request.stack),
@@ -297,6 +299,15 @@ impl Bound {
             | Command::Backups(_)
             | Command::RemoveNode { .. } => self.require_stack(NO_STACK),
         }
+    }
+
+    /// The client cannot restore a stack that includes folders, so she may not remove its data either.
+    fn check_removal(&self, state: &State, stack: &str, with_volumes: bool) -> Result<(), Forbidden> {
+        self.check_present(state, stack)?;
+        if with_volumes && !included_folders(state, stack).is_empty() {
+            return Err(self.setting(format!("stack {stack}"), "down -v with x-snapshots.include"));
+        }
+        Ok(())
     }
 
     fn check_one_off(&self, state: &State, request: &RunOneOff) -> Result<(), Forbidden> {

@@ -81,6 +81,7 @@ impl Settling<'_> {
         self.state.leave_releases(name, keeps_data);
         self.state.keep_binds(name, keeps_data);
         if !keeps_data {
+            self.state.note_left_folders(name);
             self.state.release_folders(name);
             self.state.leave_host_names(name);
         }

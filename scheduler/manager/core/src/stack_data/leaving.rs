@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_spec::id::NodeId;
+use orch_spec::sent_files;
 
 use crate::answer::Changes;
 use crate::error::Refusal;
 use crate::moment::Moment;
-use crate::state::{SecurityCommand, State};
+use crate::state::{Grant, SecurityCommand, State};
 
 /// What the state still has under the name of a stack.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,6 +45,9 @@ impl State {
                 remains.folders.extend(nodes.keys().map(|node| (path.clone(), node.clone())));
             }
         }
+        for (stack, places) in self.places.iter().filter(|(_, places)| !places.data.is_empty()) {
+            all.entry(stack.clone()).or_default().folders.extend(places.data.iter().cloned());
+        }
         for (path, stack, homes) in self.data_folders() {
             let folders = homes.into_iter().map(|node| (path.clone(), node.clone()));
             all.entry(stack.clone()).or_default().folders.extend(folders);
@@ -69,9 +73,33 @@ impl State {
         all
     }
 
+    /// Whether a stack has neither containers nor volumes. The next owner of its name would get those.
+    pub fn is_erasable(&self, stack: &str) -> bool {
+        !self.stacks.contains_key(stack) && self.volumes.values().all(|volume| volume.stack != stack)
+    }
+
+    /// The images that a stack has built under their default names, and those of its sent files. No other stack uses them.
+    pub fn own_images(&self, stack: &str) -> BTreeSet<String> {
+        let mut own = BTreeSet::new();
+        for (service, entries) in self.grants.get(stack).into_iter().flat_map(|grants| &grants.services) {
+            for entry in entries {
+                if let Grant::Image(image) = &entry.grant
+                    && (*image == format!("{stack}-{service}") || image.starts_with(&sent_files::image(stack, "")))
+                {
+                    own.insert(image.clone());
+                }
+            }
+        }
+
+        for (_, grants) in self.grants.iter().filter(|(other, _)| *other != stack && self.may_return(other)) {
+            own.retain(|image| !grants.all().any(|grant| matches!(grant, Grant::Image(used) if used == image)));
+        }
+        own
+    }
+
     /// See [`DataCommand::EndGrants`](crate::DataCommand::EndGrants). It keeps where the stack's folders and backups are: those stay.
     pub(super) fn end_grants(&mut self, moment: Moment, stack: &str, changes: &mut Changes) -> Result<(), Refusal> {
-        if self.stacks.contains_key(stack) {
+        if !self.is_erasable(stack) {
             return Err(Refusal::Busy { stack: stack.to_owned() });
         }
 

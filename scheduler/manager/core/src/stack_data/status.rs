@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
-use orch_spec::snapshot::{Cause, Policy, same_repo};
+use orch_spec::snapshot::{Cause, Policy, is_folder, same_repo};
 
 use super::schedule::late_after;
 use crate::state::{KnownBackup, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Volume};
@@ -167,18 +168,33 @@ impl State {
             .is_some_and(|record| record.damaged.iter().any(|damaged| same_repo(damaged, repo)))
     }
 
-    pub(super) fn record_in_repository(&mut self, stack: &str, repo: &str, times: &BTreeSet<u64>, is_gone: bool) {
+    pub(super) fn record_in_repository(
+        &mut self,
+        stack: &str,
+        repo: &str,
+        times: &BTreeSet<u64>,
+        seen_by: &BTreeSet<NodeId>,
+    ) {
         for snapshot in self.snapshots.values_mut() {
             if snapshot.stack != stack || !times.contains(&snapshot.created_at) {
                 continue;
             }
 
-            snapshot.repos.retain(|known| !same_repo(known, repo));
+            snapshot.repos.retain(|known, _| !same_repo(known, repo));
             // The backup lacks the volumes that are still to come.
-            if !is_gone && snapshot.awaited.is_empty() {
-                snapshot.repos.insert(repo.to_owned());
+            if !seen_by.is_empty() && snapshot.awaited.is_empty() {
+                snapshot.repos.insert(repo.to_owned(), seen_by.clone());
             }
         }
+    }
+
+    /// Whether a repository still has a snapshot when a node is gone. A folder may be on the disk of that very node.
+    pub(super) fn is_saved_without(&self, snapshot: &StackSnapshot, node: &NodeId) -> bool {
+        snapshot.repos.iter().any(|(repo, seen_by)| {
+            let stays_in_reach =
+                !is_folder(repo) || seen_by.iter().any(|other| other != node && self.nodes.contains_key(other));
+            stays_in_reach && !self.has_found_damage(&snapshot.stack, repo)
+        })
     }
 
     pub(super) fn record_damage(&mut self, stack: &str, repo: &str, is_repaired: bool) {

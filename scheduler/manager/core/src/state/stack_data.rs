@@ -190,9 +190,9 @@ pub struct StackSnapshot {
     /// Another cluster has sent it to the repository that it comes from.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_foreign: bool,
-    /// The repositories that are known to have it.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub repos: BTreeSet<String>,
+    /// The repositories that are known to have it, each with the nodes that have seen it there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub repos: BTreeMap<String, BTreeSet<NodeId>>,
     /// Its stack was erased since. A bound client of a later stack with that name must not get it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_of_erased_stack: bool,

@@ -376,6 +376,12 @@ pub struct StackSource {
     pub is_deployed: bool,
     /// It has named volumes.
     pub has_volumes: bool,
+    /// It is deployed, or is an original that `down` has left with its data.
+    pub may_return: bool,
+    /// The folders from which a stack file was applied, also before a `down -v`. Not for a stack with a time to live.
+    pub projects: Vec<String>,
+    /// The log index of the last of those changes.
+    pub applied: u64,
     /// The host names that it serves, or will when it returns. Null while a manager of an older version gives copies no public names.
     pub hosts: Option<BTreeSet<String>>,
     /// For a bound client: the paths of the host that an admin lets its services write to.

@@ -70,7 +70,7 @@ pub(crate) fn rewrite(report: &mut Report, tree: &mut Node, copy: &CopyOf, hosts
         crate::load::snapshot_folders::replace_included(tree, &included);
     }
     let written = written_volumes(tree);
-    let keeps_host = |name: &str| hosts.is_some_and(|known| copy.keeps_host(name, known));
+    let keeps_host = |name: &str, has_profile| hosts.is_some_and(|known| copy.keeps_host(name, has_profile, known));
     crate::load::key_check::rewrite_routes_for_copy(tree, copy, keeps_host);
     if let Some(snapshots) = tree.get_mut(crate::extension::snapshot::KEY) {
         remove(snapshots, "schedule");

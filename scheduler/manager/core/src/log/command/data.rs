@@ -64,8 +64,8 @@ pub enum DataCommand {
     Scheduled { stack: String, at: u64, repository: Option<String>, error: Option<String> },
     /// The newest backup of a stack in a repository is this one, or there is none.
     BackedUp { stack: String, repo: String, newest: Option<KnownBackup> },
-    /// A repository has the snapshots of a stack with these times of creation, or with `is_gone` no longer has them.
-    InRepository { stack: String, repo: String, times: BTreeSet<u64>, is_gone: bool },
+    /// These nodes have seen a repository have the snapshots of a stack with these times of creation. Without any, it no longer has them.
+    InRepository { stack: String, repo: String, times: BTreeSet<u64>, seen_by: BTreeSet<NodeId> },
     /// A backup of a stack in a repository has damaged blocks, or those were taken out of it.
     Damaged { stack: String, repo: String, is_repaired: bool },
     /// A verification of a backup in the stack's repository has ended. `chosen` is the backup of a manual one; `latest` = that which was the newest at its start.

@@ -9,8 +9,8 @@ use crate::extension::ingress::host;
 pub type KnownHosts = BTreeMap<String, BTreeSet<String>>;
 
 impl CopyOf {
-    /// Whether the copy serves a host name of its file as it is written.
-    pub(crate) fn keeps_host(&self, name: &str, known: &KnownHosts) -> bool {
+    /// Whether the copy serves a host name of its file as it is written. `has_profile`: the original may not have started that service.
+    pub(crate) fn keeps_host(&self, name: &str, has_profile: bool, known: &KnownHosts) -> bool {
         let stack = self.stack();
         if known.get(&stack).is_some_and(|own| own.contains(name)) {
             return true;
@@ -23,7 +23,7 @@ impl CopyOf {
 
         // An original that is unknown here, or has no route yet, may have any name but one that is made for this copy.
         let knows_original = known.get(&self.original).is_some_and(|hosts| !hosts.is_empty());
-        knows_original || self.is_named_in(name)
+        knows_original && !has_profile || self.is_named_in(name)
     }
 
     /// Whether a host name has the copy's name as whole words, as `staging.example.com` and `shop-pr-12.example.com` do.
@@ -44,7 +44,7 @@ mod tests {
         for (stack, host) in known {
             hosts.entry((*stack).to_owned()).or_default().insert((*host).to_owned());
         }
-        CopyOf { original: "shop".to_owned(), name: copy.to_owned() }.keeps_host(name, &hosts)
+        CopyOf { original: "shop".to_owned(), name: copy.to_owned() }.keeps_host(name, false, &hosts)
     }
 
     #[test]

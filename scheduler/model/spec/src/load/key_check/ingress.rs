@@ -101,12 +101,19 @@ fn routes(tree: &mut Node) -> impl Iterator<Item = &mut Node> {
     services.filter_map(|(_, entry)| entry.node.get_mut(KEY)).flat_map(Node::one_or_list_mut)
 }
 
-/// Gives the routes of a copy names below `.localhost`, except those that it keeps.
-pub(crate) fn rewrite_routes_for_copy(tree: &mut Node, copy: &CopyOf, keeps: impl Fn(&str) -> bool) {
+/// Gives the routes of a copy names below `.localhost`, except those that it `keeps`. That gets a name, and whether its service has a
+/// profile.
+pub(crate) fn rewrite_routes_for_copy(tree: &mut Node, copy: &CopyOf, keeps: impl Fn(&str, bool) -> bool) {
     let name_in = |node: &Node| host::parse(node.as_text()?).ok();
     let host_of = |route: &Node| name_in(route.get("host").unwrap_or(route));
-    let mut renamed: BTreeSet<String> = routes(tree).filter_map(|route| host_of(route)).collect();
-    renamed.retain(|name| !keeps(name));
+
+    let mut renamed = BTreeSet::new();
+    for (_, service) in tree.get("services").into_iter().flat_map(Node::entries) {
+        let Some(all) = service.node.get(KEY) else { continue };
+        let has_profile = service.node.get("profiles").is_some_and(|profiles| !profiles.items().is_empty());
+        let names = all.as_list().unwrap_or(std::slice::from_ref(all)).iter().filter_map(host_of);
+        renamed.extend(names.filter(|name| !keeps(name, has_profile)));
+    }
 
     let rename = |node: &mut Node| {
         if let Some(name) = name_in(node).filter(|name| renamed.contains(name)) {

@@ -77,6 +77,9 @@ pub struct Outline {
     /// The paths of the file and its overrides.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
+    /// Their git repository and the folder in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
 }
 
 /// A service of an [`Outline`].
@@ -119,6 +122,8 @@ pub struct Deployed<'a> {
     pub volumes: BTreeMap<&'a str, &'a str>,
     /// The files from which it was last applied.
     pub files: &'a [String],
+    /// Their git repository and the folder in it.
+    pub repository: Option<&'a str>,
     /// It is a copy of another stack.
     pub is_copy: bool,
     /// The services whose former containers have left anonymous volumes.
@@ -263,7 +268,11 @@ impl Selection {
                 let file = file.files[0].clone();
                 return Err(SelectionFault::OtherProject { stack: name.to_owned(), applied_from: files, file });
             }
-            selected.warnings.push(notice::removal_from_other_file(&name, &files));
+
+            let repositories = file.repository.as_deref().zip(stack.repository);
+            if !repositories.is_some_and(|(own, other)| super::is_same_repository(own, other)) {
+                selected.warnings.push(notice::removal_from_other_file(&name, &files));
+            }
         }
         selected.services = match &self.services {
             Services::All => {
