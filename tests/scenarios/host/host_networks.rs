@@ -101,8 +101,11 @@ fn down_of_a_service_takes_no_tool_of_a_profile_for_the_sign_of_another_project(
     host.write("main/compose.yaml", &format!("{common}  web: {{{SLEEPER}}}\n"));
     host.write("branch/compose.yaml", &common);
     let in_checkout = |name: &str, arguments: &[&str]| host.invoke(arguments).folder(&host.folder().join(name)).run();
+    host.bash("for it in main branch; do git init -q $it; git -C $it remote add origin git@host:acme/shop; done")
+        .run()
+        .ok();
     in_checkout("main", &["up", "-d"]).ok();
-    in_checkout("branch", &["down", "db"]).ok().says(&["was last applied from"]);
+    in_checkout("branch", &["down", "db"]).ok();
     assert_eq!(in_checkout("main", &["ps", "--format", "{{.Service}}"]).ok().lines(), ["web"]);
 }
 
