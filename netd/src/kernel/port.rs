@@ -5,6 +5,7 @@
 //! only where a desktop forwards them.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -158,6 +159,18 @@ pub(crate) enum HeldSocket {
     Udp(UdpSocket),
     /// Only reserves the number: the nftables table redirects all packets before they reach it.
     Idle(#[expect(dead_code, reason = "it keeps the port bound")] OwnedFd),
+}
+
+impl HeldSocket {
+    /// Receives only from the loopback interface from now on. The port stays reserved on all its addresses.
+    pub(crate) fn admit_only_loopback(&self) -> Result<(), Errno> {
+        let loopback = OsString::from("lo");
+        match self {
+            HeldSocket::Tcp(listener) => setsockopt(listener, sockopt::BindToDevice, &loopback),
+            HeldSocket::Udp(socket) => setsockopt(socket, sockopt::BindToDevice, &loopback),
+            HeldSocket::Idle(_) => Ok(()),
+        }
+    }
 }
 
 /// A reserved port of the host.

@@ -46,6 +46,9 @@ impl TargetAddresses {
 
 impl HeldPort {
     /// Starts the relay on the sockets of a reservation that need it.
+    ///
+    /// A container without IPv6 would see each IPv6 client as its gateway, which applications trust as their proxy. So between IP versions
+    /// the relay serves only `localhost`. The kernel refuses the other clients, and they try the other version.
     pub(crate) fn serve(
         relay: &Relay,
         reservation: Reservation,
@@ -64,6 +67,12 @@ impl HeldPort {
             };
             let local = local.map_err(NetdError::system("read a socket's address"))?;
             let Some(target) = targets.for_clients(local.is_ipv4()) else { continue };
+            if target.is_ipv4() != local.is_ipv4()
+                && let Err(error) = socket.admit_only_loopback()
+            {
+                tracing::warn!(%local, %error, "failed to close a port to the other IP version: its clients appear as the gateway");
+            }
+
             let served = relay.serve(socket, SocketAddr::new(target, port.target));
             held.served.push(served.map_err(NetdError::system(format!("serve port {}", port.host_port)))?);
         }

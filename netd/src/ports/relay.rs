@@ -1,5 +1,5 @@
-//! A relay in user space, for traffic that the kernel cannot redirect: to `[::1]`, which it never routes off the loopback interface, and between
-//! IP families, for a sandbox that has only one. It serves on the sockets that reserve the ports.
+//! A relay in user space, for traffic that the kernel cannot redirect: to `[::1]`, which it never routes off the loopback interface, and from
+//! `localhost` to a sandbox that has only the other IP family. It serves on the sockets that reserve the ports.
 //!
 //! One thread serves all ports; it starts with the first one. Relayed connections lose the client's address, unlike those that the kernel
 //! forwards. The relay process of an ordinary user serves all ports this way, and its [`Dialer`] keeps the address.
