@@ -369,7 +369,7 @@ fn nodes_are_not_overcommitted(state: &State) {
         let has = node.capacity();
         assert!(has.cpus == 0 || node.usage.cpus <= has.cpus, "{id} has more CPUs reserved than it has");
         assert!(has.memory == 0 || node.usage.memory <= has.memory, "{id} has more memory reserved than it has");
-        let mut ports: BTreeMap<(u16, &str), &str> = BTreeMap::new();
+        let mut ports: BTreeMap<_, &str> = BTreeMap::new();
         for task in node.tasks.iter().filter_map(|id| state.tasks.get(id)) {
             if waits_in_slot(state, task) || has_ended(state, task) {
                 continue;
@@ -378,7 +378,8 @@ fn nodes_are_not_overcommitted(state: &State) {
             for port in task.ports().iter().filter(|_| state.is_cluster() || task.assigned().is_some()) {
                 let (first, last) = port.host_ports;
                 if first == last && first > 0 {
-                    let other = ports.insert((first, &port.protocol), &task.container_name);
+                    let copy = port.host_ip.filter(|address| orch_spec::copy::is_copy_address(*address));
+                    let other = ports.insert((copy, first, &port.protocol), &task.container_name);
                     assert!(other.is_none(), "{id}: {} and {other:?} publish one port", task.container_name);
                 }
             }
