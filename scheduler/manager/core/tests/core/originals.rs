@@ -155,3 +155,24 @@ fn cluster_succeeds_the_sender_of_its_data_once_that_has_missed_two_backups() {
     backup.parts[0].data = Some("other".to_owned());
     assert!(!fleet.state.has_replaced_cluster_of(&backup, after(121)));
 }
+
+#[test]
+fn copy_shares_a_node_with_the_host_port_of_its_original() {
+    let file = |address: &str| {
+        format!(
+            "services: {{app: {{image: app, ports: [{{target: 80, published: '8080', mode: host, host_ip: {address}}}]}}}}"
+        )
+    };
+    let mut fleet = Fleet::new(1);
+    let copy = CopyOf { original: "web".to_owned(), name: "fix".to_owned() };
+    let mut copied = stack("web-fix", &file(&copy.address().to_string()));
+    copied.copy = Some(copy);
+
+    for spec in [stack("web", &file("0.0.0.0")), copied] {
+        let request = fleet.request(&Arc::new(spec), UpOptions::default());
+        send(&mut fleet, Command::ApplyStack(request)).expect("it is accepted");
+    }
+
+    let placed = fleet.state.tasks.values().filter(|task| task.node.is_some());
+    assert_eq!(placed.count(), 2);
+}

@@ -57,3 +57,8 @@ pub(super) fn ignores_other_members(state: &State) -> bool {
 pub(super) fn every_folder_is_data(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, a port with `mode: host` kept the same port of a copy off its node.
+pub(super) fn copies_share_ports(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

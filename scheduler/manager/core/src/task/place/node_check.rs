@@ -1,11 +1,13 @@
 //! Whether a node can run a task, and for how many tasks it has room.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
+use orch_spec::copy::is_copy_address;
 use orch_spec::id::NodeId;
 use orch_spec::task::PortAssignment;
 
-use super::{MountedFolder, Obstacle, demand, folders, local_volumes, obstacle};
+use super::{MountedFolder, Obstacle, demand, folders, legacy, local_volumes, obstacle};
 use crate::state::{Availability, Node, NodeState, Revision, State, Task, Usage};
 use crate::task::job;
 use crate::volume::home::Home;
@@ -295,14 +297,25 @@ impl<'s> NodeCheck<'s> {
 
         // The range that ends first chooses first: if that fails, no other order works.
         claims.sort_by_key(|port| (port.host_ports.1, port.host_ports.0));
-        let mut taken: BTreeSet<(&str, u16)> = BTreeSet::new();
+        let mut taken: BTreeSet<(Option<IpAddr>, &str, u16)> = BTreeSet::new();
         for port in claims {
-            let free = (port.host_ports.0..=port.host_ports.1).find(|number| taken.insert((&port.protocol, *number)));
+            let copy = self.copy_address(port);
+            let free =
+                (port.host_ports.0..=port.host_ports.1).find(|number| taken.insert((copy, &port.protocol, *number)));
             if free.is_none() {
                 return Some(port.host_ports.0);
             }
         }
         None
+    }
+
+    /// The address of a copy's port. A copy has the numbers of its original there.
+    fn copy_address(&self, port: &PortAssignment) -> Option<IpAddr> {
+        if legacy::copies_share_ports(self.state) {
+            return None;
+        }
+
+        port.host_ip.filter(|address| is_copy_address(*address))
     }
 
     /// Counts a task that is placed on a node, possibly in place of the one that it replaces.
