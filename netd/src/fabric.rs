@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use self::cluster::{Clear, ClusterReport, DesiredCluster, Mesh, Overlay, Underlay};
+use self::cluster::{Clear, ClusterReport, DesiredCluster, Mesh, Overlay, RemoteEndpoint, Underlay};
 use self::cluster_record::{ChangeFile, ClusterRecord};
 use self::container_change::ContainerChange;
 use self::mesh::MeshPorts;
@@ -90,6 +90,17 @@ fn tunnel_elements(desired: &DesiredCluster) -> Vec<(Set, Element)> {
     });
     let wireguard = encryption.map(|it| (Set::WireguardPorts, ruleset::port(it.port)));
     peers.chain([(Set::TunnelPorts, ruleset::port(underlay.port))]).chain(wireguard).collect()
+}
+
+/// The elements that keep this host's own packets from these containers of other nodes.
+fn remote_elements<'r>(remotes: impl IntoIterator<Item = &'r RemoteEndpoint>) -> Vec<(Set, Element)> {
+    let set = |address: IpAddr| if address.is_ipv4() { Set::Remote4 } else { Set::Remote6 };
+    let addresses = remotes.into_iter().flat_map(RemoteEndpoint::addresses);
+    addresses.map(|address| (set(address), ruleset::address(address))).collect()
+}
+
+fn all_remote_elements(desired: &DesiredCluster) -> Vec<(Set, Element)> {
+    remote_elements(desired.overlays.iter().flat_map(|overlay| overlay.remote.iter()))
 }
 
 /// MTU inside tunnels over an interface with this address and MTU. It falls before the first packet is encrypted: the mesh's tunnel would lose
@@ -178,6 +189,12 @@ impl Fabric {
             self.change_table(closed, opened, report);
         }
 
+        // A container is in the table for as long as a tunnel leads to it.
+        let [gone, arrived] = change.remotes(desired).map(remote_elements);
+        if !arrived.is_empty() {
+            self.change_table(Vec::new(), arrived, report);
+        }
+
         let reserved = self.ports.lock().keys();
         let [before, after] = &change.mesh_parts(before, desired).unwrap_or_default();
         let ([old_routes, all_routes, new_routes], [old, new]) = {
@@ -189,6 +206,9 @@ impl Fabric {
             )
         };
         self.update_containers([&old_routes, &all_routes], networks, report);
+        if !gone.is_empty() {
+            self.change_table(gone, Vec::new(), report);
+        }
         if self.cluster().previous_mesh.take().is_some() {
             self.replace_elements(&old, &new, report);
             self.update_containers([&all_routes, &new_routes], networks, report);
@@ -242,7 +262,7 @@ impl Fabric {
         // Inner addresses are confined to their interface before the filter admits them.
         report.failed.extend(self.wireguard().apply(desired, false).err());
         // The filter for tunnel packets exists before any tunnel does.
-        self.change_table(Vec::new(), tunnel_elements(desired), report);
+        self.change_table(Vec::new(), [tunnel_elements(desired), all_remote_elements(desired)].concat(), report);
         // Rules that send packets to a container are added after the route to it, and removed before that.
         self.update_tunnels(networks, false, report);
         // Unused ports are released first, as a port may have moved from one address to another. The table forwards it until it is changed.
@@ -318,6 +338,7 @@ impl Fabric {
         let reserved = self.ports.lock().keys();
         let cluster = self.cluster();
         let mut elements = tunnel_elements(&cluster.desired);
+        elements.extend(all_remote_elements(&cluster.desired));
         elements.extend(mesh::elements(&cluster.desired, &cluster.numbers, &reserved, &self.host.names));
         elements
     }

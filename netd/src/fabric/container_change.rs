@@ -140,6 +140,21 @@ impl ContainerChange {
         }
     }
 
+    /// The containers whose addresses leave the other nodes, and those that it adds there. `after` is the state after it.
+    pub(crate) fn remotes(&self, after: &DesiredCluster) -> [Vec<&RemoteEndpoint>; 2] {
+        let (mut gone, mut arrived) = (Vec::new(), Vec::new());
+        for (place, SetEdit([removed, added])) in &self.remotes {
+            // A container that moves keeps its addresses.
+            let is_gone = |former: &&RemoteEndpoint| {
+                let by_address = |other: &RemoteEndpoint| (other.ipv4, other.ipv6).cmp(&(former.ipv4, former.ipv6));
+                after.overlays[*place].remote.range(by_address).next().is_none()
+            };
+            gone.extend(removed.iter().filter(is_gone));
+            arrived.extend(added);
+        }
+        [gone, arrived]
+    }
+
     /// The state after it; `None` = it was made from another one.
     pub(crate) fn apply(self, mut state: DesiredCluster) -> Option<DesiredCluster> {
         for (place, edit) in self.remotes {
@@ -239,6 +254,9 @@ mod tests {
                 difference(states.each_ref().map(|it| mesh::port_elements(it, &numbers, |_| true))),
             );
             prop_assert_eq!(differences(&change.mesh_parts(before, after).unwrap_or_default()), differences(&states));
+            let remotes = states.each_ref().map(|state| BTreeSet::from_iter(state.overlays[0].remote.iter().map(|remote| remote.ipv4)));
+            let [gone, arrived] = change.remotes(after).map(|all| BTreeSet::from_iter(all.iter().map(|remote| remote.ipv4)));
+            prop_assert_eq!(&(&(&remotes[0] | &arrived) - &gone), &remotes[1]);
             prop_assert_eq!(&change.apply(before.clone()).unwrap(), after);
         }
     }

@@ -15,7 +15,8 @@
 //!   iifname @mesh accept                          # from another node's published port
 //!   ip daddr @sub4 iifname != @br drop            # nor are container addresses
 //!   ip daddr @vacated4 reject }                   # see `vacated`
-//! chain raw-out  { type filter hook output priority raw; udp dport @tunnel notrack; ip daddr @vacated4 reject }
+//! chain raw-out  { type filter hook output priority raw; udp dport @tunnel notrack; ip daddr @vacated4 reject
+//!   oifname @br ip daddr @remote4 drop }          # the host reaches other nodes' containers only through the mesh, which guards them
 //! chain do-dnat  {
 //!   ip6 daddr ::1 return                          # the kernel cannot route ::1 to a container: the relay serves it
 //!   dnat ip to ip daddr . meta l4proto . th dport map @pub4
@@ -170,6 +171,10 @@ pub(crate) enum Set {
     Vacated4,
     /// Addresses of sandboxes that are gone.
     Vacated6,
+    /// Containers of our networks on other nodes.
+    Remote4,
+    /// Containers of our networks on other nodes.
+    Remote6,
 }
 
 use Field::{Interface, Ipv4, Ipv6, Service};
@@ -181,7 +186,7 @@ const MESH_KEY_AT: &[Field] = &[Ipv4, Field::Protocol, Service, Field::Slot];
 
 impl Set {
     /// All sets, in the order of their creation.
-    pub(crate) const ALL: [Set; 42] = [
+    pub(crate) const ALL: [Set; 44] = [
         Set::Bridges,
         Set::Internal,
         Set::Same,
@@ -224,6 +229,8 @@ impl Set {
         Set::Closed6,
         Set::Vacated4,
         Set::Vacated6,
+        Set::Remote4,
+        Set::Remote6,
     ];
 
     /// The map for this number of slots, for ports on every address or (`at`) on one.
@@ -283,6 +290,8 @@ impl Set {
             Set::Closed6 => set("closed6", &[Interface], false),
             Set::Vacated4 => set("vacated4", &[Ipv4], false),
             Set::Vacated6 => set("vacated6", &[Ipv6], false),
+            Set::Remote4 => set("remote4", &[Ipv4], false),
+            Set::Remote6 => set("remote6", &[Ipv6], false),
             Set::Published4 => map("pub4", &[Ipv4, Field::Protocol, Service], &[Ipv4, Service]),
             Set::Published6 => map("pub6", &[Ipv6, Field::Protocol, Service], &[Ipv6, Service]),
             Set::PublishedAny4 => map("pub4any", &[Field::Protocol, Service], &[Ipv4, Service]),
@@ -413,7 +422,7 @@ pub(crate) fn write(transaction: &mut Transaction, table: &str, zoned: bool) {
     }
     let chains = [
         ("raw-pre", on("filter", hook::PREROUTING, -300), raw_prerouting(zoned)),
-        ("raw-out", on("filter", hook::OUTPUT, -300), [vec![to_tunnel().notrack()], to_vacated()].concat()),
+        ("raw-out", on("filter", hook::OUTPUT, -300), raw_output()),
         ("mark-in", on("filter", hook::PREROUTING, -149), marks()),
         ("mark-out", on("filter", hook::POSTROUTING, -150), vec![into_mesh().load(0, &[0; 4]).set_mark()]),
         ("refuse", on("filter", hook::INPUT, 0), refusals()),
@@ -482,6 +491,18 @@ fn raw_prerouting(zoned: bool) -> Vec<Rule> {
         from_outside(Rule::new().family(Family::Ipv6).destination6(0).lookup("sub6", 0, false)),
     ]);
     rules.extend(to_vacated());
+    rules
+}
+
+/// A bridge also leads to the containers of other nodes, whose rules do not see bridged packets.
+fn raw_output() -> Vec<Rule> {
+    let to_bridge = || Rule::new().meta(Meta::OutputName, 0).lookup("br", 0, false);
+    let mut rules = vec![to_tunnel().notrack()];
+    rules.extend(to_vacated());
+    rules.extend([
+        to_bridge().family(Family::Ipv4).destination4(0).lookup("remote4", 0, false).verdict(Verdict::Drop),
+        to_bridge().family(Family::Ipv6).destination6(0).lookup("remote6", 0, false).verdict(Verdict::Drop),
+    ]);
     rules
 }
 
