@@ -201,6 +201,9 @@ pub struct MeshPort {
     pub port: u16,
     /// The containers. Without any, connections are refused at once.
     pub backends: Vec<MeshBackend>,
+    /// Its containers have only internal networks, so it answers only the programs of this host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_internal: bool,
 }
 
 /// A container behind a port.

@@ -116,8 +116,8 @@ impl ContainerChange {
                 change.port_backends = changes(
                     [&before.ports, ports],
                     |it| {
-                        let MeshPort { protocol, host_ip, port, backends: _ } = **it;
-                        (protocol, host_ip, port)
+                        let MeshPort { protocol, host_ip, port, is_internal, backends: _ } = **it;
+                        (protocol, host_ip, port, is_internal)
                     },
                     |one, other| Splice::between(&one.backends, &other.backends),
                 )?;
@@ -220,6 +220,7 @@ mod tests {
         let port = |list| MeshPort {
             protocol: Protocol::Tcp,
             host_ip: None,
+            is_internal: false,
             port: u16::from(list),
             backends: of(list)
                 .map(|it| MeshBackend { address: it.0, target: 80, weight: 1, node: Some(it.1) })

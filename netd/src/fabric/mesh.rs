@@ -287,6 +287,9 @@ pub(crate) fn port_elements(
             elements.push((set, ruleset::mesh_slot(element.clone(), slot, target)));
         }
         for backend in &backends {
+            if port.is_internal {
+                elements.push((Set::HostOnly, ruleset::address(backend.address.into())));
+            }
             if let Some(IpAddr::V4(node)) = remote_node(backend, desired) {
                 elements.push((Set::MeshOwn, ruleset::address_pair(node, backend.address)));
             }
@@ -419,8 +422,13 @@ mod tests {
     #[test]
     fn backend_without_a_slot_on_one_node_has_one_on_another() {
         let backend = |it: u32| MeshBackend { address: it.into(), target: 80, weight: 1, node: None };
-        let port =
-            MeshPort { protocol: Protocol::Tcp, host_ip: None, port: 80, backends: (0..1000).map(backend).collect() };
+        let port = MeshPort {
+            protocol: Protocol::Tcp,
+            host_ip: None,
+            port: 80,
+            is_internal: false,
+            backends: (0..1000).map(backend).collect(),
+        };
         let mesh = Some(Mesh { vni: 1, ports: vec![port.into()], containers: Default::default() });
         let targets = peers(&[1, 2, 3, 4, 5, 6, 7, 8]).into_iter().flat_map(|address| {
             let underlay = Some(crate::Underlay { address, port: 1, own_checksums: false, translated: None });

@@ -35,7 +35,13 @@ fn ports(cluster: &Cluster, n: usize, backends: &[(usize, u16)]) -> Vec<MeshPort
     };
     let kinds = [(Protocol::Tcp, 80), (Protocol::Udp, 80), (Protocol::Tcp, 81), (Protocol::Udp, 81)];
     kinds
-        .map(|(protocol, target)| MeshPort { protocol, host_ip: None, port: 8000 + target, backends: backend(target) })
+        .map(|(protocol, target)| MeshPort {
+            protocol,
+            host_ip: None,
+            is_internal: false,
+            port: 8000 + target,
+            backends: backend(target),
+        })
         .to_vec()
 }
 

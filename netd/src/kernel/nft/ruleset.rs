@@ -45,6 +45,7 @@
 //!   iifname @masq4 oifname != @br masquerade }                   # outgoing traffic
 //! chain forward  { type filter hook forward priority 0
 //!   iifname @internal iifname . oifname != @same ct state new drop
+//!   ct status dnat ip daddr @hostonly drop        # the published ports of internal networks
 //!   oifname @mesh jump mesh-out
 //!   oifname @br goto fwd-in
 //!   iifname @br goto fwd-out
@@ -175,6 +176,8 @@ pub(crate) enum Set {
     Remote4,
     /// Containers of our networks on other nodes.
     Remote6,
+    /// Containers whose published ports answer only the programs of this host.
+    HostOnly,
 }
 
 use Field::{Interface, Ipv4, Ipv6, Service};
@@ -186,7 +189,7 @@ const MESH_KEY_AT: &[Field] = &[Ipv4, Field::Protocol, Service, Field::Slot];
 
 impl Set {
     /// All sets, in the order of their creation.
-    pub(crate) const ALL: [Set; 44] = [
+    pub(crate) const ALL: [Set; 45] = [
         Set::Bridges,
         Set::Internal,
         Set::Same,
@@ -231,6 +234,7 @@ impl Set {
         Set::Vacated6,
         Set::Remote4,
         Set::Remote6,
+        Set::HostOnly,
     ];
 
     /// The map for this number of slots, for ports on every address or (`at`) on one.
@@ -292,6 +296,7 @@ impl Set {
             Set::Vacated6 => set("vacated6", &[Ipv6], false),
             Set::Remote4 => set("remote4", &[Ipv4], false),
             Set::Remote6 => set("remote6", &[Ipv6], false),
+            Set::HostOnly => set("hostonly", &[Ipv4], false),
             Set::Published4 => map("pub4", &[Ipv4, Field::Protocol, Service], &[Ipv4, Service]),
             Set::Published6 => map("pub6", &[Ipv6, Field::Protocol, Service], &[Ipv6, Service]),
             Set::PublishedAny4 => map("pub4any", &[Field::Protocol, Service], &[Ipv4, Service]),
@@ -643,6 +648,12 @@ fn forward() -> Vec<Rule> {
             .meta(Meta::OutputName, 4)
             .lookup("same", 0, true)
             .state(state::NEW)
+            .verdict(Verdict::Drop),
+        Rule::new()
+            .when_dnat()
+            .family(Family::Ipv4)
+            .destination4(0)
+            .lookup("hostonly", 0, false)
             .verdict(Verdict::Drop),
         into_mesh().verdict(Verdict::Jump("mesh-out")),
         to(Meta::OutputName, "fwd-in"),

@@ -257,6 +257,8 @@ fn lower_port(port: &MeshPortAssignment, own: &NodeId, mesh: &MeshAssignment) ->
         let IpAddr::V4(address) = backend.address else { return None };
         let node = match backend.node == *own {
             true => None,
+            // Its node admits no other one.
+            false if port.is_internal => return None,
             false => Some(address_of(&backend.node, mesh)?),
         };
         Some(MeshBackend { address, target: backend.target(port), weight: u16::from(backend.ready), node })
@@ -267,6 +269,7 @@ fn lower_port(port: &MeshPortAssignment, own: &NodeId, mesh: &MeshAssignment) ->
         host_ip: port.host_ip.filter(|address| !address.is_unspecified()),
         port: port.published,
         backends: backends.collect(),
+        is_internal: port.is_internal,
     })
 }
 
