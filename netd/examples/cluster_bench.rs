@@ -332,7 +332,14 @@ fn mesh(hosts: &[Host; 2], wire: &Namespace, desired: &dyn Fn(usize, u64) -> Des
             let node = (target != n).then(|| hosts[target].address.into());
             let port = |port: u16, target_port: u16| {
                 let backend = MeshBackend { address: nth(target as u32), target: target_port, weight: 1, node };
-                MeshPort { protocol: Protocol::Tcp, host_ip: None, is_internal: false, port, backends: vec![backend] }
+                MeshPort {
+                    protocol: Protocol::Tcp,
+                    host_ip: None,
+                    subnets: Vec::new(),
+                    is_internal: false,
+                    port,
+                    backends: vec![backend],
+                }
             };
             let mesh = Some(Mesh {
                 vni: 9,

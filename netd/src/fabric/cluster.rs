@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::NetdError;
 use crate::kernel::port::PortError;
-use crate::model::address::Mac;
+use crate::model::address::{Mac, Prefix};
 use crate::model::config::{NetworkId, Protocol};
 use crate::model::key::Key;
 
@@ -204,6 +204,9 @@ pub struct MeshPort {
     /// Its containers have only internal networks, so it answers only the programs of this host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_internal: bool,
+    /// The IPv4 subnets that this host shares with its containers. They would answer clients from there directly.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subnets: Vec<Prefix>,
 }
 
 /// A container behind a port.

@@ -116,8 +116,8 @@ impl ContainerChange {
                 change.port_backends = changes(
                     [&before.ports, ports],
                     |it| {
-                        let MeshPort { protocol, host_ip, port, is_internal, backends: _ } = **it;
-                        (protocol, host_ip, port, is_internal)
+                        let MeshPort { protocol, host_ip, port, is_internal, subnets, backends: _ } = &**it;
+                        (protocol, host_ip, port, is_internal, subnets)
                     },
                     |one, other| Splice::between(&one.backends, &other.backends),
                 )?;
@@ -220,6 +220,7 @@ mod tests {
         let port = |list| MeshPort {
             protocol: Protocol::Tcp,
             host_ip: None,
+            subnets: Vec::new(),
             is_internal: false,
             port: u16::from(list),
             backends: of(list)

@@ -287,6 +287,9 @@ pub(crate) fn port_elements(
             elements.push((set, ruleset::mesh_slot(element.clone(), slot, target)));
         }
         for backend in &backends {
+            for subnet in port.subnets.iter().filter(|subnet| !subnet.contains(backend.address.into())) {
+                elements.push((Set::MeshHairpin, ruleset::subnet_and_address(subnet, backend.address.into())));
+            }
             if port.is_internal {
                 elements.push((Set::HostOnly, ruleset::address(backend.address.into())));
             }
@@ -426,6 +429,7 @@ mod tests {
             protocol: Protocol::Tcp,
             host_ip: None,
             port: 80,
+            subnets: Vec::new(),
             is_internal: false,
             backends: (0..1000).map(backend).collect(),
         };

@@ -370,7 +370,14 @@ mod tests {
             node: (node != own).then(|| address(node)),
         };
         let backends = (1..=nodes).map(backend).collect();
-        let port = MeshPort { protocol: Protocol::Tcp, host_ip: None, is_internal: false, port: 8080, backends };
+        let port = MeshPort {
+            protocol: Protocol::Tcp,
+            host_ip: None,
+            subnets: Vec::new(),
+            is_internal: false,
+            port: 8080,
+            backends,
+        };
         let remote = others.iter().map(|node| RemoteEndpoint::new(container(*node), address(*node))).collect();
         let containers = others.iter().map(|node| (container(*node), address(*node))).collect();
         let cluster = DesiredCluster {

@@ -57,7 +57,29 @@ pub(crate) fn forwards(ports: &[PublishedPort], targets: &TargetAddresses) -> Ve
 /// The elements of the nftables table for all ports of a sandbox.
 pub(crate) fn sandbox_elements(record: &SandboxRecord, networks: &Networks) -> Vec<(Set, Element)> {
     let targets = targets(&record.config, networks);
-    record.ports.iter().flat_map(|port| elements(port, &targets)).collect()
+    let mut all: Vec<(Set, Element)> = record.ports.iter().flat_map(|port| elements(port, &targets)).collect();
+    if !record.ports.is_empty() {
+        all.extend(hairpin_elements(&record.config, &targets, networks));
+    }
+    all
+}
+
+/// The sandbox would answer clients on its other networks directly, past the host that must undo the rewrite.
+fn hairpin_elements(config: &SandboxConfig, targets: &TargetAddresses, networks: &Networks) -> Vec<(Set, Element)> {
+    let joined = config.endpoints.iter().filter_map(|endpoint| networks.get(&endpoint.network));
+    let open =
+        joined.map(|network| &network.record.config).filter(|network| !network.internal && network.lan.is_none());
+
+    let mut elements = Vec::new();
+    for network in open {
+        for target in targets.all() {
+            let (set, subnet) =
+                if target.is_ipv4() { (Set::Hairpin4, network.subnet4) } else { (Set::Hairpin6, network.subnet6) };
+            let other = subnet.filter(|subnet| !subnet.contains(target));
+            elements.extend(other.map(|subnet| (set, ruleset::subnet_and_address(&subnet, target))));
+        }
+    }
+    elements
 }
 
 /// The elements of the nftables table for all networks and sandboxes.
@@ -147,8 +169,8 @@ impl Sandboxes {
         let targets = targets(&record.config, &networks);
         let held = self.reserve_ports(id, ports, &targets, false)?;
         let published: Vec<PublishedPort> = held.iter().map(|held| held.port).collect();
-        let add = published.iter().flat_map(|port| elements(port, &targets)).collect();
         record.ports.extend(&published);
+        let add = sandbox_elements(&record, &networks);
         record.config.ports.extend(ports);
         record::write(&self.host.run_dir.sandbox(&id.0), &record)?;
         self.host.flows.wait_for(&forwards(&published, &targets));
@@ -166,7 +188,10 @@ impl Sandboxes {
         let (mut record, networks) = self.sandbox_and_networks(id)?;
         let targets = targets(&record.config, &networks);
         let (removed, remaining): (Vec<_>, Vec<_>) = record.ports.iter().partition(|port| ports.contains(port));
-        let remove = removed.iter().flat_map(|port| elements(port, &targets)).collect();
+        let mut remove: Vec<_> = removed.iter().flat_map(|port| elements(port, &targets)).collect();
+        if remaining.is_empty() {
+            remove.extend(hairpin_elements(&record.config, &targets, &networks));
+        }
         record.ports = remaining;
         for port in &removed {
             if let Some(at) = record.config.ports.iter().position(|request| request.matches(port)) {

@@ -399,6 +399,10 @@ impl Sandboxes {
         let (old, targets) = (publish::targets(&before.config, networks), publish::targets(&record.config, networks));
         self.host.flows.wait_for(&publish::forwards(&record.ports, &targets));
         self.host.table().apply(Change { remove, add })?;
+        if old == targets {
+            return Ok(());
+        }
+
         // Connections to an address that is still a target continue.
         let removed =
             publish::forwards(&before.ports, &old).into_iter().filter(|way| !targets.all().contains(&way.target));

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use orch_netd::{NetworkConfig, PortRequest};
+use orch_netd::{EndpointConfig, NetworkConfig, PortRequest};
 
 use crate::world::*;
 
@@ -97,5 +97,30 @@ fn containers_without_icc_reach_only_each_others_published_ports() {
         seen(&friend.namespace, at(&HOST.to_string(), 8080)).unwrap();
         seen(&web.namespace, at(&HOST.to_string(), 8080)).unwrap();
         assert_seen(&friend.namespace, at(&NEIGHBOUR.to_string(), 80), HOST);
+    });
+}
+
+#[test]
+fn published_port_answers_clients_on_the_other_networks_of_its_container() {
+    with_and_without_br_netfilter(|world| {
+        let netd = world.open();
+        for config in [network("a", 1), network("b", 2), network("c", 3)] {
+            netd.ensure_network(&config).unwrap();
+        }
+        let both = [("a", [10, 1, 0, 2].into()), ("b", [10, 2, 0, 2].into())];
+        let web = Container::new(&netd, &sandbox("web", &both, &[PortRequest::tcp(8080, 80)]));
+        let friend = Container::new(&netd, &sandbox("friend", &[("b", [10, 2, 0, 3].into())], &[]));
+        let other = Container::new(&netd, &sandbox("other", &[("c", [10, 3, 0, 3].into())], &[]));
+        web.serve(80);
+        let port = at(&HOST.to_string(), 8080);
+
+        seen(&friend.namespace, port).unwrap();
+        seen(&web.namespace, at("10.2.0.1", 8080)).unwrap();
+        assert_seen(&other.namespace, port, address("10.3.0.3"));
+
+        netd.connect(&web.id(), &EndpointConfig::new("c", [10, 3, 0, 2].into())).unwrap();
+        seen(&other.namespace, port).unwrap();
+        netd.disconnect(&web.id(), &"c".into()).unwrap();
+        assert_seen(&other.namespace, port, address("10.3.0.3"));
     });
 }

@@ -38,6 +38,7 @@ fn ports(cluster: &Cluster, n: usize, backends: &[(usize, u16)]) -> Vec<MeshPort
         .map(|(protocol, target)| MeshPort {
             protocol,
             host_ip: None,
+            subnets: Vec::new(),
             is_internal: false,
             port: 8000 + target,
             backends: backend(target),

@@ -66,6 +66,9 @@
 //! for a frame that is bridged after its destination was rewritten. The `internal` rule comes first, as otherwise a container of an
 //! internal network could reach other networks' published ports through the host.
 //!
+//! A container also answers directly if it shares any other network with the client. So `hair4` pairs its other subnets with the address of
+//! its ports. `meshhair` does that for the ports of the cluster, and has the same rules.
+//!
 //! Both ends guard the mesh. Only the sender knows whether a client came through a published port. The receiver does not rely on it, because
 //! nodes up to 0.4.0 forward anything, and because a sender's own programs pass no `forward` chain.
 //!
@@ -102,9 +105,9 @@ pub(crate) enum Set {
     Subnets4,
     /// All our subnets.
     Subnets6,
-    /// Pairs of the same subnet.
+    /// Pairs of the same subnet; and of a subnet and the address, on another network, of a container that is on it and has published ports.
     Hairpin4,
-    /// Pairs of the same subnet.
+    /// See `Hairpin4`.
     Hairpin6,
     /// Ports published on one address of the host.
     Published4,
@@ -178,6 +181,8 @@ pub(crate) enum Set {
     Remote6,
     /// Containers whose published ports answer only the programs of this host.
     HostOnly,
+    /// Pairs of a subnet and the address, on another network, of a container that is on it and behind a port of the cluster.
+    MeshHairpin,
 }
 
 use Field::{Interface, Ipv4, Ipv6, Service};
@@ -189,7 +194,7 @@ const MESH_KEY_AT: &[Field] = &[Ipv4, Field::Protocol, Service, Field::Slot];
 
 impl Set {
     /// All sets, in the order of their creation.
-    pub(crate) const ALL: [Set; 45] = [
+    pub(crate) const ALL: [Set; 46] = [
         Set::Bridges,
         Set::Internal,
         Set::Same,
@@ -235,6 +240,7 @@ impl Set {
         Set::Remote4,
         Set::Remote6,
         Set::HostOnly,
+        Set::MeshHairpin,
     ];
 
     /// The map for this number of slots, for ports on every address or (`at`) on one.
@@ -297,6 +303,7 @@ impl Set {
             Set::Remote4 => set("remote4", &[Ipv4], false),
             Set::Remote6 => set("remote6", &[Ipv6], false),
             Set::HostOnly => set("hostonly", &[Ipv4], false),
+            Set::MeshHairpin => set("meshhair", &[Ipv4, Ipv4], true),
             Set::Published4 => map("pub4", &[Ipv4, Field::Protocol, Service], &[Ipv4, Service]),
             Set::Published6 => map("pub6", &[Ipv6, Field::Protocol, Service], &[Ipv6, Service]),
             Set::PublishedAny4 => map("pub4any", &[Field::Protocol, Service], &[Ipv4, Service]),
@@ -399,6 +406,12 @@ pub(crate) fn subnet(prefix: &Prefix) -> Element {
 pub(crate) fn subnet_pair(prefix: &Prefix) -> Element {
     let (first, last) = (octets(prefix.first()), octets(prefix.last()));
     Element { key: [first.clone(), first].concat(), last: Some([last.clone(), last].concat()), value: None }
+}
+
+/// The element for the clients in a subnet and an address of the same family.
+pub(crate) fn subnet_and_address(clients: &Prefix, address: IpAddr) -> Element {
+    let with_address = |client| [octets(client), octets(address)].concat();
+    Element { key: with_address(clients.first()), last: Some(with_address(clients.last())), value: None }
 }
 
 /// Map and element for a published port: `host` (`None`: every address) is forwarded to `target`.
@@ -615,6 +628,7 @@ fn sources() -> Vec<Rule> {
     vec![
         as_this_node(into_mesh().family(Family::Ipv4).when_local(Fib::Source)),
         as_this_node(of_pair("hair4")),
+        as_this_node(of_pair("meshhair")),
         as_this_node(of_pair("meshown")),
         into_mesh().verdict(Verdict::Accept),
         Rule::new()
@@ -629,6 +643,13 @@ fn sources() -> Vec<Rule> {
             .masquerade(),
         Rule::new().meta(Meta::OutputName, 0).lookup("br", 0, false).when_dnat().when_local(Fib::Source).masquerade(),
         Rule::new().family(Family::Ipv4).when_dnat().source4(0).destination4(1).lookup("hair4", 0, false).masquerade(),
+        Rule::new()
+            .family(Family::Ipv4)
+            .when_dnat()
+            .source4(0)
+            .destination4(1)
+            .lookup("meshhair", 0, false)
+            .masquerade(),
         Rule::new().family(Family::Ipv6).when_dnat().source6(0).destination6(4).lookup("hair6", 0, false).masquerade(),
         outward(Family::Ipv4, "masq4"),
         outward(Family::Ipv6, "masq6"),

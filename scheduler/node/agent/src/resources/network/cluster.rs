@@ -13,7 +13,7 @@ use orch_assignment::{
     Assignment, MeshAssignment, MeshPortAssignment, OverlayAssignment, ServiceAssignment, SharedSet, TaskAssignment,
 };
 use orch_netd::{
-    Backend, DesiredCluster, Mesh, MeshBackend, MeshPort, NetworkId, Overlay, RemoteEndpoint, Service, Underlay,
+    Backend, DesiredCluster, Mesh, MeshBackend, MeshPort, NetworkId, Overlay, Prefix, RemoteEndpoint, Service, Underlay,
 };
 use orch_spec::id::NodeId;
 
@@ -216,12 +216,33 @@ fn lower_mesh(assignment: &Assignment, mesh: &MeshAssignment, previous: &Lowered
     // Ports are matched by their place, which works only if each of them had a translation.
     let previous_ports = &previous.assignment.mesh_ports;
     let lowered = lowered.filter(|lowered| lowered.ports.len() == previous_ports.len());
-    let ports = assignment.mesh_ports.iter().enumerate().filter_map(|(place, port)| match lowered {
-        Some(lowered) if previous_ports.get(place) == Some(port) => lowered.ports.get(place).cloned(),
-        _ => lower_port(port, own, mesh).map(Arc::new),
-    });
+    let subnets = subnets_behind_ports(assignment);
+    let mut ports = Vec::new();
+    for (place, port) in assignment.mesh_ports.iter().enumerate() {
+        let subnets = &subnets[&(port.stack.as_str(), port.service.as_str())];
+        match lowered.and_then(|lowered| lowered.ports.get(place)) {
+            Some(known) if previous_ports.get(place) == Some(port) && known.subnets == *subnets => {
+                ports.push(known.clone())
+            }
+            _ => ports.extend(lower_port(port, subnets, own, mesh).map(Arc::new)),
+        }
+    }
 
-    Mesh { vni: mesh.vni, containers, ports: ports.collect() }
+    Mesh { vni: mesh.vni, containers, ports }
+}
+
+/// For each service with ports, by stack and name: its subnets on this node from which containers can connect to a port.
+fn subnets_behind_ports(assignment: &Assignment) -> BTreeMap<(&str, &str), Vec<Prefix>> {
+    let services = assignment.mesh_ports.iter().map(|port| ((port.stack.as_str(), port.service.as_str()), Vec::new()));
+    let mut subnets: BTreeMap<_, _> = services.collect();
+
+    for service in assignment.services.iter() {
+        let Some(own) = subnets.get_mut(&(service.stack.as_str(), service.service.as_str())) else { continue };
+        let network = assignment.networks.iter().find(|network| network.name == service.network);
+        let open = network.filter(|network| network.overlay.is_some() && !network.internal);
+        own.extend(open.and_then(|network| network.subnet4.as_ref()?.parse::<Prefix>().ok()));
+    }
+    subnets
 }
 
 /// The containers of the ingress on other nodes, from the translation of the former ones.
@@ -251,7 +272,7 @@ fn address_of(node: &NodeId, mesh: &MeshAssignment) -> Option<IpAddr> {
     Some(mesh.peers[mesh.peers.binary_search_by_key(&node, |peer| &peer.node).ok()?].underlay)
 }
 
-fn lower_port(port: &MeshPortAssignment, own: &NodeId, mesh: &MeshAssignment) -> Option<MeshPort> {
+fn lower_port(port: &MeshPortAssignment, subnets: &[Prefix], own: &NodeId, mesh: &MeshAssignment) -> Option<MeshPort> {
     let protocol = openings::protocol_of(port)?;
     let backends = port.backends.iter().filter_map(|backend| {
         let IpAddr::V4(address) = backend.address else { return None };
@@ -270,6 +291,7 @@ fn lower_port(port: &MeshPortAssignment, own: &NodeId, mesh: &MeshAssignment) ->
         port: port.published,
         backends: backends.collect(),
         is_internal: port.is_internal,
+        subnets: subnets.to_vec(),
     })
 }
 
