@@ -374,6 +374,14 @@ impl Netd {
         Arc::clone(&self.sandboxes.host.namespace)
     }
 
+    /// Names the TCP ports on which the ingress listens, and closes them to internal networks. Idempotent.
+    ///
+    /// # Errors
+    /// When the record or the nftables table cannot be written.
+    pub fn set_proxy_ports(&self, ports: &std::collections::BTreeSet<u16>) -> Result<(), NetdError> {
+        self.sandboxes.set_proxy_ports(ports)
+    }
+
     /// Removes everything of this instance: sandboxes, networks, table, files.
     pub fn teardown(&self) -> Result<(), NetdErrors> {
         let (sandboxes, networks): (Vec<_>, Vec<_>) = {
@@ -392,6 +400,7 @@ impl Netd {
         if let Err(more) = self.remove_networks(&networks) {
             errors.0.extend(more.0);
         }
+        errors.record(self.set_proxy_ports(&[].into()));
         // Removes leftovers without a record.
         errors.record(self.sync(&DesiredNetworking::default()));
         errors.record(self.settle(TEARDOWN_SETTLE_TIMEOUT));

@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod lan;
 pub(crate) mod mtu;
 pub(crate) mod network;
+pub(crate) mod proxy_ports;
 pub(crate) mod publish;
 pub(crate) mod repair;
 pub(crate) mod sandbox;

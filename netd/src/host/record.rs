@@ -101,6 +101,11 @@ impl RunDir {
         self.root.join("forwarding.json")
     }
 
+    /// The ports of the ingress.
+    pub(crate) fn proxy_ports(&self) -> PathBuf {
+        self.root.join("proxy-ports.json")
+    }
+
     pub(crate) fn sandboxes(&self) -> PathBuf {
         self.root.join("sandboxes")
     }

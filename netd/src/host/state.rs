@@ -38,6 +38,8 @@ pub(crate) struct State {
     pub(crate) addresses: BTreeMap<(NetworkId, IpAddr), SandboxId>,
     /// Host ends of veth pairs that the kernel is removing.
     pub(crate) removed_links: BTreeSet<String>,
+    /// The TCP ports of the ingress.
+    pub(crate) proxy_ports: BTreeSet<u16>,
 }
 
 /// The addresses of removed sandboxes that are refused; see `vacated`.

@@ -13,7 +13,7 @@ use crate::kernel::nft::table::Change;
 use crate::kernel::sysctl::{self, SysctlError};
 use crate::model::address::Mac;
 use crate::model::config::{NetworkConfig, NetworkId};
-use crate::sandboxes::Sandboxes;
+use crate::sandboxes::{Sandboxes, proxy_ports};
 
 /// A network's elements of the nftables table.
 pub(crate) fn elements(record: &NetworkRecord) -> Vec<(Set, Element)> {
@@ -88,12 +88,16 @@ impl Sandboxes {
         let record = NetworkRecord { config: config.clone(), bridge, mtu, outward_mtu, made_parent };
         self.host.run_dir.create()?;
         record::write(&self.host.run_dir.network(&record.bridge), &record)?;
-        let change = Change { remove: Vec::new(), add: elements(&record) };
+        let change = Change { remove: Vec::new(), add: self.elements_with_proxy_ports(&record) };
         let outcome = self.install_network(&record, &change);
         if outcome.is_err() {
             let _ = self.uninstall_networks(&[record]);
         }
         outcome
+    }
+
+    fn elements_with_proxy_ports(&self, record: &NetworkRecord) -> Vec<(Set, Element)> {
+        [elements(record), proxy_ports::elements(record, &self.state().proxy_ports)].concat()
     }
 
     /// MTU of a network (on a LAN, 0 stands for its parent's), and the smaller MTU towards the outside, if it is smaller.
@@ -266,7 +270,7 @@ impl Sandboxes {
 
     fn uninstall_networks(&self, records: &[NetworkRecord]) -> NetdErrors {
         let mut errors = NetdErrors::default();
-        let remove = records.iter().flat_map(elements).collect();
+        let remove = records.iter().flat_map(|record| self.elements_with_proxy_ports(record)).collect();
         errors.record(self.host.table().apply(Change { remove, add: Vec::new() }));
         let mut links: Vec<String> = records.iter().map(|record| record.bridge.clone()).collect();
         links.extend(self.lingering_ports(records));

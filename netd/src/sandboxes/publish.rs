@@ -12,7 +12,7 @@ use crate::kernel::nft::table::Change;
 use crate::kernel::port::{PortError, PortOwner};
 use crate::model::config::{EndpointConfig, PortRequest, Protocol, PublishedPort, SandboxConfig, SandboxId};
 use crate::ports::held_port::{HeldPort, TargetAddresses};
-use crate::sandboxes::Sandboxes;
+use crate::sandboxes::{Sandboxes, proxy_ports};
 
 /// The addresses to which a sandbox's ports are forwarded. For each family, the endpoint with the highest gateway priority gets them;
 /// internal networks and LANs have no published ports.
@@ -86,7 +86,7 @@ fn hairpin_elements(config: &SandboxConfig, targets: &TargetAddresses, networks:
 pub(crate) fn all_elements(state: &State) -> Vec<(Set, Element)> {
     let networks = state.networks.values().flat_map(|network| crate::sandboxes::network::elements(&network.record));
     let ports = state.sandboxes.values().flat_map(|sandbox| sandbox_elements(&sandbox.record, &state.networks));
-    networks.chain(ports).collect()
+    networks.chain(ports).chain(proxy_ports::all_elements(state, &state.proxy_ports)).collect()
 }
 
 impl Sandboxes {

@@ -248,6 +248,7 @@ impl Sandboxes {
         let mut broken = Vec::new();
         {
             let mut state = self.state();
+            state.proxy_ports = record::read(&self.host.run_dir.proxy_ports()).unwrap_or_default();
             for record in networks {
                 let index = links.get(&record.bridge).copied().unwrap_or(0);
                 state.networks.insert(record.config.id.clone(), NetworkState { record, index });

@@ -124,3 +124,32 @@ fn published_port_answers_clients_on_the_other_networks_of_its_container() {
         assert_seen(&other.namespace, port, address("10.3.0.3"));
     });
 }
+
+#[test]
+fn ports_of_the_ingress_are_closed_to_internal_networks_also_for_the_next_agent() {
+    in_world(|world| {
+        let netd = world.open();
+        netd.ensure_network(&NetworkConfig { internal: true, ..network("early", 1) }).unwrap();
+        netd.set_proxy_ports(&[80].into()).unwrap();
+        netd.ensure_network(&NetworkConfig { internal: true, ..network("late", 2) }).unwrap();
+        netd.ensure_network(&network("open", 3)).unwrap();
+        let [early, late, open] = [("early", 1), ("late", 2), ("open", 3)]
+            .map(|(name, n)| Container::new(&netd, &sandbox(name, &[(name, [10, n, 0, 2].into())], &[])));
+        serve(&world.host, 80);
+        serve(&world.host, 9000);
+        let check = || {
+            seen(&early.namespace, at("10.1.0.1", 80)).unwrap_err();
+            seen(&late.namespace, at("10.2.0.1", 80)).unwrap_err();
+            seen(&late.namespace, at("10.2.0.1", 9000)).unwrap();
+            seen(&open.namespace, at("10.3.0.1", 80)).unwrap();
+        };
+        check();
+
+        drop(netd);
+        let netd = world.open();
+        check();
+
+        netd.set_proxy_ports(&[].into()).unwrap();
+        seen(&early.namespace, at("10.1.0.1", 80)).unwrap();
+    });
+}

@@ -33,6 +33,7 @@
 //!   iifname @br ct direction reply meta mark set ct mark map @formermarks }     # empty but for a moment of an upgrade
 //! chain mark-out { type filter hook postrouting priority mangle; oifname @mesh meta mark set 0 }
 //! chain refuse   { type filter hook input priority 0
+//!   iifname . tcp dport @proxyports reject                            # see `proxy_ports`
 //!   ip meta l4proto . th dport @meshports reject }                    # the port has no backend: it was not rewritten
 //! chain nat-post { type nat hook postrouting priority 100
 //!   oifname @mesh ct status dnat fib saddr type local snat ip to oifname map @meshsrc
@@ -183,6 +184,8 @@ pub(crate) enum Set {
     HostOnly,
     /// Pairs of a subnet and the address, on another network, of a container that is on it and behind a port of the cluster.
     MeshHairpin,
+    /// Pairs of an internal network's bridge and a TCP port of the ingress.
+    ProxyPorts,
 }
 
 use Field::{Interface, Ipv4, Ipv6, Service};
@@ -194,7 +197,7 @@ const MESH_KEY_AT: &[Field] = &[Ipv4, Field::Protocol, Service, Field::Slot];
 
 impl Set {
     /// All sets, in the order of their creation.
-    pub(crate) const ALL: [Set; 46] = [
+    pub(crate) const ALL: [Set; 47] = [
         Set::Bridges,
         Set::Internal,
         Set::Same,
@@ -241,6 +244,7 @@ impl Set {
         Set::Remote6,
         Set::HostOnly,
         Set::MeshHairpin,
+        Set::ProxyPorts,
     ];
 
     /// The map for this number of slots, for ports on every address or (`at`) on one.
@@ -304,6 +308,7 @@ impl Set {
             Set::Remote6 => set("remote6", &[Ipv6], false),
             Set::HostOnly => set("hostonly", &[Ipv4], false),
             Set::MeshHairpin => set("meshhair", &[Ipv4, Ipv4], true),
+            Set::ProxyPorts => set("proxyports", &[Interface, Service], false),
             Set::Published4 => map("pub4", &[Ipv4, Field::Protocol, Service], &[Ipv4, Service]),
             Set::Published6 => map("pub6", &[Ipv6, Field::Protocol, Service], &[Ipv6, Service]),
             Set::PublishedAny4 => map("pub4any", &[Field::Protocol, Service], &[Ipv4, Service]),
@@ -328,6 +333,11 @@ pub(crate) fn interface(name: &str) -> Element {
 /// The element for a pair of the same interface.
 pub(crate) fn interface_pair(name: &str) -> Element {
     Element { key: [interface_key(name), interface_key(name)].concat(), last: None, value: None }
+}
+
+/// The element for an interface and a port.
+pub(crate) fn interface_port(name: &str, port: u16) -> Element {
+    Element { key: [&interface_key(name)[..], &padded(port)].concat(), last: None, value: None }
 }
 
 /// The element for one address.
@@ -568,7 +578,9 @@ fn refusals() -> Vec<Rule> {
             false,
         ),
     ];
-    unbalanced.into_iter().flat_map(refused).collect()
+    let to_proxy = Rule::new().transport(Protocol::Tcp.number()).meta(Meta::InputName, 0).destination_port(4);
+    let to_proxy = to_proxy.lookup("proxyports", 0, false).reject(Reject::TcpReset);
+    unbalanced.into_iter().flat_map(refused).chain([to_proxy]).collect()
 }
 
 /// Chooses one of the containers behind a cluster-wide port.

@@ -134,6 +134,12 @@ impl Supervisor {
             // Usually there is none.
             let _ = Proxy::connect(&folder).and_then(|proxy| proxy.retire());
             Proxy::dismiss(&folder);
+            if let Err(error) = shared.netd.set_proxy_ports(&[].into()) {
+                tracing::warn!(
+                    error = chain(&error),
+                    "failed to open the former ports of the ingress to internal networks"
+                );
+            }
             return None;
         };
 
@@ -176,6 +182,10 @@ impl Supervisor {
                 }
                 Err(error) => report.problems.push(chain(&error)),
             }
+        }
+
+        if let Err(error) = shared.netd.set_proxy_ports(&self.listeners.iter().map(port_of).collect()) {
+            report.problems.push(chain(&error));
         }
 
         if self.served.as_ref() != Some(wanted) {
