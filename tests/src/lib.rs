@@ -34,6 +34,7 @@ pub mod power;
 pub mod process;
 pub mod programs;
 pub mod random;
+pub mod reach;
 pub mod receiver;
 pub mod registry;
 pub mod released;

@@ -34,6 +34,7 @@ mod operating;
 mod paths;
 mod power;
 mod quorum;
+mod reach;
 mod registry;
 mod remote;
 mod removal;
