@@ -8,6 +8,10 @@ use crate::host::{Host, Running};
 use crate::machine::{Machine, Place};
 use crate::wait::{WAIT_TIMEOUT, eventually, print_note};
 
+/// A flow outlives the port that admitted it. So a client that draws the source port of an earlier round would not make a new connection,
+/// unless hosts forget idle flows within seconds.
+const FORGET_DATAGRAMS: &str = "echo 3 | tee /proc/sys/net/netfilter/nf_conntrack_udp_timeout*";
+
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) hosts: Hosts,
@@ -40,6 +44,10 @@ impl World {
             world.start_up(plan, stack).exits_within(WAIT_TIMEOUT).ok();
         }
         world.manager().orch(&["-f", &file(STACKS[0]), "--copy", COPY, "up", "-d", "--wait"]).ok();
+
+        for host in &world.hosts.hosts {
+            host.sh(Place::Host, FORGET_DATAGRAMS);
+        }
         world
     }
 
