@@ -20,6 +20,7 @@ mod leaving;
 mod legacy;
 mod lineage;
 mod ownership;
+mod places;
 mod pull;
 mod quiet;
 mod removal;

@@ -176,3 +176,8 @@ pub(super) fn leaves_removed_volumes_undefined(state: &State) -> bool {
 pub(super) fn needs_secrets_of_policy(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// Before 0.5, a stack knew only the files of its last `up`, and forgot its folders at `down -v`.
+pub(super) fn records_no_places(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

@@ -1,21 +1,15 @@
 //! The folders that a stack has had to do with. They outlive its `down -v`, as the folders themselves do.
 
-mod legacy;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{Stack, State};
-
 /// CI may check a project out at a new path for each job.
 const KEPT_PROJECTS: usize = 16;
-/// Stacks that are gone and keep their record. Jobs of CI may use a new name each time.
-const KEPT_GONE_STACKS: usize = 100;
 
-/// See [`State::places`].
+/// See [`State::places`](super::State::places).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Places {
@@ -30,7 +24,7 @@ pub struct Places {
 }
 
 impl Places {
-    fn add_project(&mut self, files: &[String]) {
+    pub(crate) fn add_project(&mut self, files: &[String]) {
         // Only the first file counts: further ones are overrides.
         let Some(folder) = files.first().and_then(|file| Path::new(file).parent()?.to_str()) else { return };
         if folder.is_empty() || self.projects.first().is_some_and(|first| first == folder) {
@@ -41,59 +35,6 @@ impl Places {
         self.projects.push(folder.to_owned());
         if self.projects.len() > KEPT_PROJECTS {
             self.projects.remove(1);
-        }
-    }
-}
-
-impl State {
-    /// Records the folder of a stack file that is being applied. A stack with a time to live belongs to no folder.
-    pub(crate) fn note_project(&mut self, planned: &Stack) {
-        if legacy::records_no_places(self) {
-            return;
-        }
-        if planned.data.expires_at.is_some() {
-            return;
-        }
-
-        let is_new = !self.places.contains_key(&planned.name);
-        let places = self.places.entry(planned.name.clone()).or_default();
-        // An earlier version has deployed it.
-        if is_new && let Some(present) = self.stacks.get(&planned.name) {
-            places.add_project(&present.files);
-        }
-        places.add_project(&planned.files);
-        places.copy = planned.data.copy.as_ref().map(|copy| copy.name.clone());
-        places.applied = self.index;
-
-        if is_new {
-            self.drop_oldest_places();
-        }
-    }
-
-    /// Records the folders with data of a stack that is about to give them up.
-    pub(crate) fn note_left_folders(&mut self, name: &str) {
-        if legacy::records_no_places(self) {
-            return;
-        }
-        if self.stacks.get(name).is_none_or(|stack| stack.data.expires_at.is_some()) {
-            return;
-        }
-
-        let mut left = BTreeSet::new();
-        for (path, _, homes) in self.data_folders().into_iter().filter(|(_, stack, _)| *stack == name) {
-            left.extend(homes.into_iter().map(|node| (path.clone(), node.clone())));
-        }
-        if !left.is_empty() {
-            self.places.entry(name.to_owned()).or_default().data.extend(left);
-        }
-    }
-
-    fn drop_oldest_places(&mut self) {
-        let gone = self.places.iter().filter(|(name, _)| !self.stacks.contains_key(*name));
-        let mut gone: Vec<_> = gone.map(|(name, places)| (places.applied, name.clone())).collect();
-        gone.sort();
-        for (_, name) in gone.iter().rev().skip(KEPT_GONE_STACKS) {
-            self.places.remove(name);
         }
     }
 }
