@@ -138,3 +138,16 @@ fn failed_health_check_is_shown_when_another_service_waits_for_it() {
     ));
     host.orch(&["up", "-d"]).fails().says(&["no route to it"]);
 }
+
+#[test]
+fn up_warns_of_a_port_on_an_ipv6_address_that_no_network_serves() {
+    let host = Host::with_busybox();
+    let up = |address: &str, networks: &str| {
+        host.stack(&format!("services: {{web: {{{SLEEPER}, ports: ['[{address}]:8080:80']}}}}\n{networks}"));
+        host.orch(&["up", "-d"]).ok().stderr
+    };
+
+    assert!(!up("::1", "").contains("enable_ipv6"));
+    assert!(up("::", "").contains("service web refuses the clients of its port on ::"));
+    assert!(!up("::", "networks: {default: {enable_ipv6: true}}").contains("enable_ipv6: true`"));
+}

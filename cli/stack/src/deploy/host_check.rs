@@ -2,6 +2,7 @@
 //! shown at their position in the stack file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use anyhow::Result;
 use orch_api::client::Client;
@@ -13,7 +14,7 @@ use orch_console::{mac_ports, printer};
 use orch_notice::{self as notice, Notice};
 use orch_spec::diagnostic::Diagnostic;
 use orch_spec::lan::lan;
-use orch_spec::model::{MountSource, NamespaceMode, ServiceSpec};
+use orch_spec::model::{MountSource, NamespaceMode, NetworkMode, ServiceSpec};
 
 use crate::progress::ObservedStack;
 use crate::project::shown_warnings;
@@ -88,13 +89,30 @@ pub(crate) fn check_ports(
     scale: &BTreeMap<String, u32>,
 ) -> Result<()> {
     let mut ports = Vec::new();
+    let mut warnings = BTreeSet::new();
     for (name, service) in &loaded.spec.services {
         let replicas = scale.get(name).copied().unwrap_or(service.replicas());
         if replicas > 0 && chosen.is_none_or(|chosen| chosen.contains(name)) {
             ports.extend(&service.ports);
+            warnings.extend(unserved_address(loaded, service).map(|address| notice::port_refuses_ipv6(name, &address)));
         }
     }
+
+    let subject = format!("IPv6 of stack {}", loaded.spec.name);
+    if !warnings.is_empty() && shown_warnings::are_new(&subject, warnings.iter().map(Notice::to_string).collect()) {
+        printer::warnings(&warnings);
+    }
     Ok(mac_ports::check_published(settings, ports)?)
+}
+
+/// An IPv6 address that a port of a service names, although none of its networks can have IPv6. The clients of `::1` are served anyway.
+fn unserved_address(loaded: &Loaded, service: &ServiceSpec) -> Option<IpAddr> {
+    let mut networks = service.networks.keys().filter_map(|key| loaded.spec.networks.get(key));
+    if service.network_mode != NetworkMode::Stack || networks.any(|it| it.external || it.enable_ipv6 == Some(true)) {
+        return None;
+    }
+
+    service.ports.iter().filter_map(|port| port.host_ip).find(|address| address.is_ipv6() && !address.is_loopback())
 }
 
 /// Whether a service has the ID of the user who runs this command, and a folder of the host to write to.

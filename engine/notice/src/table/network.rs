@@ -25,6 +25,8 @@ kinds! {
         "{why}";
     Warning once port_passes_firewall(port, service, target)
         "port {port} of service {service} is open to the network: published ports bypass the host's firewall; `127.0.0.1:{port}:{target}` keeps it local";
+    Warning once port_refuses_ipv6(service, address)
+        "service {service} refuses the clients of its port on {address}: it needs a network with `enable_ipv6: true`, and in a cluster `mode: host`";
     Warning repeats proxy_outdated(hostname)
         "node {hostname} does not answer; if its host runs, it serves routes without their new restrictions until its agent is back";
     Warning repeats requests_missing(node, error)
