@@ -309,3 +309,21 @@ fn ci_is_refused_a_folder_with_code_instead_of_keeping_the_admins() {
     call(&hosts, &ci, &["up", "-d", "--wait"]).ok();
     assert_eq!(admin.exec("web", "cat /site/index.html").trim(), "2");
 }
+
+#[test]
+fn run_of_a_bound_client_mounts_no_idle_volume_with_a_path_of_the_host() {
+    let hosts = cluster();
+    let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));
+    let ci = client(&hosts, "ci", "deploy", &["blog"]);
+    let file = |mounts: &str| {
+        let volume = "{driver_opts: {type: none, o: bind, device: /etc}}";
+        format!("name: blog\nservices: {{web: {{{IDLE}, volumes: [{mounts}]}}}}\nvolumes: {{etc: {volume}}}")
+    };
+    for mounts in ["'etc:/host:ro'", ""] {
+        admin.stack(&file(mounts));
+        admin.up();
+    }
+
+    laptop.stack(&file("'etc:/host:ro'"));
+    call(&hosts, &ci, &["run", "--rm", "-T", "web", "true"]).fails().says(&["driver_opts"]);
+}

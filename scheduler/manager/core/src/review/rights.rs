@@ -322,6 +322,8 @@ impl Bound {
 
         if let Some(spec) = &request.spec {
             self.check_spec(state, spec)?;
+            // A one-off is no service, so its plan would not show that it begins to mount a volume with a path of the host.
+            self.check_volume_options(state, spec, false)?;
         }
         self.check_present(state, &request.stack)?;
         if let Some(name) = &request.container_name {
