@@ -113,7 +113,7 @@ pub use state::{Finding, Folder, FolderWriter, MountedFiles, PathContent, Places
 pub use log::command::{DataCommand, Naming, Reset, RestoreStack, RestoreTarget, Spared};
 pub use state::{
     BackupRecord, Exchange, Failover, Hold, HostNames, KnownBackup, KnownFolder, LastCopy, PausedSchedule, Quieted,
-    Removal, RestoreKind, RestoreSummary, Restoring, ScheduleHold, SkipReason, SnapshotContent, SnapshotPart,
+    Removal, RestoreKind, RestoreSummary, Restoring, ScheduleHold, Sighting, SkipReason, SnapshotContent, SnapshotPart,
     SnapshotPhase, StackData, StackSnapshot, VolumeReplica,
 };
 

@@ -54,7 +54,9 @@ use crate::error::{DataFault, Missing, Refusal, SpecFault};
 use crate::log::command::{Command, DataCommand, Down, Naming};
 use crate::moment::Moment;
 use crate::plan;
-use crate::state::{CopiedFiles, NodeState, RestoreKind, SnapshotPart, SnapshotPhase, Stack, StackSnapshot, State};
+use crate::state::{
+    CopiedFiles, NodeState, RestoreKind, Sighting, SnapshotPart, SnapshotPhase, Stack, StackSnapshot, State,
+};
 
 /// A step that the leader has to carry out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,17 +124,17 @@ impl State {
     }
 
     /// Refuses to give up a node with snapshots that only a person may remove, or that have the only copy of replaced or removed data.
-    /// One that a repository has is no loss.
+    /// One that a repository has just had is no loss.
     ///
     /// # Errors
     /// Names them.
-    pub fn check_has_no_snapshots(&self, node: &NodeId) -> Result<(), Refusal> {
+    pub fn check_has_no_snapshots(&self, node: &NodeId, now_ms: u64) -> Result<(), Refusal> {
         let mut names = Vec::new();
         for snapshot in self.listed_snapshots(None) {
             let is_kept =
                 matches!(snapshot.cause, Cause::Manual | Cause::Failover | Cause::Restore) || snapshot.is_of_down();
             let on_its_way = snapshot.awaited.iter().filter(|_| snapshot.is_of_down());
-            let is_saved = self.is_saved_without(snapshot, node);
+            let is_saved = self.is_saved_without(snapshot, node, now_ms);
             if is_kept && !is_saved && snapshot.parts.iter().chain(on_its_way).any(|part| part.node == *node) {
                 names.push(format!("{}/{}", snapshot.stack, snapshot.name));
             }
@@ -293,7 +295,7 @@ impl State {
             DataCommand::Expire { stack, at } => self.expire(moment, stack, *at, changes)?,
             DataCommand::EndGrants { stack } => self.end_grants(moment, stack, changes)?,
             DataCommand::InRepository { stack, repo, times, seen_by } => {
-                self.record_in_repository(stack, repo, times, seen_by)
+                self.record_in_repository(stack, repo, times, &Sighting { at: moment.now_ms, nodes: seen_by.clone() })
             }
         }
 

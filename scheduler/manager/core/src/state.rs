@@ -88,7 +88,7 @@ pub use security::{Security, SecurityCommand, SecurityFault};
 pub use stack::{CopiedData, MeshPort, Removing, Service, ServiceRef, Stack};
 pub use stack_data::{
     BackupRecord, Exchange, KnownBackup, KnownFolder, LastCopy, PausedSchedule, RestoreKind, RestoreSummary, Restoring,
-    ScheduleHold, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
+    ScheduleHold, Sighting, SkipReason, SnapshotContent, SnapshotPart, SnapshotPhase, StackData, StackSnapshot,
 };
 pub(crate) use task::{AnonymousVolumes, Departure, Draining, HandOver, NewTask, Order, Phase, Presence, Start, Stop};
 pub use task::{Crash, Serving, Task, state_word};

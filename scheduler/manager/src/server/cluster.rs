@@ -210,7 +210,7 @@ async fn leave(Inject(manager): Injected, body: Body<LeaveRequest>) -> Reply<()>
     }
     if !force && others > 0 && !host.peers.is_removed() {
         manager.leader.control.read(|state| state.check_has_no_folders(&node))?;
-        manager.leader.control.read(|state| state.check_has_no_snapshots(&node))?;
+        manager.leader.control.read(|state| state.check_has_no_snapshots(&node, orch_api::clock::now_ms()))?;
     }
 
     // A manager that has just joined and received nothing yet knows the others from its admission.

@@ -129,7 +129,7 @@ pub(super) async fn remove(
     }
     if !query.force {
         server.control.read(|state| state.check_has_no_folders(&node))?;
-        server.control.read(|state| state.check_has_no_snapshots(&node))?;
+        server.control.read(|state| state.check_has_no_snapshots(&node, orch_api::clock::now_ms()))?;
     }
 
     if votes && !stays {

@@ -10,7 +10,7 @@ use orch_api::control::ApplyResponse;
 use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_api::snapshot::step::{RepositoryAction, RepositoryAnswer, RepositoryJob, Sizes, Step, StoredBackup};
 use orch_api::snapshot::{RepositoryAccess, SnapshotView, WorkResult};
-use orch_core::{CopiedFiles, DataCommand, KnownBackup, StackData, StackSnapshot};
+use orch_core::{CopiedFiles, DataCommand, KnownBackup, Sighting, StackData, StackSnapshot};
 use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::snapshot::{Cause, LATEST, same_repo};
@@ -643,7 +643,8 @@ impl Repository<'_> {
         }
 
         if !self.is_bound {
-            snapshot.repos.insert(self.access.repo.clone(), self.users_of(&snapshot));
+            let sighting = Sighting { at: orch_api::clock::now_ms(), nodes: self.users_of(&snapshot) };
+            snapshot.repos.insert(self.access.repo.clone(), sighting);
         }
         let pulled = WorkResult { warnings, ..result(&snapshot, false) };
         match self.data.propose(DataCommand::Import(Box::new(snapshot.clone()))).await {

@@ -90,7 +90,7 @@ impl Hint for DataFault {
                     .to_owned()
             }
             Self::OnNode { .. } => {
-                "`orch snapshot push` saves them, and `orch snapshot rm` or orch's --force gives them up".to_owned()
+                "`orch snapshot push` saves them, or checks their backups if it has run over an hour ago; `orch snapshot rm` or orch's --force gives them up".to_owned()
             }
             Self::Protected { name, .. } => format!(
                 "`orch snapshot restore --data-only {name}` does the same, and keeps the present data in a new snapshot; a copy of the stack (--copy) can be reset"

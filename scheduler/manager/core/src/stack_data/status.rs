@@ -7,7 +7,7 @@ use orch_spec::model::MountSource;
 use orch_spec::snapshot::{Cause, Policy, is_folder, same_repo};
 
 use super::schedule::late_after;
-use crate::state::{KnownBackup, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Volume};
+use crate::state::{KnownBackup, Sighting, SkipReason, SnapshotPart, Stack, StackSnapshot, State, Volume};
 
 /// The repositories whose newest backup a stack remembers: its own, and a few that people have pushed to.
 const KNOWN_REPOSITORIES: usize = 4;
@@ -15,6 +15,9 @@ const KNOWN_REPOSITORIES: usize = 4;
 /// How long the first run of a schedule may take before the lack of a backup is a problem, milliseconds. `up` begins that run, and
 /// should not warn of it.
 const FIRST_RUN_MS: u64 = 10 * 60_000;
+
+/// How long a push or pull shows that a repository has a snapshot, milliseconds. Other programs and clusters remove backups too.
+const SIGHTING_MS: u64 = 3_600_000;
 
 /// Whether the data of a stack is in a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -168,13 +171,7 @@ impl State {
             .is_some_and(|record| record.damaged.iter().any(|damaged| same_repo(damaged, repo)))
     }
 
-    pub(super) fn record_in_repository(
-        &mut self,
-        stack: &str,
-        repo: &str,
-        times: &BTreeSet<u64>,
-        seen_by: &BTreeSet<NodeId>,
-    ) {
+    pub(super) fn record_in_repository(&mut self, stack: &str, repo: &str, times: &BTreeSet<u64>, sighting: &Sighting) {
         for snapshot in self.snapshots.values_mut() {
             if snapshot.stack != stack || !times.contains(&snapshot.created_at) {
                 continue;
@@ -182,18 +179,19 @@ impl State {
 
             snapshot.repos.retain(|known, _| !same_repo(known, repo));
             // The backup lacks the volumes that are still to come.
-            if !seen_by.is_empty() && snapshot.awaited.is_empty() {
-                snapshot.repos.insert(repo.to_owned(), seen_by.clone());
+            if !sighting.nodes.is_empty() && snapshot.awaited.is_empty() {
+                snapshot.repos.insert(repo.to_owned(), sighting.clone());
             }
         }
     }
 
     /// Whether a repository still has a snapshot when a node is gone. A folder may be on the disk of that very node.
-    pub(super) fn is_saved_without(&self, snapshot: &StackSnapshot, node: &NodeId) -> bool {
-        snapshot.repos.iter().any(|(repo, seen_by)| {
+    pub(super) fn is_saved_without(&self, snapshot: &StackSnapshot, node: &NodeId, now_ms: u64) -> bool {
+        snapshot.repos.iter().any(|(repo, sighting)| {
+            let is_recent = now_ms.abs_diff(sighting.at) < SIGHTING_MS;
             let stays_in_reach =
-                !is_folder(repo) || seen_by.iter().any(|other| other != node && self.nodes.contains_key(other));
-            stays_in_reach && !self.has_found_damage(&snapshot.stack, repo)
+                !is_folder(repo) || sighting.nodes.iter().any(|other| other != node && self.nodes.contains_key(other));
+            is_recent && stays_in_reach && !self.has_found_damage(&snapshot.stack, repo)
         })
     }
 

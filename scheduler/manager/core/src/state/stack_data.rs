@@ -190,9 +190,9 @@ pub struct StackSnapshot {
     /// Another cluster has sent it to the repository that it comes from.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_foreign: bool,
-    /// The repositories that are known to have it, each with the nodes that have seen it there.
+    /// The repositories in which it was last seen.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub repos: BTreeMap<String, BTreeSet<NodeId>>,
+    pub repos: BTreeMap<String, Sighting>,
     /// Its stack was erased since. A bound client of a later stack with that name must not get it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_of_erased_stack: bool,
@@ -394,6 +394,16 @@ pub struct Exchange {
     /// [`SnapshotPart::removed`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed: Option<RemovedVolume>,
+}
+
+/// When a repository had a snapshot, and which nodes saw it there.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Sighting {
+    /// Milliseconds since the epoch.
+    pub at: u64,
+    /// The nodes that have opened the repository.
+    pub nodes: BTreeSet<NodeId>,
 }
 
 impl StackSnapshot {

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use orch_core::rules::NEWEST;
 use orch_core::{
-    Availability, Command, DataCommand, Down, KnownBackup, NodeState, ScheduleHold, StackSnapshot, UpdateNode,
+    Availability, Command, DataCommand, Down, KnownBackup, NodeState, ScheduleHold, SnapshotPhase, StackSnapshot,
+    UpdateNode,
 };
 use orch_spec::model::ContentBytes;
+use orch_spec::snapshot::Cause;
 
 use crate::cluster::{file, up};
 use crate::fleet::Fleet;
@@ -92,6 +94,24 @@ fn send_backup(fleet: &mut Fleet) {
 fn problems(fleet: &Fleet, minutes: u64) -> Vec<String> {
     let status = fleet.state.backup_status(&fleet.state.stacks["web"], fleet.clock + minutes * MINUTE_MS);
     status.expect("it has a schedule").problems
+}
+
+#[test]
+fn push_lets_a_node_leave_with_a_snapshot_for_an_hour() {
+    let mut fleet = Fleet::new(1);
+    deploy(&mut fleet, "'data:/data'");
+    let planned = fleet.state.plan_snapshot("web", None, fleet.clock).expect("the stack exists");
+    let snapshot = StackSnapshot { phase: SnapshotPhase::Ready, cause: Cause::Manual, ..planned };
+    let (node, times) = (snapshot.parts[0].node.clone(), [snapshot.created_at].into());
+    fleet.state.snapshots.insert("monday".to_owned(), snapshot);
+    let may_leave =
+        |fleet: &Fleet, minutes| fleet.state.check_has_no_snapshots(&node, fleet.clock + minutes * MINUTE_MS).is_ok();
+    assert!(!may_leave(&fleet, 0));
+
+    let (stack, repo) = ("web".to_owned(), "s3:storage.example/backups".to_owned());
+    change(&mut fleet, DataCommand::InRepository { stack, repo, times, seen_by: [node.clone()].into() });
+
+    assert_eq!([0, 59, 61].map(|minutes| may_leave(&fleet, minutes)), [true, true, false]);
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub(super) async fn departure(
     }
     if !force {
         manager.leader.control.read(|state| state.check_has_no_folders(&node))?;
-        manager.leader.control.read(|state| state.check_has_no_snapshots(&node))?;
+        manager.leader.control.read(|state| state.check_has_no_snapshots(&node, orch_api::clock::now_ms()))?;
     }
 
     manager.leader.propose(Command::Security(SecurityCommand::Remove { node })).await?;
