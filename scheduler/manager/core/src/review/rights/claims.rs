@@ -33,7 +33,7 @@ impl Bound {
                 if claimed == route.host {
                     return true;
                 }
-                if !had_route && (is_wildcard_of(claimed, &route.host) || is_wildcard_of(&route.host, claimed)) {
+                if !had_route && host::overlap(claimed, &route.host) {
                     return true;
                 }
             }
@@ -117,8 +117,4 @@ impl Bound {
             None
         }
     }
-}
-
-fn is_wildcard_of(wide: &str, narrow: &str) -> bool {
-    host::wildcard(narrow).is_some_and(|wildcard| wildcard == wide)
 }
