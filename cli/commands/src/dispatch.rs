@@ -26,6 +26,7 @@ use orch_stack::inspect::{config, environment, events, graph, list, report, stat
 use orch_stack::lifecycle::{act, ci, create, down, edits, release, scale, up};
 use orch_stack::network::{egress, ingress, port_forward};
 use orch_stack::process::{copy, debug, one_off};
+use orch_stack::project::place::KnownStacks;
 use orch_stack::project::{missing_stack, place, stack_file};
 use orch_stack::{logs, snapshot, watch};
 
@@ -326,18 +327,20 @@ fn follows_folder(command: &Command, name: &str) -> bool {
 }
 
 /// Keeps a command from changing the stack of another project with the same name.
-async fn spare_other_project(command: &Command, name: &str, settings: &Settings) -> Result<()> {
+async fn spare_other_project(command: &Command, name: &str, settings: &Settings, stacks: &KnownStacks) -> Result<()> {
     match command {
         // Compose goes by the name alone, and so do the programs that call it.
         _ if settings.dialect.is_compose() => Ok(()),
         Command::Up(args) if args.yes => Ok(()),
         Command::Create(args) if args.yes => Ok(()),
         // The next `up` of the other project would take the images of a build for its own.
-        Command::Build(_) => place::refuse_takeover(settings).await,
-        _ if deploys_routes(command) && !matches!(command, Command::Scale(_)) => place::refuse_takeover(settings).await,
-        Command::Exec(_) | Command::Cp(_) => place::refuse_change(settings).await,
+        Command::Build(_) => place::refuse_takeover(settings, stacks).await,
+        _ if deploys_routes(command) && !matches!(command, Command::Scale(_)) => {
+            place::refuse_takeover(settings, stacks).await
+        }
+        Command::Exec(_) | Command::Cp(_) => place::refuse_change(settings, stacks).await,
         Command::Undo(args) if !args.volumes.is_empty() => Ok(()),
-        _ if grammar::is_change(name) && follows_folder(command, name) => place::refuse_change(settings).await,
+        _ if grammar::is_change(name) && follows_folder(command, name) => place::refuse_change(settings, stacks).await,
         _ => Ok(()),
     }
 }
@@ -349,16 +352,17 @@ fn deploys_routes(command: &Command) -> bool {
 }
 
 async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Daemon) -> Result<Exit> {
-    let of_name = place::without_copy_of_folder(settings).await;
+    let stacks = KnownStacks::default();
+    let of_name = place::without_copy_of_folder(settings, &stacks).await;
     let settings = of_name.as_ref().unwrap_or(settings);
-    let of_folder = if follows_folder(&command, name) { place::select_own_copy(settings).await } else { None };
+    let of_folder = if follows_folder(&command, name) { place::select_own_copy(settings, &stacks).await } else { None };
     let settings = of_folder.as_ref().unwrap_or(settings);
     let of_copy = select_copy(&command, settings).await?;
     let settings = of_copy.as_ref().unwrap_or(settings);
 
     orch_console::deletion::confirm(settings, grammar::is_change(name), || deletion::confirmation(&command, settings))?;
-    spare_other_project(&command, name, settings).await?;
-    let with_hosts = if deploys_routes(&command) { place::with_known_hosts(settings).await? } else { None };
+    spare_other_project(&command, name, settings, &stacks).await?;
+    let with_hosts = if deploys_routes(&command) { place::with_known_hosts(settings, &stacks).await? } else { None };
     let settings = with_hosts.as_ref().unwrap_or(settings);
 
     match command {

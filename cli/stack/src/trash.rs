@@ -134,6 +134,9 @@ pub(crate) async fn erase_stack(settings: &Settings, client: &Client, stack: &st
     for name in &erased.snapshots {
         show(settings, &format!("snapshot {name}"), "Removed");
     }
+    for name in &erased.images {
+        show(settings, &format!("image {name}"), "Removed");
+    }
     for name in &erased.clients {
         show(settings, &format!("client {name}"), "Access ended");
     }
@@ -147,7 +150,7 @@ pub(crate) async fn erase_stack(settings: &Settings, client: &Client, stack: &st
         printer::say(notice::snapshots_still_have_data(&stack, &names));
     }
     remains::note_other_data(client, stack).await;
-    Ok([&erased.volumes, &erased.snapshots, &erased.clients, &erased.notifications]
+    Ok([&erased.volumes, &erased.snapshots, &erased.images, &erased.clients, &erased.notifications]
         .iter()
         .any(|names| !names.is_empty()))
 }

@@ -284,9 +284,10 @@ fn next_customer_gets_neither_the_image_nor_a_volume_of_an_erased_stack() {
     admin.orch(&["snapshot", "create", "monday"]).ok();
     deploy("first", "}}");
 
+    admin.orch(&["--dry-run", "down", "-v", "--erase"]).ok().says(&["would remove image blog-web"]);
     admin.orch(&["down", "-v", "--erase"]).ok().says(&["keep their access", "orch -p blog down -v --erase"]);
     call(&hosts, &former, &["ls"]).ok();
-    admin.orch(&["-p", "blog", "down", "-v", "--erase"]).ok().says(&["client former."]);
+    admin.orch(&["-p", "blog", "down", "-v", "--erase"]).ok().says(&["client former.", "image blog-web"]);
     assert_eq!(admin.orch(&["volume", "ls", "-q"]).ok().text(), "");
 
     deploy("second", "}}");

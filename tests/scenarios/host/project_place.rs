@@ -148,6 +148,30 @@ fn plain_commands_mean_the_only_copy_of_their_folder() {
 }
 
 #[test]
+fn erasure_needs_a_name_wherever_the_folder_may_mean_another_stack() {
+    let host = host_with(&["main", "two", "expiring", "once", "job"]);
+    for folder in ["main", "once", "job"] {
+        orch(&host, folder, &["up", "-d"]).ok();
+    }
+    orch(&host, "main", &["exec", "-T", "db", "sh", "-c", "echo orders >/data/who"]).ok();
+    for (folder, copy) in [("two", "a"), ("two", "b"), ("job", "c")] {
+        orch(&host, folder, &["up", "-d", "--copy", copy]).ok();
+    }
+    orch(&host, "expiring", &["up", "-d", "--copy", "d", "--ttl", "1h"]).ok();
+    orch(&host, "expiring", &["down", "-v", "--erase", "--copy", "d"]).ok();
+    orch(&host, "job", &["down", "-v", "--erase", "--copy", "c"]).ok();
+
+    for folder in ["two", "expiring", "once"] {
+        orch(&host, folder, &["down", "-v", "--erase"]).fails().says(&["stack shop stays", "first or last", "-p shop"]);
+    }
+    orch(&host, "job", &["down", "-v", "--erase"]).fails().says(&["its copy shop-c", "--copy NAME"]);
+    assert_eq!(orch(&host, "main", &["exec", "-T", "db", "cat", "/data/who"]).ok().text(), "orders");
+
+    orch(&host, "main", &["down", "-v", "--erase"]).ok();
+    assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop-a", "shop-b"]);
+}
+
+#[test]
 fn copy_of_an_env_file_counts_only_for_its_own_project() {
     let host = host_with(&["shop", "wiki"]);
     host.write("wiki/compose.yaml", &STACK.replace("shop", "wiki"));

@@ -87,7 +87,9 @@ async fn of_nodes(client: &Client) -> Nodes {
 /// Empty if the client may not see them.
 async fn folders(client: &Client) -> Vec<Folder> {
     let mut views = client.call(&routes::FOLDERS, [], &()).await.unwrap_or_default();
-    for remains in client.call(&routes::STACK_REMAINS, [], &()).await.unwrap_or_default() {
+    for remains in
+        client.call(&routes::STACK_REMAINS, [], &orch_api::trash::RemainsQuery::default()).await.unwrap_or_default()
+    {
         let left: Vec<_> = remains.folders.into_iter().filter(|left| !views.contains(left)).collect();
         views.extend(left);
     }

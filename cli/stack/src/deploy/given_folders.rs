@@ -11,7 +11,7 @@ use orch_console::settings::Settings;
 use orch_spec::model::MountSource;
 use orch_spec::snapshot::is_folder;
 
-use crate::project::place;
+use crate::project::place::KnownStacks;
 use crate::project::stack_file::Loaded;
 
 /// Gives the written folders of a project, and that of its backups, the paths that an admin has deployed.
@@ -22,12 +22,16 @@ pub(super) async fn follow(settings: &Settings, client: &Client, loaded: &mut Lo
         return Ok(());
     }
 
-    let sources = place::sources(client).await?;
-    let Some(source) = sources.into_iter().find(|source| source.name == loaded.spec.name) else { return Ok(()) };
+    let stacks = KnownStacks::default();
+    let Some(source) = stacks.get(client).await?.iter().find(|source| source.name == loaded.spec.name) else {
+        return Ok(());
+    };
     let project = loaded.project_directory();
     let mut moves = moves(project, &written, &source.given_folders);
     moves.extend(
-        repository.zip(source.given_repository).filter(|(own, given)| is_in_other_checkout(project, own, given)),
+        repository
+            .zip(source.given_repository.clone())
+            .filter(|(own, given)| is_in_other_checkout(project, own, given)),
     );
 
     if !moves.is_empty() {

@@ -7,16 +7,22 @@ use orch_api::client::{Client, ClientError};
 use orch_api::host_paths::FolderView;
 use orch_api::query::ImageListQuery;
 use orch_api::routes;
-use orch_api::trash::StackRemains;
+use orch_api::trash::{RemainsQuery, StackRemains};
 use orch_console::printer;
 use orch_notice as notice;
 
 /// None for a bound client, and from an agent of an older version.
 async fn all(client: &Client) -> Result<Vec<StackRemains>, ClientError> {
-    match client.call(&routes::STACK_REMAINS, [], &()).await {
+    match client.call(&routes::STACK_REMAINS, [], &RemainsQuery::default()).await {
         Err(ClientError::Refused(_)) => Ok(Vec::new()),
         answer => answer,
     }
+}
+
+/// The same for one stack, which may be deployed.
+async fn of_stack(client: &Client, stack: &str) -> Option<StackRemains> {
+    let query = RemainsQuery { stack: Some(stack.to_owned()) };
+    client.call(&routes::STACK_REMAINS, [], &query).await.ok()?.pop()
 }
 
 /// Prints a row for each kind of thing that a stack has left. `deployed`: the names of the other stacks.
@@ -32,7 +38,8 @@ pub(super) async fn print(client: &Client, deployed: &[String], is_wanted: impl 
 
     let mut rows = Vec::new();
     for remains in all.iter().filter(|remains| is_wanted(&remains.name)) {
-        let StackRemains { name, volumes, snapshots, repositories, folders, copies, clients, notifications } = remains;
+        let StackRemains { name, volumes, snapshots, repositories, folders, copies, clients, notifications, .. } =
+            remains;
         let built = images.iter().filter(|image| builder_of(image, &stacks) == Some(name)).cloned().collect();
         let kinds = [
             ("volumes", volumes),
@@ -65,8 +72,7 @@ fn place(folder: &FolderView) -> String {
 
 /// Names the folders, backups and copies of an erased stack.
 pub(crate) async fn note_other_data(client: &Client, stack: &str) {
-    let all = all(client).await.unwrap_or_default();
-    let Some(remains) = all.iter().find(|remains| remains.name == stack) else { return };
+    let Some(remains) = of_stack(client, stack).await else { return };
 
     let mut places: Vec<String> = remains.folders.iter().map(place).collect();
     places.extend(remains.repositories.iter().map(|repo| format!("the repository {repo}")));
@@ -76,18 +82,14 @@ pub(crate) async fn note_other_data(client: &Client, stack: &str) {
     }
 }
 
-/// Says whose access an erasure would end. A stack that is still deployed has no remains, so this reads the lists themselves.
+/// Says what an erasure would take besides the stack's data.
 pub(crate) async fn print_planned_erasure(client: &Client, stack: &str) {
-    let clients = client.call(&routes::CLIENTS, [], &()).await.unwrap_or_default();
-    for bound in clients.iter().filter(|bound| bound.stacks.iter().any(|own| own == stack)) {
-        printer::message(&format!("would end the access of client {}, if no container or volume stays", bound.name));
-    }
+    let Some(remains) = of_stack(client, stack).await else { return };
 
-    let notifications = client.call(&routes::NOTIFICATIONS, [], &()).await.unwrap_or_default();
-    for notification in notifications.iter().filter(|it| it.stacks.iter().any(|own| own == stack)) {
-        printer::message(&format!(
-            "would end notification {} for this stack, if no container or volume stays",
-            notification.name
-        ));
+    let clients = remains.clients.iter().map(|name| format!("end the access of client {name}"));
+    let notifications = remains.notifications.iter().map(|name| format!("end notification {name} for this stack"));
+    let images = remains.own_images.iter().map(|name| format!("remove image {name} from all nodes"));
+    for step in clients.chain(notifications).chain(images) {
+        printer::message(&format!("would {step}, if no container or volume stays"));
     }
 }

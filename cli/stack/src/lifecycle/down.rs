@@ -18,6 +18,7 @@ use crate::client::legacy;
 use crate::compose::compose_project;
 use crate::compose::differences::Comparison;
 use crate::follow::{change, follow};
+use crate::project::place;
 use crate::project::stack_file::outline;
 use crate::{snapshot_work, trash};
 
@@ -30,6 +31,9 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         return Ok(Exit::Done);
     };
     compose_project::refuse_while_served(&client, &stack).await?;
+    if args.erase {
+        place::refuse_unnamed_erasure(settings, &client, &stack).await?;
+    }
     if let Effect::Down(options) = &mut change.effect
         && options.named_volumes
         && legacy::has_node_of_0_3(&client).await?

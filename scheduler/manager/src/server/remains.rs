@@ -4,20 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State as Inject;
+use axum::extract::{Query, State as Inject};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::fan_out::fan_out;
 use orch_api::host_paths::FolderView;
 use orch_api::query::ImageRemovalQuery;
 use orch_api::routes;
-use orch_api::trash::{Erased, StackRemains};
+use orch_api::trash::{Erased, RemainsQuery, StackRemains};
 use orch_api::volume::{Cluster, Node};
 use orch_core::stack_data::Remains;
 use orch_core::{DataCommand, State};
 use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
+use orch_spec::sent_files;
 
-use super::{Injected, Reply, Server, binds, history, legacy};
+use super::{Asked, Injected, Reply, Server, binds, history, legacy};
 use crate::control::request;
 use crate::stack_data::{Data, refused};
 use crate::view::node_name::hostname;
@@ -25,10 +26,14 @@ use crate::view::node_name::hostname;
 /// For the removal of one image with its layers.
 const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) async fn list(Inject(server): Injected) -> Reply<Vec<StackRemains>> {
+pub(super) async fn list(Inject(server): Injected, query: Asked<RemainsQuery>) -> Reply<Vec<StackRemains>> {
+    let Query(RemainsQuery { stack }) = query?;
     let mut all = server.control.read(|state| {
         let mut all = state.remains();
-        all.retain(|name, _| !state.stacks.contains_key(name));
+        match &stack {
+            Some(stack) => all = BTreeMap::from([(stack.clone(), all.remove(stack).unwrap_or_default())]),
+            None => all.retain(|name, _| !state.stacks.contains_key(name)),
+        }
         for remains in all.values_mut() {
             remains.folders.retain(|(_, node)| state.nodes.contains_key(node));
         }
@@ -40,7 +45,7 @@ pub(super) async fn list(Inject(server): Injected) -> Reply<Vec<StackRemains>> {
         remains.folders.retain(|(path, node)| deleted.get(node).is_none_or(|paths| !paths.contains(path)));
     }
 
-    all.retain(|_, remains| *remains != Remains::default());
+    all.retain(|_, remains| stack.is_some() || *remains != Remains::default());
     Ok(Json(server.control.read(|state| all.into_iter().map(|(name, remains)| view(state, name, remains)).collect())))
 }
 
@@ -74,8 +79,14 @@ fn view(state: &State, name: String, remains: Remains) -> StackRemains {
         copies: Vec::from_iter(copies),
         clients: Vec::from_iter(clients),
         notifications: Vec::from_iter(notifications),
+        own_images: without_sent_files(&name, state.own_images(&name)),
         name,
     }
+}
+
+/// The images that a user knows by name.
+fn without_sent_files(stack: &str, images: BTreeSet<String>) -> Vec<String> {
+    images.into_iter().filter(|image| !image.starts_with(&sent_files::image(stack, ""))).collect()
 }
 
 /// Erases the removed data of a stack. If the stack is gone, its requests go too, and an admin ends its grants. A bound client could
@@ -99,7 +110,9 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
     let remains = server.control.read(|state| state.remains().remove(stack)).unwrap_or_default();
     // The next stack of this name would take them for its own builds.
     let images = server.control.read(|state| state.own_images(stack));
-    erased.warnings.extend(remove_images(server, &images).await);
+    let (removed, warnings) = remove_images(server, &images).await;
+    erased.images = without_sent_files(stack, removed);
+    erased.warnings.extend(warnings);
 
     data.propose(DataCommand::EndGrants { stack: stack.to_owned() }).await?;
     erased.clients = Vec::from_iter(remains.clients);
@@ -107,22 +120,27 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
     Ok(erased)
 }
 
-/// Takes these names from the images of all nodes. Returns a warning for each node that keeps one.
-async fn remove_images(server: &Server, images: &BTreeSet<String>) -> Vec<Notice> {
-    let Some(nodes) = &server.nodes else { return Vec::new() };
+/// Takes these names from the images of all nodes. Returns those that a node had, and a warning for each node that keeps one.
+async fn remove_images(server: &Server, images: &BTreeSet<String>) -> (BTreeSet<String>, Vec<Notice>) {
+    let Some(nodes) = &server.nodes else { return Default::default() };
     let remove = |node: Node| async move {
-        let mut warnings = Vec::new();
+        let (mut removed, mut warnings) = (Vec::new(), Vec::new());
         for name in images {
             let call = routes::REMOVE_IMAGE.with([], &ImageRemovalQuery { name: name.clone(), force: true }).into_raw();
             let why = match tokio::time::timeout(NODE_TIMEOUT, nodes.ask(&node.id, call)).await {
-                Ok(Ok(_)) => continue,
+                Ok(Ok(_)) => {
+                    removed.push(name.clone());
+                    continue;
+                }
                 Ok(Err(error)) if matches!(error.code, ErrorCode::NotFound | ErrorCode::ImageMissing) => continue,
                 Ok(Err(error)) => format!("{}: {}", node.hostname, error.message),
                 Err(_) => format!("{} does not answer", node.hostname),
             };
             warnings.push(notice::image_not_removed(name, &"was not", &why));
         }
-        warnings
+        (removed, warnings)
     };
-    fan_out(Cluster::nodes(server), remove).await.into_iter().flatten().collect()
+
+    let (removed, warnings): (Vec<_>, Vec<_>) = fan_out(Cluster::nodes(server), remove).await.into_iter().unzip();
+    (removed.into_iter().flatten().collect(), warnings.concat())
 }

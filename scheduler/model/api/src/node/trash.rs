@@ -116,6 +116,8 @@ pub struct Erased {
     pub clients: Vec<String>,
     /// The notifications that named the stack. One that named no other stack is removed.
     pub notifications: Vec<String>,
+    /// The images with the default names of the stack's builds, which were removed.
+    pub images: Vec<String>,
     /// What could not be erased.
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub warnings: Vec<orch_notice::Notice>,
@@ -142,4 +144,15 @@ pub struct StackRemains {
     pub clients: Vec<String>,
     /// The notifications that name it.
     pub notifications: Vec<String>,
+    /// The names of the images that its erasure removes.
+    pub own_images: Vec<String>,
+}
+
+/// Whose remains to list.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct RemainsQuery {
+    /// Only this stack, also if it is deployed.
+    pub stack: Option<String>,
 }

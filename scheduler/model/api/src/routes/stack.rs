@@ -1,7 +1,7 @@
 //! Stacks, services, tasks and their events.
 
 use crate::cluster::placement::TaskMoveRequest;
-use crate::node::trash::{Erased, StackRemains, StackTrash, TrashScope};
+use crate::node::trash::{Erased, RemainsQuery, StackRemains, StackTrash, TrashScope};
 use crate::routes::query::{ClusterEventQuery, ServiceQuery, TaskQuery};
 use crate::routes::route::{Json, Lines, Query};
 use crate::stack::change::{ChangeRequest, ChangeResponse, ProgressQuery, RequestLine};
@@ -29,7 +29,7 @@ routes! {
     /// The project of each stack, also of those that are down.
     STACK_SOURCES: GET "/v1/stack-sources", () => Vec<crate::stack::control::StackSource>, Read, Listed("/name"), ControlPlane;
     /// What is left of each stack that is not deployed.
-    STACK_REMAINS: GET "/v1/stack-remains", () => Vec<StackRemains>, Read, Closed, ControlPlane;
+    STACK_REMAINS: GET "/v1/stack-remains", Query<RemainsQuery> => Vec<StackRemains>, Read, Closed, ControlPlane;
     /// A stack with its services, tasks, networks and volumes.
     STACK: GET "/v1/stacks/{name}", () => StackView, Read, Stack, ControlPlane;
     /// A stack as it is, then each change of it.
