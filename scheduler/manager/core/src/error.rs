@@ -758,7 +758,7 @@ impl Clash {
             }
             Self::Tls { .. } => "`orch ingress ls` shows the source of each certificate".to_owned(),
             Self::HostForCopy { .. } => "give the copy another host name".to_owned(),
-            Self::HostOfCopy { stack, .. } => format!("`orch -p {stack} --copy '' down` frees the name"),
+            Self::HostOfCopy { stack, .. } => format!("choose another host name; if that copy is yours, `orch -p {stack} --copy '' down` frees this one"),
             Self::IngressPort { .. } => "publish another port, or see `orch ingress update --help`".to_owned(),
             Self::PortRange { .. } => "widen the range, or omit the host port to use any free one".to_owned(),
             Self::Exhausted { .. } => {
