@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use anyhow::Result;
-use orch_console::args::{Cli, ClusterCommand, Command, Config, Global, ImageCommand, NodeCommand, SystemCommand, Up};
+use orch_console::args::{
+    Cli, ClusterCommand, Command, Config, Create, Global, ImageCommand, NodeCommand, SnapshotCommand, SystemCommand, Up,
+};
 use orch_console::connect::connect;
 use orch_console::contexts::Contexts;
 use orch_console::dialect::Dialect;
@@ -27,7 +29,7 @@ use orch_stack::lifecycle::{act, ci, create, down, edits, release, scale, up};
 use orch_stack::network::{egress, ingress, port_forward};
 use orch_stack::process::{copy, debug, one_off};
 use orch_stack::project::place::KnownStacks;
-use orch_stack::project::{missing_stack, place, stack_file};
+use orch_stack::project::{missing_stack, place, stack_file, wrong_folder};
 use orch_stack::{logs, snapshot, watch};
 
 use crate::cluster::authority;
@@ -326,23 +328,51 @@ fn follows_folder(command: &Command, name: &str) -> bool {
     is_of_stack && !matches!(command, Command::Ci(_))
 }
 
-/// Keeps a command from changing the stack of another project with the same name.
-async fn spare_other_project(command: &Command, name: &str, settings: &Settings, stacks: &KnownStacks) -> Result<()> {
-    match command {
-        // Compose goes by the name alone, and so do the programs that call it.
-        _ if settings.dialect.is_compose() => Ok(()),
-        Command::Up(args) if args.yes => Ok(()),
-        Command::Create(args) if args.yes => Ok(()),
-        // The next `up` of the other project would take the images of a build for its own.
-        Command::Build(_) => place::refuse_takeover(settings, stacks).await,
-        _ if deploys_routes(command) && !matches!(command, Command::Scale(_)) => {
-            place::refuse_takeover(settings, stacks).await
-        }
-        Command::Exec(_) | Command::Cp(_) => place::refuse_change(settings, stacks).await,
-        Command::Undo(args) if !args.volumes.is_empty() => Ok(()),
-        _ if grammar::is_change(name) && follows_folder(command, name) => place::refuse_change(settings, stacks).await,
-        _ => Ok(()),
+/// Keeps a command from changing the stack of another project with the same name, or from running that project's images.
+async fn spare_other_project(
+    command: &mut Command,
+    name: &str,
+    settings: &Settings,
+    stacks: &KnownStacks,
+) -> Result<()> {
+    // Compose goes by the name alone, and so do the programs that call it.
+    if settings.dialect.is_compose() {
+        return Ok(());
     }
+    if let Command::Up(Up { yes, common, .. }) | Command::Create(Create { yes, common, .. }) = command {
+        let follows_other_project = wrong_folder::check_takeover(settings, stacks, *yes).await?;
+        common.building.build |= follows_other_project && !common.building.no_build;
+        return Ok(());
+    }
+
+    match &*command {
+        // The next `up` of the other project would take the images of a build for its own.
+        Command::Build(_) | Command::Plan(_) | Command::Run(_) | Command::Watch(_) => {
+            return wrong_folder::check_takeover(settings, stacks, false).await.map(drop);
+        }
+        Command::Undo(args) if !args.volumes.is_empty() => return Ok(()),
+        Command::Exec(_) | Command::Cp(_) => {}
+        command if grammar::is_change(name) && follows_folder(command, name) => {}
+        _ => return Ok(()),
+    }
+
+    wrong_folder::refuse_change(settings, stacks, matches!(command, Command::Down(args) if args.erase)).await?;
+    if takes_away(command) { wrong_folder::refuse_unmeant_original(settings, stacks).await } else { Ok(()) }
+}
+
+/// Whether a command stops a stack, or takes its data.
+fn takes_away(command: &Command) -> bool {
+    use Command::{Down, Kill, Reset, Rm, Snapshot, Stop, Undo};
+    matches!(
+        command,
+        Down(_)
+            | Kill(_)
+            | Reset(_)
+            | Rm(_)
+            | Stop(_)
+            | Undo(_)
+            | Snapshot { command: SnapshotCommand::Restore { .. } }
+    )
 }
 
 /// Whether a command applies the routes of a stack file. The copy of `ci` gets no public name: its jobs run side by side.
@@ -351,7 +381,7 @@ fn deploys_routes(command: &Command) -> bool {
     matches!(command, Up(_) | Create(_) | Plan(_) | Run(_) | Scale(_) | Watch(_))
 }
 
-async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Daemon) -> Result<Exit> {
+async fn dispatch(mut command: Command, name: &str, settings: &Settings, daemon: Daemon) -> Result<Exit> {
     let stacks = KnownStacks::default();
     let of_name = place::without_copy_of_folder(settings, &stacks).await;
     let settings = of_name.as_ref().unwrap_or(settings);
@@ -361,7 +391,7 @@ async fn dispatch(command: Command, name: &str, settings: &Settings, daemon: Dae
     let settings = of_copy.as_ref().unwrap_or(settings);
 
     orch_console::deletion::confirm(settings, grammar::is_change(name), || deletion::confirmation(&command, settings))?;
-    spare_other_project(&command, name, settings, &stacks).await?;
+    spare_other_project(&mut command, name, settings, &stacks).await?;
     let with_hosts = if deploys_routes(&command) { place::with_known_hosts(settings, &stacks).await? } else { None };
     let settings = with_hosts.as_ref().unwrap_or(settings);
 

@@ -10,3 +10,4 @@ pub mod names;
 pub mod place;
 pub(crate) mod shown_warnings;
 pub mod stack_file;
+pub mod wrong_folder;

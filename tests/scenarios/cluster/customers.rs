@@ -295,6 +295,72 @@ fn next_customer_gets_neither_the_image_nor_a_volume_of_an_erased_stack() {
 }
 
 #[test]
+fn erasure_waits_for_the_staging_and_leaves_the_next_customer_no_latest_backup() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    let former = client(&hosts, "former", "deploy", &["wiki", "wiki-staging"]);
+    admin.write("pass", "correct-horse");
+    admin.stack(&format!(
+        "name: wiki
+x-snapshots: {{schedule: '30 2 1 1 *', repo: ./backups, passphrase: backup}}
+services: {{db: {{{IDLE}, volumes: ['data:/data']}}}}
+volumes: {{data: {{}}}}
+secrets: {{backup: {{file: pass}}}}"
+    ));
+    admin.up();
+    admin.orch(&["snapshot", "create", "monday"]).ok();
+    admin.orch(&["snapshot", "push", "monday"]).ok();
+    admin.orch(&["up", "-d", "--wait", "--copy", "staging", "--from", "latest"]).ok();
+
+    let erase = ["-p", "wiki", "down", "-v", "--erase"];
+    let first = admin.orch(&erase).ok().says(&["still has the copies wiki-staging"]);
+    assert!(!first.transcript().contains("undo"), "{}", first.transcript());
+    call(&hosts, &former, &["ls"]).ok();
+
+    admin.orch(&["down", "-v", "--copy", "staging"]).ok();
+    admin.orch(&erase).ok().says(&["client former."]);
+    call(&hosts, &former, &["ls"]).fails();
+
+    admin.up();
+    admin.orch(&["up", "-d", "--copy", "staging", "--from", "latest"]).fails().says(&["has no backup of stack wiki"]);
+    admin.orch(&["snapshot", "create", "tuesday"]).ok();
+    admin.orch(&["snapshot", "push", "tuesday"]).ok();
+    admin.orch(&["up", "-d", "--wait", "--copy", "staging", "--from", "latest"]).ok().says(&["tuesday"]);
+}
+
+#[test]
+fn bound_client_removes_no_volume_beside_an_included_folder_after_a_down() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    let ci = client(&hosts, "ci", "deploy", &["shop"]);
+    admin.stack(&format!(
+        "name: shop
+x-snapshots: {{include: [./photos]}}
+services: {{db: {{{IDLE}, volumes: ['data:/data', './photos:/photos']}}}}
+volumes: {{data: {{}}}}"
+    ));
+    admin.up();
+
+    call(&hosts, &ci, &["-p", "shop", "down"]).ok();
+    call(&hosts, &ci, &["volume", "rm", "shop_data"]).fails().says(&["x-snapshots.include"]);
+    admin.orch(&["volume", "inspect", "shop_data"]).ok();
+}
+
+#[test]
+fn erasure_spares_an_image_that_another_stack_names_in_another_way() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    admin.write("Dockerfile", "FROM busybox");
+    admin.stack("name: api\nservices: {web: {build: ., init: true, command: sleep 999}}");
+    admin.up();
+    admin.stack("name: other\nservices: {web: {image: 'api-web:latest', init: true, command: sleep 999}}");
+    admin.up();
+
+    admin.orch(&["-p", "api", "down", "-v", "--erase"]).ok();
+    admin.orch(&["image", "inspect", "api-web"]).ok();
+}
+
+#[test]
 fn ci_is_refused_a_folder_with_code_instead_of_keeping_the_admins() {
     let hosts = cluster();
     let (admin, laptop) = (hosts.host(ADMIN), hosts.host(LAPTOP));

@@ -149,26 +149,75 @@ fn plain_commands_mean_the_only_copy_of_their_folder() {
 
 #[test]
 fn erasure_needs_a_name_wherever_the_folder_may_mean_another_stack() {
-    let host = host_with(&["main", "two", "expiring", "once", "job"]);
-    for folder in ["main", "once", "job"] {
-        orch(&host, folder, &["up", "-d"]).ok();
-    }
+    let host = host_with(&["main", "expiring", "clone", "job"]);
+    let erase = |folder, more: &[&str]| orch(&host, folder, &[more, &["down", "-v", "--erase"]].concat());
+    orch(&host, "main", &["up", "-d"]).ok();
     orch(&host, "main", &["exec", "-T", "db", "sh", "-c", "echo orders >/data/who"]).ok();
-    for (folder, copy) in [("two", "a"), ("two", "b"), ("job", "c")] {
-        orch(&host, folder, &["up", "-d", "--copy", copy]).ok();
-    }
-    orch(&host, "expiring", &["up", "-d", "--copy", "d", "--ttl", "1h"]).ok();
-    orch(&host, "expiring", &["down", "-v", "--erase", "--copy", "d"]).ok();
-    orch(&host, "job", &["down", "-v", "--erase", "--copy", "c"]).ok();
+    orch(&host, "expiring", &["up", "-d", "--copy", "a", "--ttl", "1h"]).ok();
+    erase("expiring", &["--copy", "a"]).ok();
+    orch(&host, "clone", &["run", "--rm", "-T", "db", "true"]).ok();
 
-    for folder in ["two", "expiring", "once"] {
-        orch(&host, folder, &["down", "-v", "--erase"]).fails().says(&["stack shop stays", "first or last", "-p shop"]);
+    for (folder, more) in [("expiring", &[][..]), ("clone", &[]), ("clone", &["--copy", ""])] {
+        erase(folder, more).fails().says(&["stack shop stays", "the only one", "-p shop"]);
     }
-    orch(&host, "job", &["down", "-v", "--erase"]).fails().says(&["its copy shop-c", "--copy NAME"]);
+    orch(&host, "main", &["up", "-d", "--copy", "b"]).ok();
+    erase("main", &["--copy", "b"]).ok();
+    erase("main", &[]).fails().says(&["its copy b", "--copy NAME"]);
+    orch(&host, "job", &["up", "-d"]).ok();
+    erase("job", &[]).fails().says(&["the only one"]);
     assert_eq!(orch(&host, "main", &["exec", "-T", "db", "cat", "/data/who"]).ok().text(), "orders");
 
-    orch(&host, "main", &["down", "-v", "--erase"]).ok();
+    // A stack of its own can have the name of a copy.
+    orch(&host, "clone", &["-p", "shop-eu", "up", "-d"]).ok();
+    orch(&host, "clone", &["-p", "shop-eu", "down", "-v"]).ok();
+    erase("main", &["--copy", "eu"]).fails().says(&["shop-eu stays: it is not a copy"]);
+
+    erase("main", &["-p", "shop"]).ok();
+    assert_eq!(host.orch(&["ls", "-q"]).ok().text(), "");
+}
+
+#[test]
+fn folder_with_only_copies_takes_nothing_from_the_original() {
+    let host = host_with(&["main", "branch"]);
+    orch(&host, "main", &["up", "-d"]).ok();
+    orch(&host, "branch", &["up", "-d", "--copy", "a"]).ok();
+    orch(&host, "branch", &["-p", "shop", "run", "--rm", "-T", "db", "true"]).ok();
+    assert_eq!(orch(&host, "branch", &["ps", "--format", "json"]).ok().json_lines()[0]["stack"], "shop-a");
+
+    orch(&host, "branch", &["up", "-d", "--copy", "b"]).ok();
+    for command in [&["down", "-v"][..], &["stop"], &["rm", "-fsv"], &["snapshot", "restore", "monday"]] {
+        orch(&host, "branch", command).fails().says(&["only copies of it (a, b)", "--copy a", "-p shop"]);
+    }
+    orch(&host, "branch", &["-p", "shop", "down"]).ok();
     assert_eq!(host.orch(&["ls", "-q"]).ok().lines(), ["shop-a", "shop-b"]);
+}
+
+#[test]
+fn next_project_with_a_name_gets_nothing_of_the_former_one() {
+    let host = host_with(&[]);
+    for folder in ["acme", "globex"] {
+        host.write(&format!("{folder}/compose.yaml"), &STACK.replace("image: busybox", "build: ."));
+        host.write(&format!("{folder}/Dockerfile"), &format!("FROM busybox\nRUN echo {folder} >/who"));
+        set_origin(&host, folder, &format!("https://git.example/{folder}/shop"));
+    }
+    orch(&host, "acme", &["up", "-d"]).ok();
+    orch(&host, "acme", &["snapshot", "create", "monday"]).ok();
+    let as_copy = ["-p", "shop", "--copy", "demo", "up", "-d", "--from", "monday"];
+    orch(&host, "globex", &as_copy).fails().says(&["stack shop belongs to another project"]);
+
+    orch(&host, "acme", &["down", "-v"]).ok();
+    orch(&host, "globex", &["up", "-d"]).fails().says(&["another project", "ls -a", "--erase"]);
+    orch(&host, "globex", &["snapshot", "rm", "monday"]).fails().says(&["stack shop stays"]);
+
+    // Only the trash and the image are left.
+    orch(&host, "acme", &["snapshot", "rm", "monday"]).ok();
+    orch(&host, "globex", &["up", "-d"]).ok();
+    assert_eq!(orch(&host, "globex", &["exec", "-T", "db", "cat", "/who"]).ok().text(), "globex");
+    orch(&host, "globex", &["down", "-v", "--erase"]).fails().says(&["the only one"]);
+    for command in [&["down", "-v", "--erase"][..], &["-p", "shop", "down", "-v", "--erase"]] {
+        orch(&host, "acme", command).fails().says(&["stack shop stays: it belongs to another project"]);
+    }
+    orch(&host, "globex", &["exec", "-T", "db", "true"]).ok();
 }
 
 #[test]

@@ -36,8 +36,23 @@ pub async fn make(
     goal: Goal,
 ) -> Result<(Option<Follow>, Vec<String>), ClientError> {
     let is_down = matches!(change.effect, Effect::Down(_));
-    let ChangeResponse { applied, services, is_whole, images, .. } =
-        send(client, stack, change, Some(goal.clone())).await?;
+    let response = send(client, stack, change, Some(goal.clone())).await?;
+    Ok(what_follows(stack, response, goal, is_down))
+}
+
+/// [`make`] for the `down` of an erasure. Its notes say where data stays, which the erasure changes.
+pub async fn remove_before_erasure(
+    client: &Client,
+    stack: &str,
+    change: Change,
+) -> Result<(Option<Follow>, Vec<String>), ClientError> {
+    let response = client.change(stack, &ChangeRequest { change, goal: Some(Goal::Removed) }).await?;
+    printer::warnings(&response.applied.warnings);
+    Ok(what_follows(stack, response, Goal::Removed, true))
+}
+
+fn what_follows(stack: &str, response: ChangeResponse, goal: Goal, is_down: bool) -> (Option<Follow>, Vec<String>) {
+    let ChangeResponse { applied, services, is_whole, images, .. } = response;
     let follow = services.map(|names| {
         let services = if is_whole && (is_down || goal != Goal::Removed) {
             Services::All
@@ -50,7 +65,7 @@ pub async fn make(
             shows_plan: false,
         }
     });
-    Ok((follow, images))
+    (follow, images)
 }
 
 /// Removes services, and waits silently until they are gone. `volumes`: with their anonymous volumes.

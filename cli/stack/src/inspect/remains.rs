@@ -70,13 +70,12 @@ fn place(folder: &FolderView) -> String {
     if folder.node.is_empty() { folder.path.clone() } else { format!("{} on {}", folder.path, folder.node) }
 }
 
-/// Names the folders, backups and copies of an erased stack.
+/// Names the folders and backups of an erased stack.
 pub(crate) async fn note_other_data(client: &Client, stack: &str) {
     let Some(remains) = of_stack(client, stack).await else { return };
 
     let mut places: Vec<String> = remains.folders.iter().map(place).collect();
     places.extend(remains.repositories.iter().map(|repo| format!("the repository {repo}")));
-    places.extend(remains.copies.iter().map(|copy| format!("its copy {copy}")));
     if !places.is_empty() {
         printer::say(notice::stack_has_other_data(&stack, &places.join(", ")));
     }
@@ -90,6 +89,6 @@ pub(crate) async fn print_planned_erasure(client: &Client, stack: &str) {
     let notifications = remains.notifications.iter().map(|name| format!("end notification {name} for this stack"));
     let images = remains.own_images.iter().map(|name| format!("remove image {name} from all nodes"));
     for step in clients.chain(notifications).chain(images) {
-        printer::message(&format!("would {step}, if no container or volume stays"));
+        printer::message(&format!("would {step}, if no container, volume or copy stays"));
     }
 }

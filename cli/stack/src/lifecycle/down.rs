@@ -18,8 +18,8 @@ use crate::client::legacy;
 use crate::compose::compose_project;
 use crate::compose::differences::Comparison;
 use crate::follow::{change, follow};
-use crate::project::place;
 use crate::project::stack_file::outline;
+use crate::project::wrong_folder;
 use crate::{snapshot_work, trash};
 
 /// Removes a stack and waits until it is gone.
@@ -32,7 +32,7 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
     };
     compose_project::refuse_while_served(&client, &stack).await?;
     if args.erase {
-        place::refuse_unnamed_erasure(settings, &client, &stack).await?;
+        wrong_folder::refuse_doubtful_erasure(settings, &client, &stack).await?;
     }
     if let Effect::Down(options) = &mut change.effect
         && options.named_volumes
@@ -53,7 +53,13 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         crate::progress::report_planned(settings, &response.applied.plan);
         return Ok(Exit::Done);
     }
-    let removal = change::make(&client, &stack, change, Goal::Removed);
+    let removal = async {
+        if args.erase {
+            change::remove_before_erasure(&client, &stack, change).await
+        } else {
+            change::make(&client, &stack, change, Goal::Removed).await
+        }
+    };
     let (what, images) = snapshot_work::show_snapshot_during(settings, &client, &stack, removal).await?;
     comparison.note_down(&client, what.as_ref().map(|what| &what.expected.applied.plan)).await;
     if let Some(what) = &what {

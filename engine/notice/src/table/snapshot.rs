@@ -127,6 +127,8 @@ kinds! {
         "snapshots still have data; `orch -p {stack} snapshot rm {names}` removes them";
     Warning repeats erasure_incomplete(stack)
         "stack {stack} still has containers or volumes, so its clients keep their access; `orch -p {stack} down -v --erase` erases all";
+    Warning repeats erasure_waits_for_copies(stack, copies, first)
+        "stack {stack} still has the copies {copies}, so its clients keep their access; erase each copy, as with `orch -p {first} --copy '' down -v --erase`, and then {stack} again";
     Note once stack_has_other_data(stack, places)
         "data of stack {stack} stays in {places}";
     Warning repeats undo_goes_on(stack)

@@ -93,7 +93,7 @@ fn without_sent_files(stack: &str, images: BTreeSet<String>) -> Vec<String> {
 /// otherwise lift the protections of an admin, and lock her colleagues out.
 pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<Erased, ErrorDetail> {
     let mut erased = data.erase_trash_of(stack).await?;
-    if !server.control.read(|state| state.is_erasable(stack)) {
+    if server.control.read(|state| state.has_containers_or_volumes(stack)) {
         erased.warnings.push(notice::erasure_incomplete(&stack));
         return Ok(erased);
     }
@@ -106,8 +106,18 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
         return Ok(erased);
     }
 
+    let mut copies = Vec::from_iter(server.control.read(|state| state.with_copies(stack)));
+    copies.retain(|name| server.control.read(|state| state.has_containers_or_volumes(name)));
+    if let Some(first) = copies.first() {
+        erased.warnings.push(notice::erasure_waits_for_copies(&stack, &copies.join(", "), first));
+        return Ok(erased);
+    }
+
     legacy::require_end_of_grants(&server.control).await?;
-    let remains = server.control.read(|state| state.remains().remove(stack)).unwrap_or_default();
+    let remains = server.control.read(|state| {
+        let mut all = state.remains();
+        Vec::from_iter(state.with_copies(stack).iter().filter_map(|name| all.remove(name)))
+    });
     // The next stack of this name would take them for its own builds.
     let images = server.control.read(|state| state.own_images(stack));
     let (removed, warnings) = remove_images(server, &images).await;
@@ -115,8 +125,10 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
     erased.warnings.extend(warnings);
 
     data.propose(DataCommand::EndGrants { stack: stack.to_owned() }).await?;
-    erased.clients = Vec::from_iter(remains.clients);
-    erased.notifications = Vec::from_iter(remains.notifications);
+    let clients: BTreeSet<_> = remains.iter().flat_map(|remains| remains.clients.clone()).collect();
+    let notifications: BTreeSet<_> = remains.into_iter().flat_map(|remains| remains.notifications).collect();
+    erased.clients = Vec::from_iter(clients);
+    erased.notifications = Vec::from_iter(notifications);
     Ok(erased)
 }
 

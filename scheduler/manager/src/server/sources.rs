@@ -39,23 +39,33 @@ fn sources(state: &State, is_bound: bool) -> Vec<StackSource> {
         .chain(state.places.keys())
         .collect();
 
+    let remains = state.remains();
+
     let mut sources = Vec::new();
     for name in names {
+        let places = state.places.get(name).cloned().unwrap_or_default();
         let project = match (state.stacks.get(name), state.releases.get(name)) {
             (Some(stack), _) => StackSource {
                 repository: stack.repository.clone(),
                 is_deployed: true,
                 ..of_project(&stack.files, &stack.data)
             },
-            (None, Some(releases)) => of_project(&releases.files, &releases.data),
-            (None, None) => StackSource::default(),
+            // It had a time to live, or an earlier version has deployed it.
+            (None, Some(releases)) if places.files.is_empty() || releases.data.expires_at.is_some() => {
+                of_project(&releases.files, &releases.data)
+            }
+            (None, _) => StackSource {
+                files: places.files,
+                repository: places.repository,
+                copy: places.copy,
+                ..StackSource::default()
+            },
         };
-        let places = state.places.get(name).cloned().unwrap_or_default();
         sources.push(StackSource {
             may_return: state.may_return(name),
             projects: places.projects,
             applied: places.applied,
-            copy: if project.files.is_empty() { places.copy } else { project.copy.clone() },
+            is_claimed: remains.get(name).is_some_and(|remains| state.is_claimed(name, remains)),
             name: name.clone(),
             has_volumes: with_volumes.contains(name),
             hosts: hosts(state, name),

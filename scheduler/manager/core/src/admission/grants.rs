@@ -454,6 +454,14 @@ fn sign(grants: &mut Grants, author: &str) {
     }
 }
 
+/// The repository of an image: its name without tag, digest and default registry.
+pub(crate) fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
+    let name = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/")).unwrap_or(name);
+    name.strip_prefix("library/").unwrap_or(name)
+}
+
 /// `None` = the grant is not that of a route.
 pub(crate) fn route_host_and_path(grant: &Grant) -> Option<(&str, &str)> {
     if let Grant::Route { host, path, .. } = grant { Some((host, path)) } else { None }

@@ -33,10 +33,14 @@ pub(super) fn is_same_data(one: &StackSnapshot, other: &StackSnapshot) -> Option
     verdicts.reduce(|all, one| all && one)
 }
 
-/// Sorts the backups of a stack into series. Those of a stack copy have other volumes, and are left out.
-fn series_of<'b>(stack: &str, backups: &'b [(String, StackSnapshot)]) -> Vec<Series<'b>> {
+/// Sorts the backups of a stack into series. Those of a stack copy have other volumes, and are left out, as are those of an erased stack.
+fn series_of<'b>(state: &State, stack: &str, backups: &'b [(String, StackSnapshot)]) -> Vec<Series<'b>> {
     let mut all: Vec<Series<'b>> = Vec::new();
-    for (cluster, backup) in backups.iter().filter(|(_, backup)| backup.taker() == stack) {
+    for (cluster, backup) in backups {
+        if backup.taker() != stack || state.is_before_erasure(stack, backup.created_at) {
+            continue;
+        }
+
         let continues =
             |series: &&mut Series<'b>| series.cluster == cluster && is_same_data(series.last(), backup) != Some(false);
         match all.iter_mut().rfind(continues) {
@@ -59,7 +63,7 @@ impl State {
         backups: &'b [(String, StackSnapshot)],
         trusts_present: bool,
     ) -> Result<Option<&'b StackSnapshot>, Refusal> {
-        let all = series_of(stack, backups);
+        let all = series_of(self, stack, backups);
         let mut fitting: Vec<&Series<'b>> = all.iter().filter(|series| !self.is_continued(series, &all)).collect();
 
         let present = fitting.iter().copied().filter(|series| self.is_present(series));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use orch_spec::id::NodeId;
 use orch_spec::sent_files;
 
+use crate::admission::grants::repository;
 use crate::answer::Changes;
 use crate::error::Refusal;
 use crate::moment::Moment;
@@ -19,7 +20,7 @@ pub struct Remains {
     pub repositories: BTreeSet<String>,
     /// The folders that it has written to, each with its node. A user may have deleted them.
     pub folders: BTreeSet<(String, NodeId)>,
-    /// Its copies that are deployed.
+    /// Its copies that have containers or volumes.
     pub copies: BTreeSet<String>,
     /// The clients that are bound to it.
     pub clients: BTreeSet<String>,
@@ -65,17 +66,40 @@ impl State {
         }
 
         // A copy needs no original, as in CI. So it does not make a name one that is left.
-        for stack in self.stacks.values() {
-            if let Some(remains) = stack.data.copy.as_ref().and_then(|copy| all.get_mut(&copy.original)) {
-                remains.copies.insert(stack.name.clone());
+        for (original, name) in self.known_copies() {
+            if let Some(remains) = all.get_mut(original)
+                && self.has_containers_or_volumes(name)
+            {
+                remains.copies.insert(name.clone());
             }
         }
         all
     }
 
-    /// Whether a stack has neither containers nor volumes. The next owner of its name would get those.
-    pub fn is_erasable(&self, stack: &str) -> bool {
-        !self.stacks.contains_key(stack) && self.volumes.values().all(|volume| volume.stack != stack)
+    /// Whether the project of a name has left more than folders and trash, and no erasure has followed.
+    pub fn is_claimed(&self, stack: &str, remains: &Remains) -> bool {
+        let Remains { volumes, snapshots, repositories, folders: _, copies, clients, notifications } = remains;
+        let is_erased = self.places.get(stack).is_some_and(|places| places.is_erased);
+        !is_erased
+            && [volumes, snapshots, repositories, copies, clients, notifications].iter().any(|left| !left.is_empty())
+    }
+
+    /// A stack and its copies, also the removed ones. The next owner of the name would get what any of them has.
+    pub fn with_copies(&self, stack: &str) -> BTreeSet<String> {
+        let copies = self.known_copies().filter(|(original, _)| *original == stack);
+        copies.map(|(_, name)| name.clone()).chain([stack.to_owned()]).collect()
+    }
+
+    /// The original and the stack of each copy that is deployed or has a record.
+    fn known_copies(&self) -> impl Iterator<Item = (&str, &String)> {
+        let deployed = self.stacks.values().filter_map(|stack| Some((&stack.name, &stack.data.copy.as_ref()?.name)));
+        let recorded = self.places.iter().filter_map(|(name, places)| Some((name, places.copy.as_ref()?)));
+        deployed.chain(recorded).filter_map(|(name, copy)| Some((name.strip_suffix(copy)?.strip_suffix('-')?, name)))
+    }
+
+    /// Whether a stack is deployed, or has left volumes.
+    pub fn has_containers_or_volumes(&self, stack: &str) -> bool {
+        self.stacks.contains_key(stack) || self.volumes.values().any(|volume| volume.stack == stack)
     }
 
     /// The images that a stack has built under their default names, and those of its sent files. No other stack uses them.
@@ -92,17 +116,30 @@ impl State {
         }
 
         for (_, grants) in self.grants.iter().filter(|(other, _)| *other != stack && self.may_return(other)) {
-            own.retain(|image| !grants.all().any(|grant| matches!(grant, Grant::Image(used) if used == image)));
+            for grant in grants.all() {
+                if let Grant::Image(used) = grant {
+                    own.retain(|image| repository(image) != repository(used));
+                }
+            }
         }
         own
     }
 
     /// See [`DataCommand::EndGrants`](crate::DataCommand::EndGrants). It keeps where the stack's folders and backups are: those stay.
     pub(super) fn end_grants(&mut self, moment: Moment, stack: &str, changes: &mut Changes) -> Result<(), Refusal> {
-        if !self.is_erasable(stack) {
-            return Err(Refusal::Busy { stack: stack.to_owned() });
+        let names = self.with_copies(stack);
+        if let Some(name) = names.iter().find(|name| self.has_containers_or_volumes(name)) {
+            return Err(Refusal::Busy { stack: name.clone() });
         }
 
+        for name in &names {
+            self.end_grants_of(moment, name, changes)?;
+        }
+        self.event(moment, "stack", "erase", stack, stack, stack, &[]);
+        Ok(())
+    }
+
+    fn end_grants_of(&mut self, moment: Moment, stack: &str, changes: &mut Changes) -> Result<(), Refusal> {
         // A client or a notification without any stack would have all of them.
         let is_only_stack = |stacks: &BTreeSet<String>| stacks.len() == 1 && stacks.contains(stack);
         let clients = self.security.clients.iter().filter(|(_, client)| is_only_stack(&client.stacks));
@@ -127,7 +164,18 @@ impl State {
         for snapshot in self.snapshots.values_mut() {
             snapshot.is_of_erased_stack |= snapshot.stack == stack || snapshot.taker() == stack;
         }
-        self.event(moment, "stack", "erase", stack, stack, stack, &[]);
+        if let Some(record) = self.stack_backups.get_mut(stack) {
+            record.erased_at = Some(moment.now_ms);
+            (record.verified_at, record.verify_error) = (None, None);
+        }
+        if let Some(places) = self.places.get_mut(stack) {
+            places.is_erased = true;
+        }
         Ok(())
+    }
+
+    /// Whether a backup of this time is of an erased stack with the same name.
+    pub(super) fn is_before_erasure(&self, stack: &str, created_at: u64) -> bool {
+        self.stack_backups.get(stack).and_then(|record| record.erased_at).is_some_and(|erased| created_at <= erased)
     }
 }

@@ -24,7 +24,12 @@ impl State {
         if is_new && let Some(present) = self.stacks.get(&planned.name) {
             places.add_project(&present.files);
         }
+        if std::mem::take(&mut places.is_erased) {
+            places.projects.clear();
+        }
         places.add_project(&planned.files);
+        places.files.clone_from(&planned.files);
+        places.repository.clone_from(&planned.repository);
         places.copy = planned.data.copy.as_ref().map(|copy| copy.name.clone());
         places.applied = self.index;
 

@@ -142,13 +142,14 @@ impl State {
         let mut listed = self.listed_snapshots(Some(&stack.name)).into_iter();
         let taken =
             listed.rfind(|snapshot| snapshot.cause == Cause::Schedule && !snapshot.is_imported).map(KnownBackup::of);
-        match (&policy.repo, self.stack_backups.get(&stack.name)) {
+        let newest = match (&policy.repo, self.stack_backups.get(&stack.name)) {
             (None, _) => taken,
             (Some(repo), Some(_)) => self.known_backup(&stack.name, repo).cloned(),
             // The last run was one of 0.2.0, which has recorded only its success.
             (Some(_), None) if stack.data.repository.is_some() && stack.data.snapshot_error.is_none() => taken,
             (Some(_), None) => None,
-        }
+        };
+        newest.filter(|backup| !self.is_before_erasure(&stack.name, backup.created_at))
     }
 
     /// The newest backup of a stack that this cluster has seen in a repository.
@@ -158,7 +159,9 @@ impl State {
 
     /// The repositories that are known to have backups of a stack.
     pub fn repositories_of(&self, stack: &str) -> BTreeSet<String> {
-        let known = self.stack_backups.get(stack).into_iter().flat_map(|record| record.newest.keys().cloned());
+        let known = self.stack_backups.get(stack).into_iter().flat_map(|record| &record.newest);
+        let known =
+            known.filter(|(_, backup)| !self.is_before_erasure(stack, backup.created_at)).map(|(repo, _)| repo.clone());
         // A schedule of 0.2.0 has recorded only that it has used its own.
         let used = self.settings_of(stack).filter(|settings| settings.repository.is_some());
         known.chain(used.and_then(|settings| settings.scheduled()?.repo)).collect()

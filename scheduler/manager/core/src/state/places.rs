@@ -15,6 +15,12 @@ const KEPT_PROJECTS: usize = 16;
 pub struct Places {
     /// The folders from which a stack file was applied: the first one, and the latest ones.
     pub projects: Vec<String>,
+    /// The files that were applied last.
+    pub files: Vec<String>,
+    /// Their git repository.
+    pub repository: Option<String>,
+    /// An admin has erased the stack since. The next project starts a new list of folders.
+    pub is_erased: bool,
     /// The stack's name as a copy.
     pub copy: Option<String>,
     /// The folders with data that a `down -v` has left, each with its node.

@@ -87,6 +87,9 @@ pub struct BackupRecord {
     pub verified_until: u64,
     /// Why the last verification of its newest backup has failed, until one succeeds.
     pub verify_error: Option<String>,
+    /// When an admin has last erased the stack, milliseconds since the epoch. Earlier backups may be another owner's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub erased_at: Option<u64>,
     /// The repositories that the next push repairs first.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub damaged: BTreeSet<String>,

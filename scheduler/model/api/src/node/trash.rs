@@ -138,7 +138,7 @@ pub struct StackRemains {
     pub repositories: Vec<String>,
     /// The folders that it has written to.
     pub folders: Vec<crate::node::host_paths::FolderView>,
-    /// Its copies that are deployed.
+    /// Its copies that have containers or volumes.
     pub copies: Vec<String>,
     /// The clients that are bound to it.
     pub clients: Vec<String>,

@@ -366,7 +366,7 @@ pub struct StackSource {
     pub name: String,
     /// Absolute paths of its files.
     pub files: Vec<String>,
-    /// Their git repository and the folder in it, such as `example.com/acme/shop#deploy`. Only while the stack is deployed.
+    /// Their git repository and the folder in it, such as `example.com/acme/shop#deploy`.
     pub repository: Option<String>,
     /// Its name as a copy.
     pub copy: Option<String>,
@@ -376,6 +376,8 @@ pub struct StackSource {
     pub is_deployed: bool,
     /// It has named volumes.
     pub has_volumes: bool,
+    /// Its project has volumes, snapshots, backups, copies, clients or notifications under this name, and has not been erased.
+    pub is_claimed: bool,
     /// It is deployed, or is an original that `down` has left with its data.
     pub may_return: bool,
     /// The folders from which a stack file was applied, also before a `down -v`. Not for a stack with a time to live.

@@ -5,17 +5,9 @@ use orch_spec::sent_files;
 use super::Keeper;
 use super::granted::is_root_by_record;
 use crate::admission::bound::Bound;
-use crate::admission::grants::{given_among, host_rights, is_given, present_revisions};
+use crate::admission::grants::{given_among, host_rights, is_given, present_revisions, repository};
 use crate::error::{Forbidden, Refusal};
 use crate::state::{Grant, Initiator, Revision, State};
-
-/// The repository of an image: its name without tag, digest and default registry.
-fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
-    let name = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/")).unwrap_or(name);
-    name.strip_prefix("library/").unwrap_or(name)
-}
 
 /// Whether a reference may lead to sent files without their name, which says whose they are.
 fn is_anonymous(image: &str) -> bool {
