@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use orch_api::control::ServiceView;
 use orch_api::exposition::{Column, Exposition, Kind, Labels, gauge};
-use orch_core::{MemberRole, NodeState, State, state_word};
+use orch_core::{MemberRole, NodeState, Stack, State, state_word};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::Standing;
@@ -182,9 +182,11 @@ fn tasks(state: &State, out: &mut Exposition) {
     let mut restarts = out.metric("orch_task_restarts_total", Kind::Counter, "Restarts of a task that has had any.");
     for task in state.tasks.values() {
         let word = if view::down_node(state, task).is_some() { "unreachable" } else { state_word(task.status.state) };
-        *counts.entry((&task.stack, &task.service, word)).or_default() += 1;
+        let record = state.stacks.get(&task.stack).and_then(|stack| stack.services.get(&task.service));
+        let service = record.and_then(|record| record.job(&task.service)).unwrap_or(&task.service);
+        *counts.entry((&task.stack, service, word)).or_default() += 1;
         if task.status.restarts > 0 {
-            let labels = Labels::new(&[("stack", &task.stack), ("service", &task.service), ("task", task.id.as_str())]);
+            let labels = Labels::new(&[("stack", &task.stack), ("service", service), ("task", task.id.as_str())]);
             restarts.sample(&labels, f64::from(task.status.restarts));
         }
     }
@@ -193,6 +195,31 @@ fn tasks(state: &State, out: &mut Exposition) {
     for ((stack, service, word), count) in counts {
         states.sample(&Labels::new(&[("stack", stack), ("service", service), ("state", word)]), f64::from(count));
     }
+}
+
+/// The services of a stack's file. The tasks of a job's runs count as the job's: a series for each run would grow without end.
+fn declared_services<'s>(state: &State, stack: &'s Stack) -> BTreeMap<&'s str, ServiceView> {
+    let views = stack
+        .services
+        .iter()
+        .filter_map(|(name, service)| Some((name, service.job(name), view::service(state, &stack.name, name, false)?)));
+
+    let mut declared = BTreeMap::new();
+    let mut runs = Vec::new();
+    for (name, job, view) in views {
+        match job {
+            Some(job) => runs.push((job, view)),
+            None => drop(declared.insert(name.as_str(), view)),
+        }
+    }
+
+    for (job, run) in runs {
+        if let Some(job) = declared.get_mut(job) {
+            job.running += run.running;
+            job.ready += run.ready;
+        }
+    }
+    declared
 }
 
 /// What the leader knows about nodes and services.
@@ -224,8 +251,7 @@ fn cluster(state: &State, out: &mut Exposition) {
 
     let mut rows: Vec<(Labels, ServiceView)> = Vec::new();
     for (stack, record) in state.stacks.iter() {
-        for name in record.services.keys() {
-            let Some(service) = view::service(state, stack, name, false) else { continue };
+        for (name, service) in declared_services(state, record) {
             rows.push((Labels::new(&[("stack", stack), ("service", name)]), service));
         }
     }
