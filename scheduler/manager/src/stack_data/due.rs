@@ -1,7 +1,7 @@
 //! Carries out the steps that the state or the clock makes due. A new leader finds the same ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use orch_api::clock::now_ms;
 use orch_api::error::{ErrorCode, ErrorDetail};
@@ -20,8 +20,10 @@ use crate::peer::link::AbortOnDrop;
 const DUE_READ_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest sleep while something is due at a time: the clock may be set meanwhile.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long nothing expires under a new leader: clients could not renew a time to live before.
+/// How long nothing expires under a new leader, or after a pause of its host: clients could not renew a time to live before.
 const EXPIRY_DELAY: Duration = Duration::from_secs(5);
+/// A timer that is this late shows a pause of the host, or a step of its clock.
+const PAUSE: Duration = Duration::from_secs(3);
 /// How long a restore waits for the report of a new volume. Until that, its data counts as missing.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -71,19 +73,22 @@ pub(super) async fn run(data: Data) {
     let mut applied = data.control().watch();
     let mut leadership = data.control().leadership();
     let mut running: BTreeMap<Work, AbortOnDrop> = BTreeMap::new();
-    // The term in which this manager leads, and since when.
+    // The term in which this manager leads, and since when without a pause.
     let mut led_since: Option<(u64, Instant)> = None;
+    // By the wall clock: the monotonic one stands still in a suspended host.
+    let mut expected_at: Option<SystemTime> = None;
 
     loop {
         applied.mark_unchanged();
+        let now = now_ms();
+        let has_paused = expected_at.is_some_and(|at| at + PAUSE < orch_api::clock::now());
         let present = leadership.borrow_and_update().clone();
         led_since = match led_since {
             _ if !present.is_leader => None,
-            Some((term, since)) if term == present.term => Some((term, since)),
+            Some((term, since)) if term == present.term && !has_paused => Some((term, since)),
             _ => Some((present.term, Instant::now())),
         };
 
-        let now = now_ms();
         let read_from = Instant::now();
         let (mut work, next) = match led_since {
             Some((_, since)) => {
@@ -106,6 +111,7 @@ pub(super) async fn run(data: Data) {
         }
 
         let rest = next.map(|next| Duration::from_millis(next - now).min(CLOCK_CHECK_INTERVAL));
+        expected_at = rest.map(|rest| SystemTime::UNIX_EPOCH + Duration::from_millis(now) + rest);
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
