@@ -1,7 +1,6 @@
 //! `secret …` and `config ls|create|inspect|update|rm`: external secrets and configs, which stacks refer to by name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -12,6 +11,7 @@ use orch_console::args::{ObjectCommand, ServiceWait};
 use orch_console::cells::ago;
 use orch_console::connect::connect;
 use orch_console::exit::Exit;
+use orch_console::input_file;
 use orch_console::notation::labels;
 use orch_console::printer::{self, Format};
 use orch_console::settings::Settings;
@@ -27,13 +27,12 @@ const CONTENT_READ_MAX_BYTES: u64 = 2 << 20;
 
 /// Content of a file, or of standard input for `-`.
 fn content(file: &str) -> Result<Arc<ContentBytes>> {
-    let mut bytes = Vec::new();
-    if file == "-" {
-        std::io::stdin().lock().take(CONTENT_READ_MAX_BYTES).read_to_end(&mut bytes).context("read standard input")?;
+    let bytes = if file == "-" {
+        input_file::read(std::io::stdin().lock(), CONTENT_READ_MAX_BYTES).context("read standard input")?
     } else {
         let opened = std::fs::File::open(file).with_context(|| format!("open {file}"))?;
-        opened.take(CONTENT_READ_MAX_BYTES).read_to_end(&mut bytes).with_context(|| format!("read {file}"))?;
-    }
+        input_file::read(opened, CONTENT_READ_MAX_BYTES).with_context(|| format!("read {file}"))?
+    };
     Ok(Arc::new(ContentBytes(bytes)))
 }
 

@@ -15,6 +15,7 @@ pub mod docker_target;
 pub mod exit;
 mod flag_values;
 pub mod grammar;
+pub mod input_file;
 pub mod mac_ports;
 pub mod next_step;
 pub mod notation;

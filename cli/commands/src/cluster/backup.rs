@@ -269,10 +269,9 @@ async fn volumes_with_data(client: &Client, backup: &Summary) -> Result<Vec<Stri
 fn decrypt(args: &ClusterRestore, daemon: Daemon) -> Result<(Vec<u8>, Summary)> {
     let name = args.file.display();
     let file = if is_stdio(&args.file) {
-        let mut bytes = Vec::new();
-        std::io::stdin().lock().read_to_end(&mut bytes).map(|_| bytes)
+        age::read(std::io::stdin().lock())
     } else {
-        std::fs::read(&args.file)
+        std::fs::File::open(&args.file).and_then(age::read)
     };
     let file = file.with_context(|| format!("read {name}"))?;
     let content = match &args.key {

@@ -1,10 +1,11 @@
 //! Finds Dockerfile and ignore file in a build context that is an archive, without unpacking it.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Seek};
+use std::io::{BufReader, Seek};
 use std::path::{Component, Path};
 
 use anyhow::{Context, Result};
+use orch_console::input_file::{self, MAX_DOCKERFILE_BYTES};
 
 /// What a build needs to know before the archive is sent.
 #[derive(Debug, Default, PartialEq)]
@@ -30,8 +31,8 @@ pub(super) fn texts(mut file: &File, dockerfile: &str) -> Result<Option<Texts>> 
         };
         let path = plain(&entry.path()?);
         let mut read = || -> Result<String> {
-            let mut text = Vec::new();
-            entry.read_to_end(&mut text).context("read the archive on standard input")?;
+            let text = input_file::read(&mut entry, MAX_DOCKERFILE_BYTES)
+                .context("read the Dockerfile or its ignore file from the archive on standard input")?;
             Ok(String::from_utf8_lossy(&text).into_owned())
         };
         if path == plain(Path::new(dockerfile)) {

@@ -12,6 +12,7 @@ use orch_api::client::Client;
 use orch_api::routes;
 use orch_console::args::ImageBuild;
 use orch_console::exit::{Exit, Failure};
+use orch_console::input_file::{self, MAX_DOCKERFILE_BYTES};
 use orch_console::settings::Settings;
 use orch_console::{credentials, notation, printer};
 use orch_dockerfile::evaluate::remote_source;
@@ -275,8 +276,7 @@ fn is_reached_by_ssh(text: &str) -> bool {
 }
 
 fn text_of(source: &mut impl Read) -> Result<String> {
-    let mut text = Vec::new();
-    source.read_to_end(&mut text).context("read the Dockerfile")?;
+    let text = input_file::read(source, MAX_DOCKERFILE_BYTES).context("read the Dockerfile")?;
     String::from_utf8(text).map_err(|_| Failure::new(Exit::Failed, "the Dockerfile is not UTF-8").into())
 }
 

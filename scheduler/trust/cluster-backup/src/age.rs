@@ -156,6 +156,19 @@ fn encrypt_at(content: &[u8], lock: Lock<'_>, cost: u8) -> Vec<u8> {
     written.expect("writing to memory does not fail")
 }
 
+/// Reads a file for [`decrypt`]. Of a file in another format it reads only the beginning, which `decrypt` refuses.
+///
+/// # Errors
+/// Those of the source.
+pub fn read(mut source: impl Read) -> std::io::Result<Vec<u8>> {
+    let mut file = Vec::new();
+    source.by_ref().take(FORMAT.len() as u64).read_to_end(&mut file)?;
+    if file == FORMAT {
+        source.read_to_end(&mut file)?;
+    }
+    Ok(file)
+}
+
 /// Decrypts a file.
 ///
 /// # Errors

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use orch_api::build::{BuildContext, BuildRequest, SecretBytes};
 use orch_console::exit::{Exit, Failure};
+use orch_console::input_file::{self, MAX_DOCKERFILE_BYTES};
 use orch_dockerfile::cache_location::CacheLocation;
 use orch_dockerfile::evaluate::{Evaluation, NamedContext, Request, evaluate};
 use orch_dockerfile::parse::parse;
@@ -64,7 +65,8 @@ pub(super) fn dockerfile(service: &str, spec: &BuildSpec) -> Result<(String, Str
         let message = format!("service {service}: the folder {} of its `build` does not exist", spec.context);
         return Err(Failure::new(Exit::Failed, message).into());
     }
-    let text = std::fs::read_to_string(&path).map_err(|error| {
+    let bytes = std::fs::File::open(&path).and_then(|file| input_file::read(file, MAX_DOCKERFILE_BYTES));
+    let text = bytes.and_then(|bytes| std::io::read_to_string(&bytes[..])).map_err(|error| {
         let failure = Failure::new(Exit::Failed, format!("service {service}: cannot read {}: {error}", path.display()));
         match error.kind() {
             ErrorKind::NotFound => failure.hint("`build.dockerfile` names another file, relative to `build.context`"),
