@@ -1,5 +1,6 @@
 //! The checks of `system doctor`: whether this host can run the agent. They are the attempts that the agent makes, as the same user.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -206,7 +207,19 @@ fn storage(data_dir: &Path) -> Finding {
             format!("{folder} has overlay storage, and {why}"),
             format!("move it to a file system such as ext4, or {other}"),
         ),
-        (_, Err(error)) => failed(name, format!("cannot write to {}: {error}", place.display()), other),
+        (_, Err(error)) => {
+            // Another folder would hide all stacks and volumes.
+            let remedy = match error.kind() {
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                    "free some space: `orch system df` shows what takes it"
+                }
+                ErrorKind::ReadOnlyFilesystem if recorded.is_some() => {
+                    "look for errors of the disk with `dmesg`, and mount it for writing again"
+                }
+                _ => other,
+            };
+            failed(name, format!("cannot write to {}: {error}", place.display()), remedy)
+        }
     }
 }
 

@@ -54,7 +54,12 @@ pub(super) async fn show(settings: &Settings, each_volume: bool, as_json: bool) 
     if !nodes.is_empty() {
         printer::out(&format!("\n{}", node_table(&nodes, &folders)));
     } else if let Some(disk) = own.disk {
-        printer::line(&format!("\n{} of {} are free on the disk", size(disk.free), size(disk.total)));
+        printer::line(&format!(
+            "\n{} of {} are free on the disk{}",
+            size(disk.free),
+            size(disk.total),
+            few_inodes(&own)
+        ));
     }
     for (name, why) in nodes.iter().filter_map(|(name, usage)| Some((name, usage.as_ref().err()?))) {
         printer::say(notice::node_does_not_answer(&name, &why));
@@ -210,6 +215,17 @@ fn type_table(own: &DiskUse, nodes: &Nodes, folders: &[Folder]) -> String {
     printer::table(&["TYPE", "SIZE", "RECLAIMABLE"], &rows)
 }
 
+/// The words after the free bytes, if inodes will run out before them.
+fn few_inodes(usage: &DiskUse) -> String {
+    /// Few files of images and volumes are larger.
+    const FILE_BYTES: u64 = 1 << 20;
+
+    match usage.disk.zip(usage.free_inodes) {
+        Some((disk, inodes)) if inodes < disk.free / FILE_BYTES => format!(", but only {inodes} inodes"),
+        _ => String::new(),
+    }
+}
+
 fn node_table(nodes: &Nodes, folders: &[Folder]) -> String {
     let names = types(&DiskUse::default()).map(|(name, _)| name.to_uppercase());
     let header =
@@ -219,7 +235,9 @@ fn node_table(nodes: &Nodes, folders: &[Folder]) -> String {
         if let Ok(usage) = usage {
             row.extend(types(usage).map(|(_, space)| size(space.total)));
             row.push(size(folder_bytes(folders.iter().filter(|folder| folder.view.node == *name))));
-            row.extend(usage.disk.into_iter().flat_map(|disk| [size(disk.total), size(disk.free)]));
+            row.extend(
+                usage.disk.into_iter().flat_map(|disk| [size(disk.total), size(disk.free) + &few_inodes(usage)]),
+            );
         }
         row.resize(header.len(), "-".to_owned());
         row

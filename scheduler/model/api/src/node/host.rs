@@ -100,6 +100,9 @@ pub struct DiskUse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<(u64, u64)>"))]
     pub disk: Option<DiskSize>,
+    /// How many more files that disk can have. Absent if its file system has no such limit, and before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_inodes: Option<u64>,
     /// What each container has written, by id, its log not counted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub container_sizes: BTreeMap<String, u64>,

@@ -204,6 +204,7 @@ pub(super) async fn disk_use(State(shared): State<Arc<Shared>>) -> Answer<DiskUs
             trash: usage.trash.iter().map(|(volume, bytes)| super::trash::measured(volume, *bytes)).collect(),
             history: shared.history.disk_bytes().into(),
             disk: Some(DiskSize { total: disk.bytes, free: disk.free_bytes }),
+            free_inodes: (disk.files > 0).then_some(disk.free_files),
             container_sizes: usage.containers.iter().map(|c| (c.id.0.clone(), c.layer)).collect(),
             volume_sizes: usage.volumes.iter().map(|(volume, bytes, _)| (volume.name.clone(), *bytes)).collect(),
         }))
