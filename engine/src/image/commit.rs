@@ -9,7 +9,7 @@ use super::blobs::FreshBlob;
 use super::error::{ImageError, store};
 use super::layers::LayerDraft;
 use super::offer::Naming;
-use super::refs::Record;
+use super::refs::{Origin, Record};
 use super::stream::{inflate_layer, read_ahead};
 use super::{ImageStore, unpack};
 
@@ -23,6 +23,8 @@ pub(super) struct Draft {
     pub(super) namings: Vec<(Digest, Vec<Naming>)>,
     /// See [`Record::is_from_archive`].
     pub(super) is_from_archive: bool,
+    /// Who has asked for its images.
+    pub(super) origin: Origin,
 }
 
 pub(super) struct NewImage {
@@ -48,7 +50,8 @@ impl ImageStore {
         for image in &draft.images {
             let new =
                 || Record { is_from_archive: draft.is_from_archive, ..Record::new(image.manifest, added.clone()) };
-            refs.images.entry(image.id).or_insert_with(new);
+            let record = refs.images.entry(image.id).or_insert_with(new);
+            record.origin = record.origin.max(draft.origin);
             image.names.iter().for_each(|name| refs.name(image.id, &name.canonical(), &name.display()));
         }
         draft.namings.iter().for_each(|(id, names)| refs.assign_names(*id, names));

@@ -45,7 +45,11 @@ impl ImageStore {
             comment: options.message.clone(),
             ..History::default()
         });
-        let mut draft = Draft { layers: vec![(Digest::chain(chain, diff_id), layer)], ..Draft::default() };
+        let mut draft = Draft {
+            layers: vec![(Digest::chain(chain, diff_id), layer)],
+            origin: super::Origin::Person,
+            ..Draft::default()
+        };
         let mut layers = documents.manifest.layers.clone();
         layers.push(layer_descriptor(&blob, compression));
         let (id, manifest) = self.describe(&mut draft, &document, layers)?;

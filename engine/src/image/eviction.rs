@@ -1,6 +1,6 @@
 //! Removes unused images before the disk of the image store is full.
 //!
-//! The images of `former_releases` go first. Nothing else is removed while more than a tenth of the disk, or 10 GiB, and 5 % of its files are free. Otherwise, until that holds again:
+//! The images of `stack_images` go first. Nothing else is removed while more than a tenth of the disk, or 10 GiB, and 5 % of its files are free. Otherwise, until that holds again:
 //!
 //! 1. parts of abandoned transfers, the oldest first;
 //! 2. entries of the build cache, the least recently used first;
@@ -20,11 +20,11 @@ use crate::holds::Reason;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
-/// A build or an update may be about to use an image that has just lost its name.
-const UNNAMED_IDLE_MS: u64 = HOUR_MS;
+/// A build or an update may be about to use an image that is new, or has just lost its name.
+pub(super) const IDLE_MS: u64 = HOUR_MS;
 
 /// The maximum reserve on large disks.
-const MAX_RESERVE_BYTES: u64 = 10 << 30;
+pub(super) const MAX_RESERVE_BYTES: u64 = 10 << 30;
 
 /// The result of [`ImageStore::free_disk_space`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +69,7 @@ fn removable(images: &[Candidate], now: u64) -> Vec<Digest> {
     let idle = |image: &Candidate| now.saturating_sub(image.last_use);
     let may_go = |image: &&Candidate| {
         let is_needed = image.is_used || image.has_name;
-        !is_needed && (image.is_in_registry || image.is_leftover) && idle(image) >= UNNAMED_IDLE_MS
+        !is_needed && (image.is_in_registry || image.is_leftover) && idle(image) >= IDLE_MS
     };
     let mut found: Vec<&Candidate> = images.iter().filter(may_go).collect();
     found.sort_by_key(|image| (image.last_use, image.id));
@@ -89,10 +89,10 @@ impl ImageStore {
         let mut cleared =
             FreedSpace { images: Vec::new(), untagged: Vec::new(), parts: 0, bytes: 0, disk_space, is_short: false };
         // On a full disk, the removals below make room for the note.
-        if let Err(error) = self.note_users(needs) {
+        if let Err(error) = self.note_images_of_services(needs) {
             tracing::warn!(error = &error as &dyn std::error::Error, "failed to note the images of services");
         }
-        self.remove_former_releases(needs, wanted, &mut cleared)?;
+        self.remove_stack_images(needs, wanted, now, &mut cleared)?;
         if !is_short(&cleared.disk_space, wanted) {
             return Ok(cleared);
         }

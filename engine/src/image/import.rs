@@ -69,7 +69,12 @@ impl ImageStore {
                 ..History::default()
             }],
         };
-        let mut draft = Draft { layers: vec![(diff_id, layer)], is_from_archive: true, ..Draft::default() };
+        let mut draft = Draft {
+            layers: vec![(diff_id, layer)],
+            is_from_archive: true,
+            origin: super::Origin::Person,
+            ..Draft::default()
+        };
         let (id, manifest) = self.describe(&mut draft, &document, vec![layer_descriptor(&blob, compression)])?;
         draft.blobs.push(blob);
         draft.images.push(NewImage { id, manifest, names: name.into_iter().collect() });

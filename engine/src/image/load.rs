@@ -80,7 +80,7 @@ impl ImageStore {
         let mut members = self.spool(source)?;
         let images = describe(&members)?;
         let _turn = self.lock_layers();
-        let mut draft = Draft { is_from_archive: true, ..Draft::default() };
+        let mut draft = Draft { is_from_archive: true, origin: super::Origin::Person, ..Draft::default() };
         let mut loaded = Vec::new();
         let mut keep = BTreeSet::new();
         for image in images {

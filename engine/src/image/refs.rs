@@ -73,9 +73,15 @@ pub(crate) struct Record {
     /// Its last name was assigned to another image or removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_leftover: bool,
-    /// The services that have had it since it last got a name. A worker knows only their containers.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) users: BTreeSet<String>,
+    /// Who has asked for it.
+    #[serde(default, skip_serializing_if = "Origin::is_unknown")]
+    pub(crate) origin: Origin,
+    /// A stack has had it since it last got a name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_deployed: bool,
+    /// The services that have had it, as 0.4 has recorded them. [`Refs::read`] turns them into the two fields above.
+    #[serde(default, skip_serializing)]
+    pub(super) users: Vec<String>,
     /// It has come from a user's archive, which may be gone. No pull or build brings it back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_from_archive: bool,
@@ -85,6 +91,25 @@ pub(crate) struct Record {
     /// The images of the same build for other platforms.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) variants: BTreeSet<Digest>,
+}
+
+/// Who has asked for an image. A later variant overrides an earlier one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    /// It is from `image build` or `container run`, the base of a build, or from an earlier version.
+    #[default]
+    Unknown,
+    /// A stack has pulled or built it.
+    Stack,
+    /// A person has pulled, loaded, committed or tagged it.
+    Person,
+}
+
+impl Origin {
+    fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
+    }
 }
 
 /// A registry's answer for a tag.
@@ -115,10 +140,20 @@ impl Record {
             digests: BTreeSet::new(),
             confirmed: BTreeMap::new(),
             is_leftover: false,
-            users: BTreeSet::new(),
+            origin: Origin::Unknown,
+            was_deployed: false,
+            users: Vec::new(),
             is_from_archive: false,
             gzip: BTreeMap::new(),
             variants: BTreeSet::new(),
+        }
+    }
+
+    /// Reads what earlier versions have recorded: there, a second name or an archive has kept an image.
+    fn migrate(&mut self) {
+        self.was_deployed |= !std::mem::take(&mut self.users).is_empty();
+        if self.origin.is_unknown() && (self.is_from_archive || self.names.len() > 1) {
+            self.origin = Origin::Person;
         }
     }
 
@@ -205,10 +240,13 @@ impl Refs {
         if is_intact == Some(false) {
             return damaged(&"its checksum is wrong");
         }
-        match serde_json::from_str(file.images.get()) {
-            Ok(images) => Ok(Stored::Whole(Self { images, is_rebuilt: file.is_rebuilt })),
-            Err(error) => damaged(&error),
-        }
+        let mut images: BTreeMap<Digest, Record> = match serde_json::from_str(file.images.get()) {
+            Ok(images) => images,
+            Err(error) => return damaged(&error),
+        };
+
+        images.values_mut().for_each(Record::migrate);
+        Ok(Stored::Whole(Self { images, is_rebuilt: file.is_rebuilt }))
     }
 
     pub(crate) fn save(&self, root: &Path, disk: &Disk) -> io::Result<()> {
@@ -277,7 +315,7 @@ impl Refs {
         }
         if let Some(record) = self.images.get_mut(&id) {
             record.is_leftover = false;
-            record.users.clear();
+            record.was_deployed = false;
             record.names.insert(canonical.to_owned(), display.to_owned());
             record.since.insert(canonical.to_owned(), since);
         }

@@ -1,102 +1,113 @@
-//! Removes the images of former releases while the disk still has room for the next one.
+//! Removes the images that stacks have left, while the disk still has room for the next one.
 //!
-//! With a tag for each commit, every image keeps its name. So the store notes which services have had an image. It is a leftover once
-//! nothing holds it, and each of those services has another one. A stack that is down has no services, and so keeps its images.
-//! An image from an archive stays unless a registry has it: this copy may be the last one.
+//! With a tag for each commit, or a name for each job of CI, every image keeps its name. So an image goes, the least recently used first,
+//! if nothing holds it and a stack has pulled or built it. What a person has asked for by name stays.
 
 use std::collections::BTreeSet;
 
-use orch_oci::{Digest, chains};
+use orch_oci::{Digest, Reference, chains};
 
 use super::disk_space::DiskSpace;
-use super::eviction::FreedSpace;
-use super::{ImageError, ImageStore, Needs, Record, Refs, store};
+use super::eviction::{FreedSpace, IDLE_MS, MAX_RESERVE_BYTES};
+use super::{ImageError, ImageStore, Needs, Origin, Record, Refs, store};
 use crate::holds::Holder;
 
-/// The most free space that these images give way to, bytes.
-const MAX_ROOM_BYTES: u64 = 25 << 30;
-
-/// Whether too little would be free after `wanted` more bytes: less than a quarter of the disk, or than [`MAX_ROOM_BYTES`] if that is
+/// Whether too little would be free after `wanted` more bytes: less than a quarter of the disk, or than [`MAX_RESERVE_BYTES`] if that is
 /// smaller. Also true with less than a tenth of the inodes free. The margin is wide because a build does not know how much it will write.
 fn lacks_room(disk: &DiskSpace, wanted: u64) -> bool {
-    disk.free_bytes < wanted.saturating_add((disk.bytes / 4).min(MAX_ROOM_BYTES)) || disk.free_files < disk.files / 10
+    let room = (disk.bytes / 4).min(MAX_RESERVE_BYTES);
+    disk.free_bytes < wanted.saturating_add(room) || disk.free_files < disk.files / 10
 }
 
-/// The services among the holders of an image. A worker knows only that a stack needs it, and its own containers.
-fn users(holders: &[Holder]) -> impl Iterator<Item = &String> {
-    holders.iter().filter_map(|holder| match holder {
-        Holder::Service(name) | Holder::Rollback(name) => Some(name),
-        Holder::Container(name) if holders.contains(&Holder::Stacks) => Some(name),
-        _ => None,
-    })
+/// Whether an image that nothing holds may go, after this time without use.
+fn is_left_by_stack(refs: &Refs, record: &Record, idle_ms: u64) -> bool {
+    match record.origin {
+        Origin::Person => false,
+        // Its stack may still pull or build other images before it starts.
+        Origin::Stack => record.was_deployed || idle_ms >= IDLE_MS,
+        // No stack can build it again. So it goes only if a registry has it, or a newer one has taken its place.
+        Origin::Unknown => {
+            record.was_deployed && (!record.digests.is_empty() || record.is_leftover || has_newer_tag(refs, record))
+        }
+    }
 }
 
-/// The images whose services have all gone on to others, the oldest first. A second name is a user's wish to keep one.
-fn superseded(refs: &Refs, needs: &Needs) -> Vec<Digest> {
-    let present_users: BTreeSet<&String> = needs.values().flat_map(|holders| users(holders)).collect();
+fn has_newer_tag(refs: &Refs, record: &Record) -> bool {
+    let repositories = |record: &Record| -> BTreeSet<String> {
+        record.names.keys().filter_map(|name| Some(Reference::parse(name).ok()?.repository())).collect()
+    };
+    let added = |record: &Record| record.added.parse::<jiff::Timestamp>().ok();
+
+    let mut newer = refs.images.values().filter(|other| other.was_deployed && added(other) > added(record));
+    newer.any(|other| !repositories(other).is_disjoint(&repositories(record)))
+}
+
+/// The images that may go, the least recently used first. Times are milliseconds since the epoch.
+fn left_by_stacks(refs: &Refs, needs: &Needs, last_use: impl Fn(Digest) -> u64, now: u64) -> Vec<Digest> {
     let variants = refs.kept_variants();
 
     let mut found = Vec::new();
-    for (id, record) in &refs.images {
-        if needs.contains_key(id) || variants.contains(id) {
-            continue;
-        }
-        if all_users_are_present(record, &present_users) && !must_stay(record) {
-            found.push((*id, record));
+    for (id, record) in refs.images.iter().filter(|(id, _)| !needs.contains_key(id) && !variants.contains(id)) {
+        let used_at = last_use(*id);
+        if is_left_by_stack(refs, record, now.saturating_sub(used_at)) {
+            found.push((used_at, &record.added, *id));
         }
     }
 
-    found.sort_by_key(|&(_, record)| &record.added);
-    found.into_iter().map(|(id, _)| id).collect()
-}
-
-/// Whether the image has had users, and each of them holds some image now. Those of a stack that is down hold none.
-fn all_users_are_present(record: &Record, present_users: &BTreeSet<&String>) -> bool {
-    !record.users.is_empty() && record.users.iter().all(|user| present_users.contains(user))
-}
-
-/// Whether the image has a second name, or is from an archive and in no known registry.
-fn must_stay(record: &Record) -> bool {
-    record.names.len() > 1 || (record.is_from_archive && record.digests.is_empty())
+    found.sort();
+    found.into_iter().map(|(.., id)| id).collect()
 }
 
 impl ImageStore {
-    /// Notes the services that have each image now.
-    pub(super) fn note_users(&self, needs: &Needs) -> Result<(), ImageError> {
+    /// Records who has asked for an image. A person's wish stays, also when a stack asks later.
+    pub fn note_origin(&self, id: Digest, origin: Origin) -> Result<(), ImageError> {
+        self.change_records([id], |record| record.origin < origin, |record| record.origin = origin)
+    }
+
+    /// Records that a stack has these images now.
+    pub fn note_deployed(&self, ids: impl IntoIterator<Item = Digest>) -> Result<(), ImageError> {
+        let is_news = |record: &Record| !record.was_deployed && record.origin != Origin::Person;
+        self.change_records(ids, is_news, |record| record.was_deployed = true)
+    }
+
+    /// The same for the images of all services: some have no container on this node.
+    pub(super) fn note_images_of_services(&self, needs: &Needs) -> Result<(), ImageError> {
+        let is_service = |holder: &Holder| matches!(holder, Holder::Service(_) | Holder::Rollback(_) | Holder::Stacks);
+        self.note_deployed(needs.iter().filter(|(_, holders)| holders.iter().any(is_service)).map(|(id, _)| *id))
+    }
+
+    /// Writes the list only if a record `needs_change`.
+    fn change_records(
+        &self,
+        ids: impl IntoIterator<Item = Digest>,
+        needs_change: impl Fn(&Record) -> bool,
+        change: impl Fn(&mut Record),
+    ) -> Result<(), ImageError> {
         let mut state = self.state();
-        let mut new_users = Vec::new();
-        for (id, holders) in needs {
-            let Some(record) = state.refs.images.get(id) else { continue };
-            for user in users(holders) {
-                if !record.users.contains(user) {
-                    new_users.push((id, user));
-                }
-            }
-        }
-        if new_users.is_empty() {
+        let ids: BTreeSet<Digest> =
+            ids.into_iter().filter(|id| state.refs.images.get(id).is_some_and(&needs_change)).collect();
+        if ids.is_empty() {
             return Ok(());
         }
 
         let mut refs = state.refs.clone();
-        for (id, user) in new_users {
-            if let Some(record) = refs.images.get_mut(id) {
-                record.users.insert(user.clone());
-            }
-        }
+        refs.images.iter_mut().filter(|(id, _)| ids.contains(id)).for_each(|(_, record)| change(record));
         self.write_refs(&mut state, refs)
     }
 
-    /// Removes images of former releases until there is room, each with the entries of the build cache that only it has used.
-    pub(super) fn remove_former_releases(
+    /// Removes images that stacks have left until there is room, each with the entries of the build cache that only it has used.
+    pub(super) fn remove_stack_images(
         &self,
         needs: &Needs,
         wanted: u64,
+        now: u64,
         freed: &mut FreedSpace,
     ) -> Result<(), ImageError> {
         if !lacks_room(&freed.disk_space, wanted) {
             return Ok(());
         }
-        let images = superseded(&self.state().refs, needs);
+
+        let images = left_by_stacks(&self.state().refs, needs, |id| self.blobs.last_use(id), now);
         for id in images.into_iter().filter(|id| self.holders(*id, needs).is_empty()) {
             let keys = self.own_cache_entries(id);
             self.forget_cache_entries(&keys).map_err(|source| store("remove entries of the build cache", source))?;
@@ -136,27 +147,52 @@ impl ImageStore {
 mod tests {
     use super::*;
 
+    const NOW_MS: u64 = 1_000 * IDLE_MS;
+
     #[test]
-    fn image_is_a_leftover_once_all_its_services_have_another_one() {
-        let images: [(&[&str], &[&str], bool); 7] = [
-            (&["shop:1"], &["shop_web"], true),
-            (&[], &["shop_web"], true),
-            (&["shop:2", "shop:keep"], &["shop_web"], false),
-            (&["shop:never-deployed"], &[], false),
-            (&["shop:of-a-stack-that-is-down"], &["down_web"], false),
-            (&["shop:of-both"], &["down_web", "shop_web"], false),
-            (&["shop:present"], &["shop_web"], false),
+    fn images_of_stacks_go_the_least_recently_used_first_and_those_of_people_stay() {
+        use Origin::{Person, Stack, Unknown};
+        // In the order of their arrival: name, origin, whether it was deployed, minutes without use.
+        let images = [
+            ("of-a-finished-job", Stack, true, 1),
+            ("of-a-stack-that-is-down", Stack, true, 500),
+            ("built-long-ago", Stack, false, 61),
+            ("about-to-start", Stack, false, 59),
+            ("held", Stack, true, 900),
+            ("pulled-by-a-person", Person, true, 900),
+            ("shop:1", Unknown, true, 30),
+            ("shop:2", Unknown, true, 20),
+            ("shop:never-deployed", Unknown, false, 900),
         ];
-        let id = |place: usize| Digest::of(&place.to_be_bytes());
-        let (mut refs, mut expected) = (Refs::default(), Vec::new());
-        for (place, (names, users, is_leftover)) in images.into_iter().enumerate() {
-            let mut record = Record::new(id(place), place.to_string());
-            record.names.extend(names.iter().map(|name| ((*name).to_owned(), String::new())));
-            record.users.extend(users.iter().map(|name| (*name).to_owned()));
-            refs.images.insert(id(place), record);
-            expected.extend(is_leftover.then_some(id(place)));
+        let id = |name: &str| Digest::of(name.as_bytes());
+        let mut refs = Refs::default();
+        for (place, (name, origin, was_deployed, _)) in images.into_iter().enumerate() {
+            let mut record = Record::new(id(name), format!("2026-01-01T00:00:0{place}Z"));
+            record.names.insert(format!("docker.io/library/{name}"), name.to_owned());
+            (record.origin, record.was_deployed) = (origin, was_deployed);
+            refs.images.insert(id(name), record);
         }
-        let needs = [(id(6), vec![Holder::Service("shop_web".to_owned())])].into();
-        assert_eq!(superseded(&refs, &needs), expected);
+        let last_use = |of| NOW_MS - images.iter().find(|image| id(image.0) == of).unwrap().3 * 60_000;
+        let needs = [(id("held"), vec![Holder::Stacks])].into();
+
+        let expected = ["of-a-stack-that-is-down", "built-long-ago", "shop:1", "of-a-finished-job"];
+        assert_eq!(left_by_stacks(&refs, &needs, last_use, NOW_MS), expected.map(id));
+    }
+
+    #[test]
+    fn list_of_0_4_keeps_second_names_and_loses_its_users() {
+        let [one, two] = [b"1", b"2"].map(|bytes| Digest::of(bytes));
+        let record = |id, names| {
+            format!(r#""{id}": {{"manifest": "{id}", "added": "", "names": {{{names}}}, "users": ["a_b"]}}"#)
+        };
+        let records = [record(one, r#""a": "a""#), record(two, r#""b": "b", "c": "c""#)].join(",");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!(r#"{{"version": 1, "images": {{{records}}}}}"#)).unwrap();
+
+        let super::super::refs::Stored::Whole(refs) = Refs::read(file.path()).unwrap() else { panic!("it is whole") };
+
+        let read = [one, two].map(|id| (refs.images[&id].origin, refs.images[&id].was_deployed));
+        assert_eq!(read, [(Origin::Unknown, true), (Origin::Person, true)]);
+        assert!(!serde_json::to_string(&refs.images).unwrap().contains("users"));
     }
 }

@@ -346,6 +346,28 @@ fn images_of_former_releases_go_before_the_disk_is_full() {
 }
 
 #[test]
+fn images_of_finished_jobs_go_before_the_disk_is_full() {
+    let host = Host::with_busybox();
+    host.move_to_small_disk();
+    host.write("Dockerfile", "FROM busybox\nARG V\nRUN head -c 1000000 /dev/urandom >/bundle");
+    host.orch(&["image", "build", "--tag", "mine", "--build-arg", "V=mine", "."]).ok();
+    host.write("stack.yaml", "services: {web: {image: mine, init: true, command: sleep 600}}");
+    host.orch(&["-p", "first", "ci", "--", "true"]).ok();
+
+    // Each image takes 2 MB of the 24.
+    for job in 0..14 {
+        host.write(
+            "stack.yaml",
+            &format!("services: {{web: {{build: {{args: [V={job}]}}, init: true, command: sleep 600}}}}"),
+        );
+        host.orch(&["-p", &format!("job{job}"), "ci", "--", "true"]).ok();
+    }
+
+    host.orch(&["image", "inspect", "job13-web", "mine", "busybox"]).ok();
+    host.orch(&["image", "inspect", "job0-web"]).fails();
+}
+
+#[test]
 fn disk_usage_shows_snapshots_and_advises_only_what_frees_space() {
     let host = Host::with_busybox();
     let db = "image: busybox, init: true, command: sleep 600, volumes: ['data:/data']";

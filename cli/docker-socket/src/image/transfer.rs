@@ -163,7 +163,7 @@ struct Pull {
 impl Pull {
     async fn begin(docker: &Docker, image: PullImage, logins: &[RegistryLogin]) -> Answer<Self> {
         let progress = Progress { known: docker.layers().await?, ..Progress::of_pull(&image.name) };
-        let request = PullRequest { logins: logins.to_vec(), images: vec![image] };
+        let request = PullRequest { logins: logins.to_vec(), images: vec![image], is_for_stack: false };
         let mut events = docker.orch.call(&routes::PULL_IMAGES, [], &request).await?;
         loop {
             match events.next().await? {
@@ -238,7 +238,10 @@ impl Docker {
         }
         let (asks, is_asking) = watch::channel(false);
         let image = PullImage { name: name.to_owned(), platform: String::new(), when };
-        let (docker, request) = (Arc::clone(self), PullRequest { logins: logins(headers, name)?, images: vec![image] });
+        let (docker, request) = (
+            Arc::clone(self),
+            PullRequest { logins: logins(headers, name)?, images: vec![image], is_for_stack: false },
+        );
         let pull = tokio::spawn(async move {
             let mut events = docker.orch.call(&routes::PULL_IMAGES, [], &request).await?;
             while let Some(event) = events.next().await? {

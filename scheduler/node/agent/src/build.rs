@@ -27,6 +27,7 @@ use orch_engine::rights::Rights;
 use tokio::sync::mpsc;
 
 use crate::resources::image::disk_space;
+use crate::resources::image::needs;
 use crate::{DEFAULT_NETWORK, LOCAL_GROUP, Shared, chain};
 use context::ReceivedContexts;
 use host::BuildHost;
@@ -224,6 +225,11 @@ fn build(
 
     let built = builder.build(&build, &host, cancel);
     host.close();
+    if let Ok(Built { id: Some(id), .. }) = &built
+        && build.evaluation.labels.contains_key(needs::PROJECT_LABEL)
+    {
+        needs::note_origin(shared, *id, orch_engine::image::Origin::Stack);
+    }
     shared.touch();
     built
 }

@@ -27,13 +27,18 @@ use crate::project::stack_file::{self, Loaded};
 /// # Errors
 /// When the agent refuses the whole request or does not answer. [`Outcome::check`] reports failures of single images.
 pub async fn pull(settings: &Settings, client: &Client, images: Vec<PullImage>, quiet: bool) -> Result<Outcome> {
-    let images = without_present_images(client, images).await;
+    send(settings, client, PullRequest { images, is_for_stack: true, ..PullRequest::default() }, quiet).await
+}
+
+/// Adds the logins to a request, and sends it.
+async fn send(settings: &Settings, client: &Client, request: PullRequest, quiet: bool) -> Result<Outcome> {
+    let images = without_present_images(client, request.images).await;
     if images.is_empty() {
         return Ok(Outcome::default());
     }
     let names: Vec<String> = images.iter().map(|image| image.name.clone()).collect();
     let logins = credentials::for_images(names.iter().map(String::as_str)).await;
-    let request = PullRequest { images, logins };
+    let request = PullRequest { images, logins, is_for_stack: request.is_for_stack };
     transfer(settings, client, Direction::Pull, routes::PULL_IMAGES.with([], &request), &names, quiet).await
 }
 
@@ -274,7 +279,8 @@ pub async fn images(settings: &Settings, client: &Client, args: ImagePull) -> Re
     }
     let platform = args.platform.unwrap_or_default();
     let image = |name: String| PullImage { name, platform: platform.clone(), when: PullWhen::Always };
-    let outcome = pull(settings, client, names.into_iter().map(image).collect(), false).await?;
+    let request = PullRequest { images: names.into_iter().map(image).collect(), ..PullRequest::default() };
+    let outcome = send(settings, client, request, false).await?;
     for event in &outcome.done {
         printer::line(&event.image);
     }

@@ -102,6 +102,9 @@ pub struct PullRequest {
     /// Logins for their registries; images of others are pulled anonymously.
     #[serde(default)]
     pub logins: Vec<RegistryLogin>,
+    /// A stack needs the images. Once nothing holds them, the agent may remove them from a disk that is short.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_stack: bool,
 }
 
 /// Body of `POST /v1/images/push`. The answer is a stream of [`TransferEvent`]s, one JSON object a line.

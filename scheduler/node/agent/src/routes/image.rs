@@ -153,7 +153,12 @@ pub(super) async fn holders(State(shared): State<Arc<Shared>>, Query(query): Que
 }
 
 pub(super) async fn tag(State(shared): State<Arc<Shared>>, Query(query): Query<TagQuery>) -> Answer<()> {
-    blocking(move || Ok(Json(shared.engine.images().tag(&query.name, &query.target)?))).await
+    blocking(move || {
+        let images = shared.engine.images();
+        images.note_origin(images.find(&query.name)?.id, orch_engine::image::Origin::Person)?;
+        Ok(Json(images.tag(&query.name, &query.target)?))
+    })
+    .await
 }
 
 pub(super) async fn history(

@@ -13,20 +13,20 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{
-    FoundRepository, LoginRequest, LoginResponse, LookupRequest, OutdatedRequest, PullImage, PullRequest, PushRequest,
-    RemoteManifest, SearchRequest, TagState, TransferEvent, TransferStage,
+    FoundRepository, LoginRequest, LoginResponse, LookupRequest, OutdatedRequest, PullImage, PullRequest, PullWhen,
+    PushRequest, RemoteManifest, SearchRequest, TagState, TransferEvent, TransferStage,
 };
 use orch_api::router::Serve;
 use orch_api::routes;
 use orch_api::trust::VerifiedImage;
-use orch_engine::image::Reference;
+use orch_engine::image::{Digest, Origin, Reference};
 use orch_registry::{Found, Logins};
 use tokio::sync::{mpsc, watch};
 
 use super::{Answer, Refusal};
 use crate::resources::image::logins::{logins, registry_login};
 use crate::resources::image::pull::{self, is_final};
-use crate::resources::image::{failure, push, trust};
+use crate::resources::image::{failure, needs, push, trust};
 use crate::{Shared, chain};
 
 /// Between two progress events of one image: readable for people.
@@ -61,15 +61,27 @@ async fn pull(State(shared): State<Arc<Shared>>, Json(request): Json<PullRequest
         let shared = shared.clone();
         let logins = logins.clone();
         let sender = sender.clone();
-        tokio::spawn(async move { follow_pull(&shared, image, &logins, &sender).await });
+        tokio::spawn(async move { follow_pull(&shared, image, request.is_for_stack, &logins, &sender).await });
     }
     events(receiver)
 }
 
 /// Sends the progress of a pull until it ends. A joined transfer that fails is started again, since this request may have logins that the
 /// other one lacked.
-async fn follow_pull(shared: &Arc<Shared>, image: PullImage, logins: &Arc<Logins>, sender: &mpsc::Sender<Bytes>) {
-    crate::resources::image::needs::expect_container(shared, &image);
+async fn follow_pull(
+    shared: &Arc<Shared>,
+    image: PullImage,
+    is_for_stack: bool,
+    logins: &Arc<Logins>,
+    sender: &mpsc::Sender<Bytes>,
+) {
+    needs::expect_container(shared, &image);
+    let origin = match image.when {
+        _ if is_for_stack => Origin::Stack,
+        PullWhen::Always => Origin::Person,
+        _ => Origin::Unknown,
+    };
+
     let (mut transfer, joined) = pull::start(shared, image.clone(), logins);
     let last = follow(&mut transfer, sender).await;
     let Some(mut last) = last else { return };
@@ -77,6 +89,10 @@ async fn follow_pull(shared: &Arc<Shared>, image: PullImage, logins: &Arc<Logins
         (transfer, _) = pull::start(shared, image, logins);
         let Some(again) = follow(&mut transfer, sender).await else { return };
         last = again;
+    }
+
+    if let Ok(id) = Digest::parse(&last.id) {
+        let _ = shared.blocking(move |shared| needs::note_origin(shared, id, origin)).await;
     }
     let _ = sender.send(line(&last)).await;
 }

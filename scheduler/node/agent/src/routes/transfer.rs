@@ -43,7 +43,11 @@ pub(super) async fn resolve(
     RawQuery(query): RawQuery,
 ) -> Answer<BTreeMap<String, Option<NamedImage>>> {
     let names = repeated(query.as_deref(), "name");
-    blocking(move || Ok(Json(crate::resources::image::fetch::named(&shared, &names)))).await
+    blocking(move || {
+        crate::resources::image::needs::expect_change(&shared, &names);
+        Ok(Json(crate::resources::image::fetch::named(&shared, &names)))
+    })
+    .await
 }
 
 pub(super) async fn offer(State(shared): State<Arc<Shared>>, Query(query): Query<ImageQuery>) -> Answer<ImageOffer> {

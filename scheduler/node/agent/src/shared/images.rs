@@ -26,6 +26,8 @@ pub(crate) struct Images {
     pub(crate) pulls: Mutex<BTreeMap<String, watch::Sender<TransferEvent>>>,
     /// The names of images that were pulled for a container that does not exist yet, and when.
     pub(crate) pulled: Mutex<BTreeMap<String, std::time::Instant>>,
+    /// The images that a manager has found here for a change of a stack, and when; until a container has them.
+    pub(crate) found: Mutex<BTreeMap<orch_engine::image::Digest, std::time::Instant>>,
     /// The disk is low, and a prune of images would not help.
     pub(crate) has_no_unused: AtomicBool,
     /// Durations of the pulls that have transferred an image.
@@ -45,6 +47,7 @@ impl Images {
             registries,
             pulls: Mutex::default(),
             pulled: Mutex::default(),
+            found: Mutex::default(),
             has_no_unused: AtomicBool::default(),
             pull_times: Histogram::default(),
             downloads: Semaphore::new(MAX_CONCURRENT_LAYERS),

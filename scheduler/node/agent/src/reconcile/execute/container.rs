@@ -78,7 +78,7 @@ pub(super) fn create_container(shared: &Arc<Shared>, task: &TaskAssignment) -> R
     super::volume::create_anonymous(shared, task).map_err(TaskFailure::from)?;
     shared.engine.create(config)?;
 
-    crate::resources::image::needs::note_container(shared, image.id);
+    crate::resources::image::needs::note_container(shared, image.id, !task.stack.is_empty());
     refresh(shared, &id);
     Ok(())
 }

@@ -26,7 +26,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 pub(crate) async fn free_space(shared: &Arc<Shared>, wanted: u64) {
     let _ = shared.blocking(move |shared| shared.engine.make_room_in_trash(wanted)).await;
 
-    let Ok(needs) = needs::find(shared, false).await else { return };
+    let Ok(mut needs) = needs::find(shared, false).await else { return };
+    needs::add_expected(shared, &mut needs);
     let shared = shared.clone();
     let freeing =
         tokio::task::spawn_blocking(move || match shared.engine.images().free_disk_space(&needs, wanted, now_ms()) {

@@ -417,7 +417,15 @@ impl Fetch<'_> {
         }
 
         let inner = self.shared.clone();
-        let adopted = tokio::task::spawn_blocking(move || inner.engine.images().adopt(&offer).map(drop)).await;
+        let adopted = tokio::task::spawn_blocking(move || {
+            let image = inner.engine.images().adopt(&offer)?;
+            // Any other image may be a person's, and this copy may outlive its source node.
+            if image.config.labels.contains_key(super::needs::PROJECT_LABEL) {
+                super::needs::note_origin(&inner, image.id, orch_engine::image::Origin::Stack);
+            }
+            Ok(())
+        })
+        .await;
         adopted.map_err(|error| FetchError::transient(error.to_string()))?.map_err(|error| match error {
             // Another request removed a layer in the meantime.
             TransferError::Incomplete { .. } => FetchError::transient(chain(&error)),

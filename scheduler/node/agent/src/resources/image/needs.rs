@@ -6,9 +6,12 @@ use std::time::{Duration, Instant};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::registry::{PullImage, PullWhen};
 use orch_engine::holds::Holder;
-use orch_engine::image::{Digest, Needs};
+use orch_engine::image::{Digest, Needs, Origin};
 
-use crate::Shared;
+use crate::{Shared, chain};
+
+/// The commands of stacks, and Compose, give it to each image that they build.
+pub(crate) const PROJECT_LABEL: &str = "com.docker.compose.project";
 
 /// How long a pulled image waits for its container: the command may still pull or build the other images of its stack.
 const PULL_HOLD_TIME: Duration = Duration::from_secs(5 * 60);
@@ -22,8 +25,35 @@ pub(crate) fn expect_container(shared: &Shared, image: &PullImage) {
     }
 }
 
-/// Ends that hold: a container has the image now.
-pub(crate) fn note_container(shared: &Shared, image: Digest) {
+/// Keeps a short disk from taking the images of a stack while its command pulls or builds the others.
+pub(crate) fn expect_change(shared: &Shared, names: &[String]) {
+    let ids: Vec<Digest> = names.iter().filter_map(|name| shared.engine.images().id_of(name)).collect();
+    let mut found = shared.images.found.lock();
+    found.retain(|_, since| since.elapsed() < PULL_HOLD_TIME);
+    found.extend(ids.into_iter().map(|id| (id, Instant::now())));
+}
+
+/// Adds the images of [`expect_change`]. A prune does not ask for them: its user has not asked for that change.
+pub(super) fn add_expected(shared: &Shared, needs: &mut Needs) {
+    for (id, _) in shared.images.found.lock().iter().filter(|(_, since)| since.elapsed() < PULL_HOLD_TIME) {
+        needs.entry(*id).or_default().push(Holder::Pull);
+    }
+}
+
+/// Records who has asked for an image. Without the record, a short disk only spares the image.
+pub(crate) fn note_origin(shared: &Shared, image: Digest, origin: Origin) {
+    if let Err(error) = shared.engine.images().note_origin(image, origin) {
+        tracing::warn!(error = chain(&error), %image, "failed to record the origin of an image");
+    }
+}
+
+/// Ends those holds: a container has the image now.
+pub(crate) fn note_container(shared: &Shared, image: Digest, is_of_stack: bool) {
+    if is_of_stack && let Err(error) = shared.engine.images().note_deployed([image]) {
+        tracing::warn!(error = chain(&error), %image, "failed to record that a stack has an image");
+    }
+
+    shared.images.found.lock().remove(&image);
     shared.images.pulled.lock().retain(|name, _| shared.engine.images().id_of(name) != Some(image));
 }
 
