@@ -91,6 +91,7 @@ mod steps_and_data;
 mod stopped_snapshots;
 mod takeover;
 mod trash;
+mod unattended;
 mod unprivileged;
 mod why;
 mod written_folders;
