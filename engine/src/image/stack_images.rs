@@ -38,8 +38,9 @@ fn has_newer_tag(refs: &Refs, record: &Record) -> bool {
     };
     let added = |record: &Record| record.added.parse::<jiff::Timestamp>().ok();
 
-    let mut newer = refs.images.values().filter(|other| other.was_deployed && added(other) > added(record));
-    newer.any(|other| !repositories(other).is_disjoint(&repositories(record)))
+    let (own_repositories, own_time) = (repositories(record), added(record));
+    let mut newer = refs.images.values().filter(|other| other.was_deployed && added(other) > own_time);
+    newer.any(|other| !repositories(other).is_disjoint(&own_repositories))
 }
 
 /// The images that may go, the least recently used first. Times are milliseconds since the epoch.
