@@ -260,8 +260,7 @@ impl Bound {
             Command::RemoveVolume { name } => {
                 let stack = state.volumes.get(name).map_or(NO_STACK, |volume| &volume.stack);
                 self.require_stack(stack)?;
-                // After a `down`, this is the rest of a `down -v`.
-                if state.stacks.contains_key(stack) { Ok(()) } else { self.check_removal_of_data(state, stack) }
+                self.check_removal_of_data(state, stack)
             }
             // Made by agents and the control plane in the course of a request.
             Command::Report { .. }
@@ -304,12 +303,12 @@ impl Bound {
         }
     }
 
-    /// The client cannot restore a stack that includes folders, so she may not remove its data either.
     fn check_removal(&self, state: &State, stack: &str, with_volumes: bool) -> Result<(), Forbidden> {
         self.check_present(state, stack)?;
         if with_volumes { self.check_removal_of_data(state, stack) } else { Ok(()) }
     }
 
+    /// The client cannot restore a stack that includes folders, so she may not remove its data either.
     fn check_removal_of_data(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
         if !included_folders(state, stack).is_empty() {
             return Err(self.setting(format!("stack {stack}"), "down -v with x-snapshots.include"));
