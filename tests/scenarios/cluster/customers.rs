@@ -299,6 +299,7 @@ fn erasure_waits_for_the_staging_and_leaves_the_next_customer_no_latest_backup()
     let hosts = cluster();
     let admin = hosts.host(ADMIN);
     let former = client(&hosts, "former", "deploy", &["wiki", "wiki-staging"]);
+    client(&hosts, "tester", "deploy", &["wiki-staging"]);
     admin.write("pass", "correct-horse");
     admin.stack(&format!(
         "name: wiki
@@ -318,7 +319,8 @@ secrets: {{backup: {{file: pass}}}}"
     call(&hosts, &former, &["ls"]).ok();
 
     admin.orch(&["down", "-v", "--copy", "staging"]).ok();
-    admin.orch(&erase).ok().says(&["client former."]);
+    admin.orch(&[&["--dry-run"][..], &erase].concat()).ok().says(&["access of client former.", "client tester."]);
+    admin.orch(&erase).ok().says(&["client former.", "client tester."]);
     call(&hosts, &former, &["ls"]).fails();
 
     admin.up();
@@ -329,21 +331,35 @@ secrets: {{backup: {{file: pass}}}}"
 }
 
 #[test]
-fn bound_client_removes_no_volume_beside_an_included_folder_after_a_down() {
+fn bound_client_removes_no_volume_beside_an_included_folder() {
     let hosts = cluster();
     let admin = hosts.host(ADMIN);
     let ci = client(&hosts, "ci", "deploy", &["shop"]);
     admin.stack(&format!(
         "name: shop
 x-snapshots: {{include: [./photos]}}
-services: {{db: {{{IDLE}, volumes: ['data:/data', './photos:/photos']}}}}
+services: {{db: {{{IDLE}, volumes: ['data:/data']}}, web: {{{IDLE}, volumes: ['./photos:/photos']}}}}
 volumes: {{data: {{}}}}"
     ));
     admin.up();
 
-    call(&hosts, &ci, &["-p", "shop", "down"]).ok();
-    call(&hosts, &ci, &["volume", "rm", "shop_data"]).fails().says(&["x-snapshots.include"]);
+    for removal in [&["-p", "shop", "down", "db"][..], &["-p", "shop", "down"]] {
+        call(&hosts, &ci, removal).ok();
+        call(&hosts, &ci, &["volume", "rm", "shop_data"]).fails().says(&["x-snapshots.include"]);
+    }
     admin.orch(&["volume", "inspect", "shop_data"]).ok();
+}
+
+#[test]
+fn erasure_needs_a_name_for_a_stack_that_has_only_a_client() {
+    let hosts = cluster();
+    let admin = hosts.host(ADMIN);
+    admin.stack(&format!("name: shop\nservices: {{db: {{{IDLE}}}}}"));
+    admin.orch(&["down", "-v", "--erase"]).ok();
+
+    let ci = client(&hosts, "ci", "deploy", &["shop"]);
+    admin.orch(&["down", "-v", "--erase"]).fails().says(&["stack shop stays", "-p shop"]);
+    call(&hosts, &ci, &["ls"]).ok();
 }
 
 #[test]

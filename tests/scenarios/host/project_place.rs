@@ -220,6 +220,51 @@ fn next_project_with_a_name_gets_nothing_of_the_former_one() {
     orch(&host, "globex", &["exec", "-T", "db", "true"]).ok();
 }
 
+/// The folders `acme` and `globex`: two projects whose stacks are both called `shop`.
+fn host_with_two_projects() -> Host {
+    let host = host_with(&["acme", "globex"]);
+    for folder in ["acme", "globex"] {
+        set_origin(&host, folder, &format!("https://git.example/{folder}/shop"));
+    }
+    host
+}
+
+#[test]
+fn staging_alone_keeps_the_name_of_its_original() {
+    let host = host_with_two_projects();
+    orch(&host, "acme", &["up", "-d"]).ok();
+    orch(&host, "acme", &["up", "-d", "--copy", "staging"]).ok();
+    orch(&host, "acme", &["down", "-v"]).ok();
+
+    orch(&host, "globex", &["up", "-d"]).fails().says(&["another project", "erasing the copies"]);
+    host.orch(&["ls", "-a"]).ok().prints(&["copies"]);
+
+    orch(&host, "acme", &["down", "-v", "--copy", "staging"]).ok();
+    orch(&host, "globex", &["up", "-d"]).ok();
+}
+
+#[test]
+fn erasure_spares_the_trash_of_an_earlier_project() {
+    let host = host_with_two_projects();
+    host.write("job/compose.yaml", STACK);
+    set_origin(&host, "job", "https://git.example/globex/shop");
+    // The second and the third folder have one project.
+    for folder in ["acme", "globex", "job"] {
+        orch(&host, folder, &["up", "-d"]).ok();
+        orch(&host, folder, &["exec", "-T", "db", "sh", "-c", &format!("echo {folder} >/data/who")]).ok();
+        orch(&host, folder, &["down", "-v"]).ok();
+    }
+
+    let erasure = orch(&host, "job", &["-p", "shop", "down", "-v", "--erase"]).ok().says(&["an earlier stack shop"]);
+
+    let transcript = erasure.transcript();
+    let spared = transcript.split("volume rm --erase ").nth(1).unwrap().split('`').next().unwrap();
+    assert_eq!(transcript.matches("Erased").count(), 2, "{transcript}");
+    orch(&host, "acme", &["undo", spared]).ok();
+    let read = ["container", "run", "--rm", "-v", "shop_data:/data", "busybox", "cat", "/data/who"];
+    assert_eq!(host.orch(&read).ok().text(), "acme");
+}
+
 #[test]
 fn copy_of_an_env_file_counts_only_for_its_own_project() {
     let host = host_with(&["shop", "wiki"]);

@@ -6,6 +6,8 @@ use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::StackSource;
 use orch_api::error::Reason;
+use orch_api::routes;
+use orch_api::trash::{RemainsQuery, TrashScope};
 use orch_console::connect::connect_existing;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
@@ -30,7 +32,8 @@ pub async fn check_takeover(settings: &Settings, stacks: &KnownStacks, is_confir
         "if you mean that stack, go to its folder".to_owned()
     } else {
         format!(
-            "`orch ls -a` shows what it has left, and in its folder `orch -p {name} down -v --erase` frees the name"
+            "`orch ls -a` shows what it has left; an admin frees the name by erasing the copies, \
+             and then the stack with `orch -p {name} down -v --erase` in its folder"
         )
     };
     let hint = format!(
@@ -100,7 +103,12 @@ pub(crate) async fn refuse_doubtful_erasure(settings: &Settings, client: &Client
         }
         answer => answer?,
     };
-    let Some(source) = find(sources, stack) else { return Ok(()) };
+    let unrecorded = StackSource { name: stack.to_owned(), ..StackSource::default() };
+    let source = match find(sources, stack) {
+        Some(source) => source,
+        None if has_anything_to_erase(client, stack).await? => &unrecorded,
+        None => return Ok(()),
+    };
     let project = stack_file::identity(settings);
 
     // `-p` with the name that the folder has by itself does not tell its two owners apart.
@@ -131,6 +139,22 @@ pub(crate) async fn refuse_doubtful_erasure(settings: &Settings, client: &Client
         format!("an erasure cannot be undone: name a copy with `--copy NAME`, or {stack} itself with `-p {stack}`")
     };
     Err(Failure::new(Exit::Failed, format!("stack {stack} stays: {doubt}")).hint(hint).into())
+}
+
+/// For a name whose project the agent has never known, or has forgotten.
+async fn has_anything_to_erase(client: &Client, stack: &str) -> Result<bool, ClientError> {
+    let trash = client.call(&routes::STACK_TRASH, [stack], &TrashScope::All).await?;
+    if !trash.volumes.is_empty() {
+        return Ok(true);
+    }
+
+    let query = RemainsQuery { stack: Some(stack.to_owned()) };
+    let remains = match client.call(&routes::STACK_REMAINS, [], &query).await {
+        // A bound client ends no grants.
+        Err(ClientError::Refused(_)) => return Ok(false),
+        remains => remains?,
+    };
+    Ok(remains.iter().flat_map(|it| [&it.snapshots, &it.clients, &it.notifications]).any(|names| !names.is_empty()))
 }
 
 /// Why a user in this folder may mean another stack.

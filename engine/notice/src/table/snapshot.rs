@@ -129,6 +129,8 @@ kinds! {
         "stack {stack} still has containers or volumes, so its clients keep their access; `orch -p {stack} down -v --erase` erases all";
     Warning repeats erasure_waits_for_copies(stack, copies, first)
         "stack {stack} still has the copies {copies}, so its clients keep their access; erase each copy, as with `orch -p {first} --copy '' down -v --erase`, and then {stack} again";
+    Warning repeats trash_of_earlier_project(stack, ids)
+        "the trash keeps volumes of an earlier stack {stack}, which may be another project's; `orch volume rm --erase {ids}` erases them";
     Note once stack_has_other_data(stack, places)
         "data of stack {stack} stays in {places}";
     Warning repeats undo_goes_on(stack)

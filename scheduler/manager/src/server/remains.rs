@@ -29,11 +29,10 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) async fn list(Inject(server): Injected, query: Asked<RemainsQuery>) -> Reply<Vec<StackRemains>> {
     let Query(RemainsQuery { stack }) = query?;
     let mut all = server.control.read(|state| {
-        let mut all = state.remains();
-        match &stack {
-            Some(stack) => all = BTreeMap::from([(stack.clone(), all.remove(stack).unwrap_or_default())]),
-            None => all.retain(|name, _| !state.stacks.contains_key(name)),
-        }
+        let mut all = match &stack {
+            Some(stack) => BTreeMap::from([(stack.clone(), state.remains_with_copies(stack))]),
+            None => state.remains().into_iter().filter(|(name, _)| !state.stacks.contains_key(name)).collect(),
+        };
         for remains in all.values_mut() {
             remains.folders.retain(|(_, node)| state.nodes.contains_key(node));
         }
@@ -100,7 +99,7 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
 
     // A proxy runs only while some stack has a route.
     if server.control.read(|state| state.routes().next().is_some()) {
-        erased.warnings = history::erase_requests(server, stack).await;
+        erased.warnings.extend(history::erase_requests(server, stack).await);
     }
     if server.control.read(|state| state.is_bound(request::initiator().as_ref())).map_err(refused)? {
         return Ok(erased);
@@ -114,10 +113,7 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
     }
 
     legacy::require_end_of_grants(&server.control).await?;
-    let remains = server.control.read(|state| {
-        let mut all = state.remains();
-        Vec::from_iter(state.with_copies(stack).iter().filter_map(|name| all.remove(name)))
-    });
+    let remains = server.control.read(|state| state.remains_with_copies(stack));
     // The next stack of this name would take them for its own builds.
     let images = server.control.read(|state| state.own_images(stack));
     let (removed, warnings) = remove_images(server, &images).await;
@@ -125,10 +121,8 @@ pub(super) async fn erase(server: &Server, data: &Data, stack: &str) -> Result<E
     erased.warnings.extend(warnings);
 
     data.propose(DataCommand::EndGrants { stack: stack.to_owned() }).await?;
-    let clients: BTreeSet<_> = remains.iter().flat_map(|remains| remains.clients.clone()).collect();
-    let notifications: BTreeSet<_> = remains.into_iter().flat_map(|remains| remains.notifications).collect();
-    erased.clients = Vec::from_iter(clients);
-    erased.notifications = Vec::from_iter(notifications);
+    erased.clients = Vec::from_iter(remains.clients);
+    erased.notifications = Vec::from_iter(remains.notifications);
     Ok(erased)
 }
 

@@ -38,8 +38,7 @@ fn sources(state: &State, is_bound: bool) -> Vec<StackSource> {
         .chain(state.grants.keys())
         .chain(state.places.keys())
         .collect();
-
-    let remains = state.remains();
+    let claimed = state.claimed_names();
 
     let mut sources = Vec::new();
     for name in names {
@@ -65,7 +64,7 @@ fn sources(state: &State, is_bound: bool) -> Vec<StackSource> {
             may_return: state.may_return(name),
             projects: places.projects,
             applied: places.applied,
-            is_claimed: remains.get(name).is_some_and(|remains| state.is_claimed(name, remains)),
+            is_claimed: claimed.contains(name),
             name: name.clone(),
             has_volumes: with_volumes.contains(name),
             hosts: hosts(state, name),

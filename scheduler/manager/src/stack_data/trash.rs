@@ -315,16 +315,27 @@ impl Data {
         self.propose(DataCommand::Import(Box::new(source))).await.map(drop)
     }
 
-    /// Erases the removed volumes of a stack, the record of its last removal, and the snapshots of its removals.
+    /// Erases the removed volumes of a stack, the record of its last removal, and the snapshots of its removals. It spares those from
+    /// before the present project had the name.
     pub(crate) async fn erase_trash_of(&self, stack: &str) -> Result<Erased, ErrorDetail> {
         let known = self.read(|state| Known::read(state, stack))?;
         let trash = self.find_removed(&known, TrashScope::All).await;
+        let since = known.owned_since.max(self.read(|state| state.project_began_at(stack)));
 
         let mut by_node: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+        let mut spared = Vec::new();
         for found in trash.volumes.iter().filter(|found| found.volume.state == TrashState::Kept) {
-            by_node.entry(NodeId(found.node.clone())).or_default().push(found.volume.id.clone());
+            if found.volume.removed_at < since {
+                spared.push(found.volume.id.as_str());
+            } else {
+                by_node.entry(NodeId(found.node.clone())).or_default().push(found.volume.id.clone());
+            }
         }
+
         let mut erased = Erased::default();
+        if !spared.is_empty() {
+            erased.warnings.push(notice::trash_of_earlier_project(&stack, &spared.join(" ")));
+        }
         for (node, ids) in by_node {
             let volumes = self.call(&node, routes::ERASE_FROM_TRASH.with([], &ids)).await?;
             erased.volumes.extend(volumes.into_iter().map(|volume| volume.name));
@@ -335,10 +346,11 @@ impl Data {
             return Err(ErrorDetail::new(ErrorCode::Failed, text).with_hint("repeat the command when the node is back"));
         }
 
-        let mut ids: BTreeSet<String> = known.removed.into_iter().map(|snapshot| snapshot.id).collect();
+        let removal = known.removed.filter(|snapshot| snapshot.created_at >= since);
+        let mut ids: BTreeSet<String> = removal.into_iter().map(|snapshot| snapshot.id).collect();
         self.read(|state| {
             for snapshot in state.listed_snapshots(None).into_iter().filter(|snapshot| snapshot.taker() == stack) {
-                if snapshot.is_of_down() && snapshot.created_at >= known.owned_since {
+                if snapshot.is_of_down() && snapshot.created_at >= since {
                     ids.insert(snapshot.id.clone());
                     erased.snapshots.push(snapshot.name.clone());
                 } else if !snapshot.parts.is_empty() {

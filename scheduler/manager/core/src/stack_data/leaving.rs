@@ -65,23 +65,40 @@ impl State {
             }
         }
 
-        // A copy needs no original, as in CI. So it does not make a name one that is left.
-        for (original, name) in self.known_copies() {
-            if let Some(remains) = all.get_mut(original)
-                && self.has_containers_or_volumes(name)
-            {
-                remains.copies.insert(name.clone());
+        for (original, name) in self.existing_copies() {
+            // A copy needs no original, as in CI. An original that was never there is not left.
+            let has_been_there = self.places.get(original).is_some_and(|places| !places.is_erased);
+            if has_been_there || all.contains_key(original) {
+                all.entry(original.to_owned()).or_default().copies.insert(name.clone());
             }
         }
         all
     }
 
-    /// Whether the project of a name has left more than folders and trash, and no erasure has followed.
-    pub fn is_claimed(&self, stack: &str, remains: &Remains) -> bool {
-        let Remains { volumes, snapshots, repositories, folders: _, copies, clients, notifications } = remains;
-        let is_erased = self.places.get(stack).is_some_and(|places| places.is_erased);
-        !is_erased
-            && [volumes, snapshots, repositories, copies, clients, notifications].iter().any(|left| !left.is_empty())
+    /// What one name has. The clients and notifications include those of its copies, since an erasure ends them too.
+    pub fn remains_with_copies(&self, stack: &str) -> Remains {
+        let mut all = self.remains();
+        let mut remains = all.remove(stack).unwrap_or_default();
+        for of_copy in self.with_copies(stack).iter().filter_map(|name| all.remove(name)) {
+            remains.clients.extend(of_copy.clients);
+            remains.notifications.extend(of_copy.notifications);
+        }
+        remains
+    }
+
+    /// The names whose project has left more than folders and trash, if no erasure has followed.
+    pub fn claimed_names(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for (name, remains) in self.remains() {
+            let Remains { volumes, snapshots, repositories, folders: _, copies: _, clients, notifications } = remains;
+            if [volumes, snapshots, repositories, clients, notifications].iter().any(|left| !left.is_empty()) {
+                names.insert(name);
+            }
+        }
+        names.extend(self.existing_copies().map(|(original, _)| original.to_owned()));
+
+        names.retain(|name| self.places.get(name).is_none_or(|places| !places.is_erased));
+        names
     }
 
     /// A stack and its copies, also the removed ones. The next owner of the name would get what any of them has.
@@ -95,6 +112,11 @@ impl State {
         let deployed = self.stacks.values().filter_map(|stack| Some((&stack.name, &stack.data.copy.as_ref()?.name)));
         let recorded = self.places.iter().filter_map(|(name, places)| Some((name, places.copy.as_ref()?)));
         deployed.chain(recorded).filter_map(|(name, copy)| Some((name.strip_suffix(copy)?.strip_suffix('-')?, name)))
+    }
+
+    /// Those of them that have containers or volumes.
+    fn existing_copies(&self) -> impl Iterator<Item = (&str, &String)> {
+        self.known_copies().filter(|(_, name)| self.has_containers_or_volumes(name))
     }
 
     /// Whether a stack is deployed, or has left volumes.

@@ -27,13 +27,19 @@ pub struct Places {
     pub data: BTreeSet<(String, NodeId)>,
     /// Index of the last entry that has applied a stack file.
     pub applied: u64,
+    /// When its present project began under this name, milliseconds since the epoch. What was removed before may be another project's.
+    pub owned_since: u64,
+}
+
+/// The folder of a project. Only the first file counts: further ones are overrides.
+pub(crate) fn project_folder(files: &[String]) -> Option<&str> {
+    Path::new(files.first()?).parent()?.to_str().filter(|folder| !folder.is_empty())
 }
 
 impl Places {
     pub(crate) fn add_project(&mut self, files: &[String]) {
-        // Only the first file counts: further ones are overrides.
-        let Some(folder) = files.first().and_then(|file| Path::new(file).parent()?.to_str()) else { return };
-        if folder.is_empty() || self.projects.first().is_some_and(|first| first == folder) {
+        let Some(folder) = project_folder(files) else { return };
+        if self.projects.first().is_some_and(|first| first == folder) {
             return;
         }
 

@@ -153,6 +153,6 @@ pub struct StackRemains {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RemainsQuery {
-    /// Only this stack, also if it is deployed.
+    /// Only this stack, also if it is deployed. The clients and notifications then include those of its copies.
     pub stack: Option<String>,
 }
