@@ -13,7 +13,7 @@ PROCESSOR = os.uname().machine
 ARCHITECTURE, BOARD, CPU, CONSOLE = {"x86_64": ("amd64", "q35", "qemu64", "ttyS0"), "aarch64": ("arm64", "virt", "cortex-a72", "ttyAMA0")}[PROCESSOR]
 PACKAGES = f"systemd-sysv,dbus,dbus-user-session,uidmap,udev,iproute2,iputils-ping,procps,openssh-server,sudo,python3,cloud-init,curl,linux-image-cloud-{ARCHITECTURE}"
 # Seconds to boot: slow under emulation on a busy host.
-BOOT = int(os.environ.get("VM_TIMEOUT", "300"))
+BOOT = int(os.environ.get("VM_TIMEOUT", "900"))
 ACCEL = os.environ.get("VM_ACCEL", "tcg,thread=multi")
 
 # The host number on the kernel's command line selects the address of the link (RFC 5737: no real network has it); eth0 is only for ssh.
