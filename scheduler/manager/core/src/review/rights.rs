@@ -311,7 +311,7 @@ impl Bound {
     /// The client cannot restore a stack that includes folders, so she may not remove its data either.
     fn check_removal_of_data(&self, state: &State, stack: &str) -> Result<(), Forbidden> {
         if !included_folders(state, stack).is_empty() {
-            return Err(self.setting(format!("stack {stack}"), "down -v with x-snapshots.include"));
+            return Err(self.setting(format!("stack {stack}"), "down -v or volume rm with x-snapshots.include"));
         }
         Ok(())
     }
