@@ -490,7 +490,7 @@ pub struct Down {
     /// Also remove the volumes that the services mount, except external ones, and anonymous volumes
     #[arg(short = 'v', long)]
     pub volumes: bool,
-    /// With -v: leave nothing of the stack in the trash, remove its images STACK-SERVICE, and end the access of its clients
+    /// With -v: leave nothing of this project in the trash, remove its images STACK-SERVICE, and end the access of its clients
     #[arg(long, requires = "volumes", conflicts_with = "services")]
     pub erase: bool,
     /// Do not ask before deleting volumes through a context

@@ -1,5 +1,7 @@
 //! Which stack and which host the folder of a project means.
 
+use std::sync::atomic::Ordering;
+
 use orch_tests::host::{Host, RUN};
 use orch_tests::output::Output;
 
@@ -236,7 +238,7 @@ fn staging_alone_keeps_the_name_of_its_original() {
     orch(&host, "acme", &["up", "-d", "--copy", "staging"]).ok();
     orch(&host, "acme", &["down", "-v"]).ok();
 
-    orch(&host, "globex", &["up", "-d"]).fails().says(&["another project", "erasing the copies"]);
+    orch(&host, "globex", &["up", "-d"]).fails().says(&["another project", "erasure of its copies"]);
     host.orch(&["ls", "-a"]).ok().prints(&["copies"]);
 
     orch(&host, "acme", &["down", "-v", "--copy", "staging"]).ok();
@@ -255,14 +257,41 @@ fn erasure_spares_the_trash_of_an_earlier_project() {
         orch(&host, folder, &["down", "-v"]).ok();
     }
 
-    let erasure = orch(&host, "job", &["-p", "shop", "down", "-v", "--erase"]).ok().says(&["an earlier stack shop"]);
+    let erasure = orch(&host, "job", &["-p", "shop", "down", "-v", "--erase"]).ok().says(&["an earlier project"]);
 
     let transcript = erasure.transcript();
-    let spared = transcript.split("volume rm --erase ").nth(1).unwrap().split('`').next().unwrap();
+    let spared = spared_volume(&transcript);
     assert_eq!(transcript.matches("Erased").count(), 2, "{transcript}");
     orch(&host, "acme", &["undo", spared]).ok();
     let read = ["container", "run", "--rm", "-v", "shop_data:/data", "busybox", "cat", "/data/who"];
     assert_eq!(host.orch(&read).ok().text(), "acme");
+}
+
+/// The ID that the warning of an erasure names.
+fn spared_volume(transcript: &str) -> &str {
+    transcript.split("volume rm --erase ").nth(1).unwrap().split('`').next().unwrap()
+}
+
+#[test]
+fn erasure_spares_the_former_customer_of_a_folder_whatever_the_clock_said() {
+    let host = host_with_two_projects();
+    orch(&host, "acme", &["up", "-d"]).ok();
+    orch(&host, "acme", &["exec", "-T", "db", "touch", "/data/acme"]).ok();
+    orch(&host, "acme", &["down", "-v"]).ok();
+
+    // The next project begins before that removal, by its clock.
+    host.stop_agent();
+    host.clock_offset_seconds.store(-3600, Ordering::Relaxed);
+    host.bash("git -C acme remote set-url origin https://git.example/initech/shop").run().ok();
+    orch(&host, "acme", &["up", "-d"]).ok();
+    orch(&host, "acme", &["exec", "-T", "db", "touch", "/data/initech"]).ok();
+    let transcript = orch(&host, "acme", &["-p", "shop", "down", "-v", "--erase"]).ok().transcript();
+
+    assert_eq!(transcript.matches("Erased").count(), 1, "{transcript}");
+    let spared = spared_volume(&transcript);
+    host.orch(&["system", "df", "-v"]).ok().prints(&[spared]);
+    host.orch(&["volume", "rm", "--erase", spared]).ok();
+    assert!(!host.orch(&["system", "df", "-v"]).ok().text().contains(spared));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Applies a stack file: the request, the images that it needs, and the wait for its services.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
@@ -13,6 +12,7 @@ use orch_console::exit::Failure;
 use orch_console::printer;
 use orch_console::settings::Settings;
 use orch_spec::model::{MountSource, StackSpec};
+use orch_spec::request::project_folder;
 
 use crate::compose::compose_project;
 use crate::compose::differences::{Anonymous, Comparison};
@@ -41,15 +41,10 @@ pub(crate) fn options(loaded: &Loaded, common: &UpCommon, services: &[String]) -
         timeout: common.timeout,
         share_binds: common.share_binds,
         ignore_orphans: loaded.is_set("COMPOSE_IGNORE_ORPHANS"),
-        source: project_folder(loaded).and_then(git::commit),
-        repository: project_folder(loaded).and_then(git::repository),
+        source: project_folder(&loaded.files).and_then(git::commit),
+        repository: project_folder(&loaded.files).and_then(git::repository),
         ..UpOptions::default()
     })
-}
-
-/// The folder that has the first stack file.
-fn project_folder(loaded: &Loaded) -> Option<&Path> {
-    Path::new(loaded.files.first()?).parent().filter(|folder| folder.is_absolute())
 }
 
 /// Values of `--scale`.

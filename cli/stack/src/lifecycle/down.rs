@@ -47,7 +47,7 @@ pub async fn run(settings: &Settings, args: Down) -> Result<Exit> {
         comparison.note_down(&client, Some(&response.applied.plan)).await;
         print_plan(&client, &stack, &response, args.volumes).await;
         if args.erase {
-            printer::message("would erase the volumes at once, with all that the trash has of the stack");
+            printer::message("would erase the volumes at once, with all that the trash has of their project");
             crate::inspect::remains::print_planned_erasure(&client, &stack).await;
         }
         crate::progress::report_planned(settings, &response.applied.plan);

@@ -11,7 +11,7 @@ use orch_api::routes;
 use orch_console::connect::{connect, connect_existing};
 use orch_console::settings::Settings;
 use orch_oci::Reference;
-use orch_spec::request::is_same_repository;
+use orch_spec::request::{is_same_repository, project_folder};
 use tokio::sync::OnceCell;
 
 use super::git;
@@ -64,7 +64,7 @@ pub(super) fn names_stack(settings: &Settings) -> bool {
 
 /// The one copy that belongs to a project's folder, if no other stack does. `auto`: the name that `--copy auto` has there.
 fn own_copy<'s>(sources: &'s [StackSource], project: &Identity, auto: &str) -> Option<&'s str> {
-    let folder = folder_of(&project.files)?;
+    let folder = project_folder(&project.files)?;
     let is_here = |source: &StackSource| was_applied_from(source, folder);
 
     // A folder that has deployed the original keeps meaning it, also after CI's next release, and after `down -v`.
@@ -83,14 +83,19 @@ fn own_copy<'s>(sources: &'s [StackSource], project: &Identity, auto: &str) -> O
         _ => return None,
     };
 
-    let copy = only.copy.as_deref().filter(|copy| only.name == format!("{}-{copy}", project.name))?;
+    let copy = name_as_copy(only, &project.name)?;
     (original.is_some() || copy == auto).then_some(copy)
+}
+
+/// `None` if the stack is no copy of this original.
+pub(super) fn name_as_copy<'s>(source: &'s StackSource, original: &str) -> Option<&'s str> {
+    source.copy.as_deref().filter(|copy| source.name == format!("{original}-{copy}"))
 }
 
 pub(super) fn was_applied_from(source: &StackSource, folder: &Path) -> bool {
     // `files` may be those of a `run`. Only a stack without the record goes by them.
     if source.projects.is_empty() {
-        return folder_of(&source.files) == Some(folder);
+        return project_folder(&source.files) == Some(folder);
     }
     source.projects.iter().any(|known| Path::new(known) == folder)
 }
@@ -153,7 +158,9 @@ pub(super) fn is_of_other_project(
     project: &Identity,
     all: &[StackSource],
 ) -> bool {
-    let (Some(former), Some(present)) = (folder_of(&stack.files), folder_of(&project.files)) else { return false };
+    let (Some(former), Some(present)) = (project_folder(&stack.files), project_folder(&project.files)) else {
+        return false;
+    };
     if former == present {
         return false;
     }
@@ -200,9 +207,4 @@ fn replaces_programs(settings: &Settings, stack: &StackSource, project: &Identit
 
     let repository = |image: &String| Reference::parse(image).ok().map(|image| image.repository());
     former.iter().any(|(service, image)| present.get(service).is_none_or(|own| repository(own) != repository(image)))
-}
-
-/// Only the first file counts: further ones are overrides. `None` for standard input.
-pub(super) fn folder_of(files: &[String]) -> Option<&Path> {
-    Path::new(files.first()?).parent().filter(|folder| folder.is_absolute())
 }

@@ -5,14 +5,15 @@ use std::path::Path;
 use anyhow::Result;
 use orch_api::client::{Client, ClientError};
 use orch_api::control::StackSource;
-use orch_api::error::Reason;
+use orch_api::error::{ErrorCode, Reason};
 use orch_api::routes;
 use orch_api::trash::{RemainsQuery, TrashScope};
 use orch_console::connect::connect_existing;
 use orch_console::exit::{Exit, Failure};
 use orch_console::settings::Settings;
+use orch_spec::request::project_folder;
 
-use super::place::{KnownStacks, find, folder_of, is_of_other_project, names_stack, original_of, was_applied_from};
+use super::place::{KnownStacks, find, is_of_other_project, name_as_copy, names_stack, original_of, was_applied_from};
 use super::stack_file::{self, Identity};
 
 /// Refuses a command that would start containers in the stack of another project, unless `--yes` confirms it. Returns whether the name was
@@ -21,7 +22,7 @@ use super::stack_file::{self, Identity};
 /// # Errors
 /// That refusal, or why the agent does not answer.
 pub async fn check_takeover(settings: &Settings, stacks: &KnownStacks, is_confirmed: bool) -> Result<bool> {
-    let Some(stack) = stack_of_other_project(settings, stacks).await? else { return Ok(false) };
+    let Some((stack, sources)) = stack_of_other_project(settings, stacks).await? else { return Ok(false) };
     if is_confirmed || !is_taken(stack) {
         return Ok(true);
     }
@@ -31,9 +32,10 @@ pub async fn check_takeover(settings: &Settings, stacks: &KnownStacks, is_confir
     let way_on = if stack.exists() {
         "if you mean that stack, go to its folder".to_owned()
     } else {
+        let copies_first = if has_copies(sources, name) { "after the erasure of its copies, " } else { "" };
         format!(
-            "`orch ls -a` shows what it has left; an admin frees the name by erasing the copies, \
-             and then the stack with `orch -p {name} down -v --erase` in its folder"
+            "`orch ls -a` shows what it has left; {copies_first}an admin frees the name \
+             with `orch -p {name} down -v --erase` in its folder"
         )
     };
     let hint = format!(
@@ -52,7 +54,7 @@ pub async fn refuse_change(settings: &Settings, stacks: &KnownStacks, is_erasure
         return Ok(());
     }
     let stack = stack_of_other_project(settings, stacks).await?;
-    let Some(stack) = stack.filter(|stack| is_taken(stack)) else { return Ok(()) };
+    let Some((stack, _)) = stack.filter(|(stack, _)| is_taken(stack)) else { return Ok(()) };
 
     let by_name = if is_erasure { String::new() } else { format!(", or repeat the command with `-p {}`", stack.name) };
     Err(stays_with_other_project(stack).hint(format!("if you mean that stack, go to its folder{by_name}")).into())
@@ -78,7 +80,7 @@ pub async fn refuse_unmeant_original(settings: &Settings, stacks: &KnownStacks) 
     }
 
     let Some(Identity { name, copy: None, files, .. }) = stack_file::identity(settings) else { return Ok(()) };
-    let Some(folder) = folder_of(&files) else { return Ok(()) };
+    let Some(folder) = project_folder(&files) else { return Ok(()) };
     let is_from_elsewhere = find(sources, &name).is_some_and(|it| it.exists() && !was_applied_from(it, folder));
     let copies = copies_from(sources, &name, folder);
     if !is_from_elsewhere || copies.is_empty() {
@@ -123,7 +125,7 @@ pub(crate) async fn refuse_doubtful_erasure(settings: &Settings, client: &Client
 
     // An empty `--copy` may be a variable that is not set.
     let means_copy = stack_file::copy_of(settings, "any")?.is_some();
-    let folder = project.as_ref().and_then(|project| folder_of(&project.files));
+    let folder = project.as_ref().and_then(|project| project_folder(&project.files));
     let doubt = if means_copy {
         (source.copy.is_none() && !source.files.is_empty()).then(|| "it is not a copy".to_owned())
     } else if settings.project_name.is_none() {
@@ -144,14 +146,14 @@ pub(crate) async fn refuse_doubtful_erasure(settings: &Settings, client: &Client
 /// For a name whose project the agent has never known, or has forgotten.
 async fn has_anything_to_erase(client: &Client, stack: &str) -> Result<bool, ClientError> {
     let trash = client.call(&routes::STACK_TRASH, [stack], &TrashScope::All).await?;
-    if !trash.volumes.is_empty() {
+    if !trash.volumes.is_empty() || !trash.silent.is_empty() {
         return Ok(true);
     }
 
     let query = RemainsQuery { stack: Some(stack.to_owned()) };
     let remains = match client.call(&routes::STACK_REMAINS, [], &query).await {
         // A bound client ends no grants.
-        Err(ClientError::Refused(_)) => return Ok(false),
+        Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::Forbidden => return Ok(false),
         remains => remains?,
     };
     Ok(remains.iter().flat_map(|it| [&it.snapshots, &it.clients, &it.notifications]).any(|names| !names.is_empty()))
@@ -172,9 +174,13 @@ fn doubt_of_folder(sources: &[StackSource], stack: &StackSource, folder: Option<
 fn copies_from<'s>(sources: &'s [StackSource], original: &str, folder: &Path) -> Vec<&'s str> {
     let mut names = Vec::new();
     for source in sources.iter().filter(|source| !source.expires && was_applied_from(source, folder)) {
-        names.extend(source.copy.as_deref().filter(|copy| source.name == format!("{original}-{copy}")));
+        names.extend(name_as_copy(source, original));
     }
     names
+}
+
+fn has_copies(sources: &[StackSource], original: &str) -> bool {
+    sources.iter().any(|source| source.exists() && name_as_copy(source, original).is_some())
 }
 
 /// Whether a project has more under a name than its history.
@@ -183,13 +189,16 @@ fn is_taken(stack: &StackSource) -> bool {
 }
 
 /// The stack that has the name of the command's project, if another project has last applied it. A new copy goes by its original,
-/// whose data it can get.
-async fn stack_of_other_project<'s>(settings: &Settings, stacks: &'s KnownStacks) -> Result<Option<&'s StackSource>> {
+/// whose data it can get. All stacks come with it.
+async fn stack_of_other_project<'s>(
+    settings: &Settings,
+    stacks: &'s KnownStacks,
+) -> Result<Option<(&'s StackSource, &'s [StackSource])>> {
     let Some(project) = stack_file::identity(settings) else { return Ok(None) };
     let Some(client) = connect_existing(settings)? else { return Ok(None) };
     let sources = stacks.get(&client).await?;
 
     let own = find(sources, &project.name);
     let stack = if own.is_some_and(StackSource::exists) { own } else { find(sources, original_of(&project)).or(own) };
-    Ok(stack.filter(|stack| is_of_other_project(settings, stack, &project, sources)))
+    Ok(stack.filter(|stack| is_of_other_project(settings, stack, &project, sources)).map(|stack| (stack, sources)))
 }

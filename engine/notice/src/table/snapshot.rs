@@ -130,7 +130,7 @@ kinds! {
     Warning repeats erasure_waits_for_copies(stack, copies, first)
         "stack {stack} still has the copies {copies}, so its clients keep their access; erase each copy, as with `orch -p {first} --copy '' down -v --erase`, and then {stack} again";
     Warning repeats trash_of_earlier_project(stack, ids)
-        "the trash keeps volumes of an earlier stack {stack}, which may be another project's; `orch volume rm --erase {ids}` erases them";
+        "the trash keeps volumes that may be those of an earlier project with the name {stack}; `orch volume rm --erase {ids}` erases them";
     Note once stack_has_other_data(stack, places)
         "data of stack {stack} stays in {places}";
     Warning repeats undo_goes_on(stack)

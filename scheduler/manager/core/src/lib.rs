@@ -107,7 +107,9 @@ pub use volume::moves as volume_move;
 
 // Folders of the hosts.
 pub use log::command::{FolderSurvey, MovedFolder};
-pub use state::{Finding, Folder, FolderWriter, MountedFiles, PathContent, Places, data_binds, is_system_path};
+pub use state::{
+    Finding, Folder, FolderWriter, MountedFiles, PathContent, Places, Successor, data_binds, is_system_path,
+};
 
 // Snapshots, backups and replicas of volumes.
 pub use log::command::{DataCommand, Naming, Reset, RestoreStack, RestoreTarget, Spared};

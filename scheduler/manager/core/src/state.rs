@@ -74,8 +74,7 @@ pub use network::{
 pub(crate) use network::{leave_network, volume_driver};
 pub use node::{AnonymousVolume, Availability, Node, NodeRole, NodeState, ReportOrder, Usage};
 pub use notification::{Message, Notification, NotificationCommand, NotificationSettings};
-pub use places::Places;
-pub(crate) use places::project_folder;
+pub use places::{Places, Successor};
 pub use problem::{Problem, ProblemKind};
 pub use quieted::Quieted;
 pub use release::{MigratedFiles, Release, ReleaseOrigin, ReleaseResult, Releases, Series};

@@ -315,20 +315,27 @@ impl Data {
         self.propose(DataCommand::Import(Box::new(source))).await.map(drop)
     }
 
-    /// Erases the removed volumes of a stack, the record of its last removal, and the snapshots of its removals. It spares those from
-    /// before the present project had the name.
+    /// Erases the removed volumes of a stack, the record of its last removal, and the snapshots of its removals. If another project has
+    /// had the name before, it spares all that may be that project's.
     pub(crate) async fn erase_trash_of(&self, stack: &str) -> Result<Erased, ErrorDetail> {
         let known = self.read(|state| Known::read(state, stack))?;
         let trash = self.find_removed(&known, TrashScope::All).await;
-        let since = known.owned_since.max(self.read(|state| state.project_began_at(stack)));
+
+        let successor = self.read(|state| state.succeeding_project(stack).cloned());
+        let is_own_volume = |volume: &TrashedVolume| {
+            successor.as_ref().is_none_or(|own| volume.data.as_ref().is_some_and(|id| own.removed_data.contains(id)))
+        };
+        let is_own_snapshot = |snapshot: &StackSnapshot| {
+            snapshot.created_at >= known.owned_since && successor.as_ref().is_none_or(|own| snapshot.named >= own.since)
+        };
 
         let mut by_node: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         let mut spared = Vec::new();
         for found in trash.volumes.iter().filter(|found| found.volume.state == TrashState::Kept) {
-            if found.volume.removed_at < since {
-                spared.push(found.volume.id.as_str());
-            } else {
+            if is_own_volume(&found.volume) {
                 by_node.entry(NodeId(found.node.clone())).or_default().push(found.volume.id.clone());
+            } else {
+                spared.push(found.volume.id.as_str());
             }
         }
 
@@ -346,11 +353,11 @@ impl Data {
             return Err(ErrorDetail::new(ErrorCode::Failed, text).with_hint("repeat the command when the node is back"));
         }
 
-        let removal = known.removed.filter(|snapshot| snapshot.created_at >= since);
-        let mut ids: BTreeSet<String> = removal.into_iter().map(|snapshot| snapshot.id).collect();
+        let removal = known.removed.iter().filter(|snapshot| is_own_snapshot(snapshot));
+        let mut ids: BTreeSet<String> = removal.map(|snapshot| snapshot.id.clone()).collect();
         self.read(|state| {
             for snapshot in state.listed_snapshots(None).into_iter().filter(|snapshot| snapshot.taker() == stack) {
-                if snapshot.is_of_down() && snapshot.created_at >= since {
+                if snapshot.is_of_down() && is_own_snapshot(snapshot) {
                     ids.insert(snapshot.id.clone());
                     erased.snapshots.push(snapshot.name.clone());
                 } else if !snapshot.parts.is_empty() {

@@ -25,9 +25,8 @@ impl State {
         changes: &mut Changes,
     ) -> Option<String> {
         let mut records = admitted.into_records();
-        let is_applied_file = records.stated.as_ref().is_some_and(|stated| stated.is_file);
         if let Some(stack) = &records.stack {
-            self.note_new_owner(stack, is_applied_file, moment.now_ms);
+            self.note_successor(stack);
             self.note_completed(&stack.name);
             self.note_running_profiles(&stack.name, moment.now_ms);
         }
@@ -56,7 +55,7 @@ impl State {
         let stack = records.stack?;
         let name = stack.name.clone();
         let has_new_services = may_change_needs || !records.consequences.is_empty();
-        if is_applied_file {
+        if records.stated.is_some_and(|stated| stated.is_file) {
             self.note_project(&stack);
         }
         if let Some(grants) = records.grants {

@@ -2,47 +2,59 @@
 
 use std::collections::BTreeSet;
 
-use orch_spec::request::is_same_repository;
+use orch_spec::request::{is_same_repository, project_folder};
 
 use super::legacy;
-use crate::state::{Stack, State, project_folder};
+use crate::state::{Stack, State, Successor};
 
 /// Stacks that are gone and keep their record. Jobs of CI may use a new name each time.
 const KEPT_GONE_STACKS: usize = 100;
 
 impl State {
-    /// Records that a stack begins without data, from another folder and repository than the last one of its name.
-    pub(crate) fn note_new_owner(&mut self, planned: &Stack, is_applied_file: bool, now_ms: u64) {
+    /// Records that a stack begins without data, under a name that another project has had.
+    pub(crate) fn note_successor(&mut self, planned: &Stack) {
         if legacy::records_no_places(self) {
             return;
         }
-        if self.has_containers_or_volumes(&planned.name) || self.is_of_last_project(planned) {
+        if self.has_containers_or_volumes(&planned.name) || !self.may_follow_other_project(planned) {
             return;
         }
 
-        // Only these stacks get a record: see `note_project`.
-        let belongs_to_folder = is_applied_file && planned.data.expires_at.is_none();
-        if belongs_to_folder || self.places.contains_key(&planned.name) {
-            self.places.entry(planned.name.clone()).or_default().owned_since = now_ms;
+        let (files, repository) = (planned.files.clone(), planned.repository.clone());
+        let successor = Successor { files, repository, since: self.index, ..Successor::default() };
+        self.places.entry(planned.name.clone()).or_default().successor = Some(successor);
+    }
+
+    /// An erasure cannot be undone, so this needs a sign that two projects are one. A refusal of `up` needs a sign that they are two.
+    fn may_follow_other_project(&self, planned: &Stack) -> bool {
+        let places = self.places.get(&planned.name);
+        let is_other = |files, repository| !is_same_project(files, repository, planned);
+
+        if let Some(last) = places.and_then(|places| places.successor.as_ref()) {
+            return is_other(&last.files, last.repository.as_deref());
+        }
+        if let Some(last) = places.filter(|places| !places.files.is_empty()) {
+            return !last.is_erased && is_other(&last.files, last.repository.as_deref());
+        }
+
+        // An earlier version has deployed it, or its record has given way. The data of a stack with a time to live was meant to go.
+        match self.releases.get(&planned.name) {
+            Some(last) => last.data.expires_at.is_none() && is_other(&last.files, None),
+            None => self.removals.get(&planned.name).is_some_and(|removal| !removal.is_disposable),
         }
     }
 
-    fn is_of_last_project(&self, planned: &Stack) -> bool {
-        let places = self.places.get(&planned.name).filter(|places| !places.files.is_empty());
-        let (files, repository) = match (places, self.releases.get(&planned.name)) {
-            (Some(places), _) => (&places.files, places.repository.as_ref()),
-            // It had a time to live, or an earlier version has deployed it.
-            (None, Some(releases)) => (&releases.files, None),
-            (None, None) => return false,
-        };
-
-        project_folder(files) == project_folder(&planned.files)
-            || repository.zip(planned.repository.as_ref()).is_some_and(|(last, now)| is_same_repository(last, now))
+    /// See [`Places::successor`](crate::Places::successor).
+    pub fn succeeding_project(&self, stack: &str) -> Option<&Successor> {
+        self.places.get(stack)?.successor.as_ref()
     }
 
-    /// See [`Places::owned_since`](crate::Places::owned_since).
-    pub fn project_began_at(&self, stack: &str) -> u64 {
-        self.places.get(stack).map_or(0, |places| places.owned_since)
+    /// Records the data of these volumes, which a stack is about to remove.
+    pub(super) fn note_removed_data(&mut self, stack: &str, volumes: &BTreeSet<String>) {
+        let Some(successor) = self.places.get_mut(stack).and_then(|places| places.successor.as_mut()) else { return };
+        for data in volumes.iter().filter_map(|name| self.volumes.get(name)?.data.as_ref()) {
+            successor.note_removed(data.id.clone());
+        }
     }
 
     /// Records the folder of a stack file that is being applied. A stack with a time to live belongs to no folder.
@@ -99,5 +111,13 @@ impl State {
         for (_, name) in gone.iter().rev().skip(KEPT_GONE_STACKS) {
             self.places.remove(name);
         }
+    }
+}
+
+/// Two repositories decide: a server may give the folder of one customer to the next.
+fn is_same_project(files: &[String], repository: Option<&str>, planned: &Stack) -> bool {
+    match repository.zip(planned.repository.as_deref()) {
+        Some((last, present)) => is_same_repository(last, present),
+        None => project_folder(files) == project_folder(&planned.files),
     }
 }

@@ -49,6 +49,7 @@ impl State {
             taken.volumes.extend(free.map(|volume| volume.name.clone()));
         }
 
+        self.note_removed_data(&planned.name, &taken.volumes);
         let is_protected = self.protected_stack(command).is_some() && !self.copies_before_down(&planned.name);
         if is_protected && self.list_snapshot_of_removal(moment, &planned.name, &taken) {
             self.removals.remove(&planned.name);
@@ -105,6 +106,7 @@ impl State {
     pub(crate) fn note_removal_of_volume(&mut self, moment: Moment, name: &str) {
         let Some(stack) = self.volumes.get(name).map(|volume| volume.stack.clone()) else { return };
         let taken = Taken { volumes: BTreeSet::from([name.to_owned()]), ..Taken::default() };
+        self.note_removed_data(&stack, &taken.volumes);
         if !self.continue_series_of_removals(moment, &stack, &taken) {
             self.note_removal_of(moment, &stack, &taken.volumes, false);
         }

@@ -1,13 +1,16 @@
 //! The folders that a stack has had to do with. They outlive its `down -v`, as the folders themselves do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 
 use orch_spec::id::NodeId;
+use orch_spec::request::project_folder;
 use serde::{Deserialize, Serialize};
 
 /// CI may check a project out at a new path for each job.
 const KEPT_PROJECTS: usize = 16;
+/// An erasure spares and names the volumes that were removed before so many others.
+const KEPT_REMOVED_DATA: usize = 256;
 
 /// See [`State::places`](super::State::places).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,18 +30,39 @@ pub struct Places {
     pub data: BTreeSet<(String, NodeId)>,
     /// Index of the last entry that has applied a stack file.
     pub applied: u64,
-    /// When its present project began under this name, milliseconds since the epoch. What was removed before may be another project's.
-    pub owned_since: u64,
+    /// Set if another project has had the name before, and may have left data in the trash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub successor: Option<Successor>,
 }
 
-/// The folder of a project. Only the first file counts: further ones are overrides.
-pub(crate) fn project_folder(files: &[String]) -> Option<&str> {
-    Path::new(files.first()?).parent()?.to_str().filter(|folder| !folder.is_empty())
+/// A project that has taken the name of an earlier one. The trash knows only names, so an erasure needs proof of what this one has removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Successor {
+    /// The files with which it began.
+    pub files: Vec<String>,
+    /// Their git repository.
+    pub repository: Option<String>,
+    /// Index of the entry at which it began.
+    pub since: u64,
+    /// The IDs of the data of the named volumes that it has removed, the newest last.
+    pub removed_data: VecDeque<String>,
+}
+
+impl Successor {
+    pub(crate) fn note_removed(&mut self, data: String) {
+        if !self.removed_data.contains(&data) {
+            self.removed_data.push_back(data);
+        }
+        if self.removed_data.len() > KEPT_REMOVED_DATA {
+            self.removed_data.pop_front();
+        }
+    }
 }
 
 impl Places {
     pub(crate) fn add_project(&mut self, files: &[String]) {
-        let Some(folder) = project_folder(files) else { return };
+        let Some(folder) = project_folder(files).and_then(Path::to_str) else { return };
         if self.projects.first().is_some_and(|first| first == folder) {
             return;
         }

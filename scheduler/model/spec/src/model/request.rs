@@ -6,6 +6,7 @@ mod goal;
 mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +99,11 @@ pub struct UpOptions {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[cfg_attr(test, schemars(skip))]
     pub unread_secrets: BTreeSet<String>,
+}
+
+/// The folder of a project. Only the first file counts: further ones are overrides. `None` for standard input.
+pub fn project_folder(files: &[String]) -> Option<&Path> {
+    Path::new(files.first()?).parent().filter(|folder| folder.is_absolute())
 }
 
 /// Whether two values of [`UpOptions::repository`] are one. The host does not count: ssh knows it by an alias, and a mirror by another name.

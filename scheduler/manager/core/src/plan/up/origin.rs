@@ -1,10 +1,8 @@
 //! Where the file of a stack comes from. A stack has only its name, so two projects can meet in one stack, and one project can get two.
 
-use std::path::Path;
-
 use orch_notice as notice;
 use orch_spec::model::StackSpec;
-use orch_spec::request::is_same_repository;
+use orch_spec::request::{is_same_repository, project_folder};
 
 use super::legacy;
 use crate::log::command::UpOptions;
@@ -36,9 +34,7 @@ pub(super) fn record(draft: &mut Draft<'_>, spec: &StackSpec, files: &[String], 
 }
 
 fn may_be_of_other_project(stack: &Stack, files: &[String], options: Option<&UpOptions>) -> bool {
-    // Only the first file counts: further ones are overrides.
-    let folder_of = |files: &[String]| Path::new(files.first()?).parent().map(Path::to_owned);
-    if stack.files.is_empty() || folder_of(&stack.files) == folder_of(files) {
+    if stack.files.is_empty() || project_folder(&stack.files) == project_folder(files) {
         return false;
     }
 
