@@ -324,12 +324,10 @@ impl VolumeStore {
             let mut file = File::create(new.join(VOLUME_FILE))?;
             io::Write::write_all(&mut file, &serde_json::to_vec(&stored)?)?;
             file.sync_all()?;
-            File::open(&new)?.sync_all()?;
             if self.remove_records(name) {
                 tracing::warn!(volume = name, "created a volume again whose files were missing");
             }
-            std::fs::rename(&new, self.root.join(name))?;
-            File::open(&self.root)?.sync_all()
+            orch_durable::rename(&new, &self.root.join(name))
         };
         made().map_err(|source| {
             let _ = remove_tree(&new);

@@ -131,8 +131,7 @@ impl Contexts {
             let mut file = tempfile_in(folder)?;
             serde_json::to_writer_pretty(&mut file.1, self)?;
             file.1.write_all(b"\n")?;
-            file.1.sync_all()?;
-            std::fs::rename(&file.0, &path)
+            orch_durable::rename(&file.0, &path)
         });
         written.map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}", path.display())))
     }

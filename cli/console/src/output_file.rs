@@ -42,10 +42,7 @@ impl OutputFile {
     /// Syncs the file and gives it its name.
     pub fn finish(self) -> io::Result<()> {
         let Self::New(file, path) = self else { return Ok(()) };
-        file.as_file().sync_all()?;
-        file.persist(&path)?;
-        // A folder may be writable without being readable.
-        path.parent().and_then(|folder| File::open(folder).ok()).map_or(Ok(()), |folder| folder.sync_all())
+        orch_durable::rename(file.path(), &path)
     }
 }
 

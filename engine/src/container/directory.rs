@@ -72,10 +72,9 @@ pub(crate) fn rewrite(directory: &Path, config: &ContainerConfig) -> io::Result<
     let (path, text) = (directory.join(CONFIG_FILE), serde_json::to_vec_pretty(config)?);
     let new = directory.join("config.json.new");
     let _ = std::fs::remove_file(&new);
-    write_new(&new, &text, true)?;
+    write_new(&new, &text, false)?;
     duplicate::remove_copy(&path);
-    std::fs::rename(&new, &path)?;
-    File::open(directory)?.sync_all()?;
+    orch_durable::rename(&new, &path)?;
     duplicate::write_copy(&path, &text);
     Ok(())
 }

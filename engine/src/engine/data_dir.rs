@@ -186,13 +186,7 @@ fn initialize(path: &Path, wanted: Option<StorageKind>) -> Result<(StorageKind, 
     let row = FORMATS.into_iter().find(|(_, kind, unprivileged)| (*kind, *unprivileged) == (storage, is_unprivileged));
     let (text, ..) = row.expect("each storage has a format");
     let (new, format) = (path.join("format.new"), path.join(FORMAT_FILE));
-    let write = || {
-        let mut file = File::create(&new)?;
-        writeln!(file, "{text}")?;
-        file.sync_all()?;
-        std::fs::rename(&new, &format)?;
-        File::open(path)?.sync_all()
-    };
-    write().map_err(IoError::on("write", &format))?;
+    let written = std::fs::write(&new, format!("{text}\n")).and_then(|()| orch_durable::rename(&new, &format));
+    written.map_err(IoError::on("write", &format))?;
     Ok((storage, obstacle))
 }

@@ -1,7 +1,6 @@
 //! The files and folders of the host that containers have written to. The list outlives those containers.
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -104,10 +103,8 @@ impl WrittenPaths {
 
     fn write(&self) -> io::Result<()> {
         let new = self.file.with_extension("new");
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(&self.entries)?)?;
-        file.sync_data()?;
-        std::fs::rename(new, &self.file)
+        std::fs::write(&new, serde_json::to_vec(&self.entries)?)?;
+        orch_durable::rename(&new, &self.file)
     }
 }
 

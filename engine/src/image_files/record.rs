@@ -3,7 +3,7 @@
 //! The file is replaced, and never changed, so snapshots share it by hard links. One that cannot be read counts as missing.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -73,8 +73,8 @@ impl Record {
 
     /// After a power cut, the volume has this record or the former one.
     pub(crate) fn replace(&self, place: &Path) -> io::Result<()> {
-        self.write_incomplete(place)?.sync_all()?;
-        fs::rename(place.join(INCOMPLETE_FILE), place.join(RECORD_FILE))
+        self.write_incomplete(place)?;
+        orch_durable::rename(&place.join(INCOMPLETE_FILE), &place.join(RECORD_FILE))
     }
 
     /// Writes the record that counts once `folder` has become the volume's data. [`settle`] follows.
@@ -84,14 +84,12 @@ impl Record {
         fs::rename(place.join(INCOMPLETE_FILE), place.join(PENDING_FILE))
     }
 
-    fn write_incomplete(&self, place: &Path) -> io::Result<File> {
+    fn write_incomplete(&self, place: &Path) -> io::Result<()> {
         let mut bytes = serde_json::to_vec(&self.head)?;
         bytes.push(b'\n');
         postcard::to_extend(&self.listing, &mut bytes).map_err(io::Error::other)?;
 
-        let mut file = File::create(place.join(INCOMPLETE_FILE))?;
-        file.write_all(&bytes)?;
-        Ok(file)
+        fs::write(place.join(INCOMPLETE_FILE), bytes)
     }
 }
 
@@ -106,8 +104,7 @@ pub(crate) fn settle(place: &Path, data: &Path) -> io::Result<()> {
         return remove(&place.join(PENDING_FILE));
     }
 
-    fs::rename(place.join(PENDING_FILE), place.join(RECORD_FILE))?;
-    File::open(place)?.sync_all()
+    orch_durable::rename(&place.join(PENDING_FILE), &place.join(RECORD_FILE))
 }
 
 /// Removes all files of a record.

@@ -172,9 +172,8 @@ fn receive(turn: &Turn<'_>, mut from: impl Read, partial: &Path) -> Result<(), S
         }
     }
     let commit = || {
-        journal.into_inner()?.sync_all()?;
-        std::fs::rename(partial, turn.folder.join(JOURNAL_FILE))?;
-        File::open(&turn.folder)?.sync_all()
+        journal.into_inner()?;
+        orch_durable::rename(partial, &turn.folder.join(JOURNAL_FILE))
     };
     Ok(commit().map_err(failed)?)
 }

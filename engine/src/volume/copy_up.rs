@@ -164,8 +164,7 @@ fn copy_up(
         }
         if how == Fill::AtOnce {
             // rename(2) may replace an empty directory.
-            std::fs::rename(&new, data)?;
-            return File::open(volume)?.sync_all();
+            return orch_durable::rename(&new, data);
         }
         let directory = File::open(data)?;
         for entry in std::fs::read_dir(&new)?.collect::<io::Result<Vec<_>>>()? {

@@ -1,7 +1,7 @@
 //! The stamps of volumes.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 
 use orch_stamp::{LocalCopy, Stamp};
@@ -96,11 +96,8 @@ impl VolumeStore {
         let directory = self.root.join(name);
         let write = || -> io::Result<()> {
             let new = directory.join(format!("{VOLUME_FILE}.new"));
-            let mut file = File::create(&new)?;
-            file.write_all(&serde_json::to_vec(stored)?)?;
-            file.sync_all()?;
-            std::fs::rename(new, directory.join(VOLUME_FILE))?;
-            File::open(&directory)?.sync_all()
+            std::fs::write(&new, serde_json::to_vec(stored)?)?;
+            orch_durable::rename(&new, &directory.join(VOLUME_FILE))
         };
         Ok(write().map_err(IoError::on("stamp", &directory))?)
     }

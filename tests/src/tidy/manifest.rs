@@ -15,6 +15,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-shared-set", &[]),
     ("orch-stamp", &[]),
     ("orch-template", &[]),
+    (DURABLE, &[]),
     ("orch-duration", &[]),
     ("orch-spec", &["orch-duration", "orch-holder", "orch-template"]),
     ("orch-core", &["orch-assignment", "orch-spec", "orch-stamp"]),
@@ -44,7 +45,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-session", &["orch-api", "orch-assignment", "orch-spec"]),
     ("orch-oci", &[]),
     ("orch-dockerfile", &["orch-duration", "orch-oci"]),
-    ("orch-engine", &["orch-holder", "orch-oci", "orch-stamp"]),
+    ("orch-engine", &["orch-duration", "orch-holder", "orch-oci", "orch-stamp"]),
     ("orch-build", &["orch-dockerfile", "orch-engine", "orch-oci"]),
     ("orch-registry", &["orch-https", "orch-oci"]),
     ("orch-https", &[]),
@@ -167,6 +168,9 @@ const FOLDERS: &[(&str, &[&str])] = &[
 
 /// The table of messages, which every crate may use.
 const NOTICE: &str = "orch-notice";
+
+/// The one way to put a file in place, which every crate may use.
+const DURABLE: &str = "orch-durable";
 
 /// The crate that the tests of every crate may use.
 const TEST_NEEDS: &str = "orch-test-needs";
@@ -312,7 +316,7 @@ pub fn forbidden_arrows(packages: &[Package]) -> Vec<String> {
         for dependency in package.dependencies.iter().filter(|d| ours.contains(d.as_str())) {
             if !allowed.contains(&dependency.as_str())
                 && *dependency != package.name
-                && ![TEST_NEEDS, NOTICE].contains(&dependency.as_str())
+                && ![TEST_NEEDS, NOTICE, DURABLE].contains(&dependency.as_str())
             {
                 findings.push(format!("{} → {dependency}: a forbidden arrow", package.name));
             }

@@ -222,9 +222,7 @@ impl LoginFile {
         if file.as_file().metadata()?.uid() != owner.uid() {
             std::os::unix::fs::fchown(file.as_file(), Some(owner.uid()), Some(owner.gid()))?;
         }
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        Ok(())
+        orch_durable::rename(file.path(), path)
     }
 }
 

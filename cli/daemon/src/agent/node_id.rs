@@ -1,7 +1,7 @@
 //! The ID of this node, stored in `<data>/node-id`. The node's certificate and the control state of a single host contain it too and are
 //! used to repair a damaged file: with another ID, the host would remove its own containers.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -100,8 +100,6 @@ pub(super) fn repair(data_dir: &Path, id: &NodeId) -> Result<()> {
 
 fn write(data_dir: &Path, id: &NodeId) -> Result<()> {
     let (path, part) = (data_dir.join(NODE_ID_FILE), data_dir.join("node-id.part"));
-    let mut file = std::fs::File::create(&part).with_context(|| format!("create {}", part.display()))?;
-    file.write_all(id.as_str().as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&part, &path).with_context(|| format!("create {}", path.display()))
+    std::fs::write(&part, id.as_str()).with_context(|| format!("create {}", part.display()))?;
+    orch_durable::rename(&part, &path).with_context(|| format!("create {}", path.display()))
 }

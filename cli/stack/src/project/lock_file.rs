@@ -97,8 +97,8 @@ impl LockFile {
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let new = path.with_extension(format!("lock.{}", std::process::id()));
-        let written = std::fs::write(&new, self.text()).and_then(|()| std::fs::File::open(&new)?.sync_all());
-        written.and_then(|()| std::fs::rename(&new, path)).inspect_err(|_| drop(std::fs::remove_file(&new)))
+        let written = std::fs::write(&new, self.text());
+        written.and_then(|()| orch_durable::rename(&new, &path)).inspect_err(|_| drop(std::fs::remove_file(&new)))
     }
 
     /// Adds the digests to the images of a stack. Returns those without an entry.

@@ -270,8 +270,7 @@ impl Staging {
 
         let staged = self.data_dir.join(STAGED_DIR);
         remove_folder(&staged)?;
-        std::fs::rename(&self.folder, staged)?;
-        std::fs::File::open(&self.data_dir)?.sync_all()
+        orch_durable::rename(&self.folder, &staged)
     }
 }
 

@@ -32,11 +32,9 @@ pub(crate) fn save(control: &Path, position: LogPosition) -> Result<(), StartErr
         let mut description = File::create(part.join(DESCRIPTION_FILE))?;
         writeln!(description, "before the upgrade to {version}\nsaved at {now:.0}\nindex {index}")?;
         description.sync_all()?;
-        File::open(&part)?.sync_all()?;
         // After a crash in between, the log is still not upgraded, and the next start makes the copy.
         remove_folder(&path)?;
-        fs::rename(&part, &path)?;
-        File::open(path.join(".."))?.sync_all()
+        orch_durable::rename(&part, &path)
     };
     if let Err(source) = replace() {
         // On a full disk, the part would take the last free space.

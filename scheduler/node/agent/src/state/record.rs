@@ -5,7 +5,6 @@
 //! standalone containers are fsynced and have a copy, since nothing else holds their desired state.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
@@ -221,28 +220,21 @@ enum Lifetime {
 fn write(dir: &Path, id: &TaskId, text: &[u8], lifetime: Lifetime) -> Result<(), RecordError> {
     let target = path(dir, id);
     let part = dir.join(format!("{id}.part"));
-    replace(dir, &part, &target, text, lifetime).map_err(|source| RecordError { doing: "write", path: target, source })
+    replace(&part, &target, text, lifetime).map_err(|source| RecordError { doing: "write", path: target, source })
 }
 
-/// Writes `part`, and puts it in the place of `target`. Both are in `dir`.
-fn replace(dir: &Path, part: &Path, target: &Path, text: &[u8], lifetime: Lifetime) -> std::io::Result<()> {
-    let sync = lifetime == Lifetime::Durable;
-    let mut file = std::fs::File::create(part)?;
-    file.write_all(text)?;
-    if sync {
-        file.sync_all()?;
+/// Writes `part`, and puts it in the place of `target`.
+fn replace(part: &Path, target: &Path, text: &[u8], lifetime: Lifetime) -> std::io::Result<()> {
+    std::fs::write(part, text)?;
+    if lifetime == Lifetime::Durable {
+        return orch_durable::rename(part, target);
     }
 
     // ext4 and btrfs write a file out when it replaces another, but not when the two are exchanged.
     if lifetime == Lifetime::Run && renameat2(AT_FDCWD, part, AT_FDCWD, target, RenameFlags::RENAME_EXCHANGE).is_ok() {
         return std::fs::remove_file(part);
     }
-
-    std::fs::rename(part, target)?;
-    if sync {
-        std::fs::File::open(dir)?.sync_all()?;
-    }
-    Ok(())
+    std::fs::rename(part, target)
 }
 
 #[cfg(test)]
