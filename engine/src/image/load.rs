@@ -125,7 +125,11 @@ impl ImageStore {
                 _ => {}
             }
         }
-        archive.drain().map_err(LoadError::Archive)?;
+
+        // Zeros end an archive, so a disk image or a sparse file seems to be an empty one. Its rest may have gigabytes.
+        if !members.files.is_empty() {
+            archive.drain().map_err(LoadError::Archive)?;
+        }
         Ok(members)
     }
 
