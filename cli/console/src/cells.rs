@@ -22,8 +22,10 @@ pub fn shown_state(state: TaskState, is_sleeping: bool) -> String {
 pub fn ago(then: Option<u64>) -> String {
     let Some(then) = then else { return String::new() };
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map(|d| d.as_millis()).unwrap_or(0);
-    let seconds = u64::try_from(now.saturating_sub(u128::from(then)) / 1000).unwrap_or(0);
-    format!("{} ago", span(seconds))
+    match orch_spec::StoredTime::of(then).age_ms(u64::try_from(now).unwrap_or(u64::MAX)) {
+        Some(age_ms) => format!("{} ago", span(age_ms / 1000)),
+        None => "in the future".to_owned(),
+    }
 }
 
 /// Seconds in their largest unit, such as `3 days`.

@@ -1,5 +1,9 @@
-//! Reads durations as Go writes them, such as `1m30s`: those of stack files, Dockerfiles and options.
+//! Reads durations as Go writes them, such as `1m30s`: those of stack files, Dockerfiles and options. [`StoredTime`] reads stored times.
 #![forbid(unsafe_code)]
+
+mod stored_time;
+
+pub use stored_time::StoredTime;
 
 /// Why a text is not a duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

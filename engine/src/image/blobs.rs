@@ -208,11 +208,12 @@ impl Blobs {
         }
     }
 
-    /// When an image was last used or received, milliseconds since the epoch.
-    pub(crate) fn last_use(&self, id: Digest) -> u64 {
+    /// When an image was last used or received, milliseconds since the epoch. 0 if that is not known.
+    pub(crate) fn last_use(&self, id: Digest, now: u64) -> u64 {
         let time = self.find(id).and_then(|(path, _)| std::fs::metadata(path).ok()?.modified().ok());
         let since = time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-        since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        let used_at = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
+        orch_duration::StoredTime::of(used_at).or_epoch(now)
     }
 
     /// Opens a blob and returns its own bytes, even if it is compressed at rest.

@@ -122,7 +122,7 @@ impl ImageStore {
                 break;
             }
         }
-        for id in removable(&self.holdings(&used, &in_use)?, now) {
+        for id in removable(&self.holdings(&used, &in_use, now)?, now) {
             self.evict(id, needs, &mut cleared)?;
             if !is_short(&cleared.disk_space, wanted) {
                 return Ok(cleared);
@@ -149,7 +149,12 @@ impl ImageStore {
         Ok(())
     }
 
-    fn holdings(&self, used: &BTreeSet<Digest>, in_use: &BTreeSet<Digest>) -> Result<Vec<Candidate>, ImageError> {
+    fn holdings(
+        &self,
+        used: &BTreeSet<Digest>,
+        in_use: &BTreeSet<Digest>,
+        now: u64,
+    ) -> Result<Vec<Candidate>, ImageError> {
         let mut state = self.state();
         let ids: Vec<Digest> = state.refs.images.keys().copied().collect();
         let variants = state.refs.kept_variants();
@@ -165,7 +170,7 @@ impl ImageStore {
                 has_name: !record.names.is_empty() || variants.contains(&id),
                 is_in_registry: !record.digests.is_empty(),
                 is_leftover: record.is_leftover,
-                last_use: self.blobs.last_use(id),
+                last_use: self.blobs.last_use(id, now),
             });
         }
         Ok(holdings)

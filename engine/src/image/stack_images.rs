@@ -108,7 +108,7 @@ impl ImageStore {
             return Ok(());
         }
 
-        let images = left_by_stacks(&self.state().refs, needs, |id| self.blobs.last_use(id), now);
+        let images = left_by_stacks(&self.state().refs, needs, |id| self.blobs.last_use(id, now), now);
         for id in images.into_iter().filter(|id| self.holders(*id, needs).is_empty()) {
             let keys = self.own_cache_entries(id);
             self.forget_cache_entries(&keys).map_err(|source| store("remove entries of the build cache", source))?;

@@ -14,6 +14,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use orch_duration::StoredTime;
 use parking_lot::Mutex;
 
 use self::policy::Disk;
@@ -46,13 +47,18 @@ pub struct Trashed {
     pub removed: i64,
     /// How long it had existed.
     age: Duration,
+    /// A wrong clock has dated its creation or its removal.
+    has_wrong_time: bool,
+    /// When this process has found it in the trash.
+    found: Instant,
     reserved_until: Option<Instant>,
 }
 
 impl Trashed {
     fn new(removed_us: i64, name: &str, stored: Stored) -> Self {
         let removed = removed_us.saturating_mul(1000);
-        let age_here = Duration::from_nanos(u64::try_from(removed.saturating_sub(stored.created)).unwrap_or(0));
+        let known_age = StoredTime::of(milliseconds(stored.created)).age_ms(milliseconds(removed));
+        let age_here = known_age.map_or(Duration::MAX, Duration::from_millis);
         // Data that has come from another node is older than its copy here.
         let has_moved = stored.stamp.as_ref().is_some_and(|stamp| stamp.generation > 1);
         let age = if has_moved { age_here.max(orch_holder::stay_of_removed(Duration::MAX)) } else { age_here };
@@ -65,6 +71,8 @@ impl Trashed {
             data: stored.stamp.map(|stamp| stamp.id),
             removed,
             age,
+            has_wrong_time: known_age.is_none(),
+            found: Instant::now(),
             reserved_until: None,
         }
     }
@@ -75,9 +83,21 @@ impl Trashed {
             .saturating_add(i64::try_from(orch_holder::stay_of_removed(self.age).as_nanos()).unwrap_or(i64::MAX))
     }
 
+    /// Without times to go by, its stay counts from when this process has found it.
+    fn has_expired(&self, now: i64) -> bool {
+        if self.has_wrong_time || StoredTime::of(milliseconds(self.removed)).read(milliseconds(now)).is_none() {
+            return self.found.elapsed() >= orch_holder::stay_of_removed(Duration::MAX);
+        }
+        self.expires() <= now
+    }
+
     fn is_reserved(&self) -> bool {
         self.reserved_until.is_some_and(|until| Instant::now() < until)
     }
+}
+
+fn milliseconds(nanoseconds: i64) -> u64 {
+    u64::try_from(nanoseconds / 1_000_000).unwrap_or(0)
 }
 
 fn id_of(removed_us: i64) -> String {
@@ -264,7 +284,7 @@ impl Trash {
     /// Erases the volumes that have expired at this time, ns since 1970.
     pub fn expire(&self, now: i64) {
         for volume in self.list() {
-            let has_expired = !self.is_on || volume.expires() <= now && !volume.is_reserved();
+            let has_expired = !self.is_on || volume.has_expired(now) && !volume.is_reserved();
             if has_expired && let Err(error) = self.erase(&volume.id) {
                 warn_of(&error);
             }
@@ -344,5 +364,23 @@ fn watch(trash: &Weak<Trash>, woken: &Receiver<()>) {
         if woken.recv_timeout(interval.unwrap_or(Duration::MAX)) == Err(RecvTimeoutError::Disconnected) {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_clock_does_not_shorten_the_stay_of_a_volume() {
+        const DAY_NS: i64 = 86_400_000_000_000;
+        let has_expired = |created: i64, removed: i64, today: i64| {
+            let stored = Stored { created: created * DAY_NS, ..Stored::default() };
+            Trashed::new(removed * DAY_NS / 1000, "data", stored).has_expired(today * DAY_NS)
+        };
+
+        assert!(has_expired(100, 101, 102));
+        assert!(!has_expired(500, 101, 102), "a clock that was ahead has created it");
+        assert!(!has_expired(100, 1, 102), "a clock that was behind has removed it");
     }
 }

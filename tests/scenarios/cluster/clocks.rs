@@ -73,6 +73,30 @@ fn rolling_update_survives_leaders_with_clocks_an_hour_apart() {
 }
 
 #[test]
+fn managers_replace_the_certificates_of_a_clock_that_was_ahead() {
+    let hosts = Hosts::managers(3);
+    let boot = |off: i64| {
+        hosts.hosts.iter().for_each(|host| host.stop_agent());
+        for host in &hosts.hosts {
+            host.clock_offset_seconds.store(off, Ordering::Relaxed);
+            host.start_agent_without_waiting(&[]);
+        }
+    };
+
+    boot(365 * 24 * HOUR);
+    for host in &hosts.hosts {
+        orch_tests::wait::until(WAIT_TIMEOUT, "it renews", || {
+            host.agent_log().contains("renewed this node's certificate")
+        });
+    }
+    boot(0);
+
+    let create = || hosts.host(1).orch(&["volume", "create", "data"]);
+    orch_tests::wait::until(WAIT_TIMEOUT * 2, "the cluster has a leader", || create().stdout.contains("data"));
+    hosts.wait_for_nodes(1);
+}
+
+#[test]
 fn clock_too_wrong_for_certificates_is_reported() {
     let hosts = hosts(&[0, -4 * HOUR, 4 * HOUR]);
     hosts.init();

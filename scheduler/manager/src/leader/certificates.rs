@@ -65,7 +65,7 @@ async fn lead(control: &Control) {
             let mut times = Vec::new();
             for name in hosts {
                 let check = renewable(state, name).map_or(u64::MAX, |_| checks.get(name).copied().unwrap_or(0));
-                times.push((state.ingress.next_order(name).min(check), name.to_owned()));
+                times.push((state.ingress.next_order(name, now).min(check), name.to_owned()));
             }
             times
         });
@@ -119,7 +119,7 @@ async fn attend(control: Control, session: Session, name: String) -> Option<Dura
     }
 
     let settings = control.read(|state| state.ingress.settings.clone());
-    if control.read(|state| state.ingress.next_order(&name)) <= now_ms() {
+    if control.read(|state| state.ingress.next_order(&name, now_ms())) <= now_ms() {
         provide(&control, &session, &settings, &name).await;
         return None;
     }
@@ -129,7 +129,7 @@ async fn attend(control: Control, session: Session, name: String) -> Option<Dura
     let Some(renewal) = account.renewal(&issued.pair).await else { return Some(RENEWAL_CHECK_INTERVAL) };
 
     let [start, end] = [renewal.window.start, renewal.window.end].map(|time| milliseconds(time).min(issued.not_after));
-    if !(start..=end).contains(&control.read(|state| state.ingress.next_order(&name))) {
+    if !(start..=end).contains(&control.read(|state| state.ingress.next_order(&name, now_ms()))) {
         // The CA wants its clients spread over the window, and they have got their certificates at different times.
         let at = start + issued.issued_at.wrapping_mul(0x9e37_79b9) % (end - start + 1);
         tracing::info!(host = name, at, "the CA has moved the renewal of a certificate");
@@ -172,7 +172,7 @@ async fn schedule_retry(control: &Control, name: &str, failure: Failure) {
         return;
     }
 
-    let usual = control.read(|state| state.ingress.next_order(name));
+    let usual = control.read(|state| state.ingress.next_order(name, now_ms()));
     let at = match failure.retry_at {
         Some(wanted) => usual.max(milliseconds(wanted)),
         None if failure.text == UNRESOLVED => usual.min(now_ms() + MAX_UNRESOLVED_PAUSE_MS),

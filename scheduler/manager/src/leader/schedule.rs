@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use orch_api::clock::now_ms;
 use orch_core::{Command, StartRun, State};
+use orch_spec::StoredTime;
 
 use super::legacy;
 use crate::control::Control;
@@ -15,6 +16,8 @@ use crate::raft::error::ProposeError;
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Shortest time between two reads of all schedules, however often the state changes.
 const SCHEDULE_READ_INTERVAL: Duration = Duration::from_secs(1);
+/// How late the leader may look at a time that it has waited for, milliseconds.
+const JUST_NOW_MS: u64 = 60_000;
 
 /// The runs that are due at this time, and the time of the next one. All times are in milliseconds since the epoch.
 pub fn due(state: &State, now: u64) -> (Vec<StartRun>, Option<u64>) {
@@ -31,10 +34,12 @@ pub fn due(state: &State, now: u64) -> (Vec<StartRun>, Option<u64>) {
             let Some(schedule) = spec.is_scheduled().then(|| spec.schedule()).flatten() else { continue };
 
             let is_busy = stack.runs(name).any(|(_, run)| run.is_active());
-            if let Some(time) = schedule.due(service.scheduled_until, now, is_busy) {
+            // After a wrong clock, no earlier time is made up for: it may have had its run.
+            let until = StoredTime::of(service.scheduled_until).read(now).unwrap_or(now.saturating_sub(JUST_NOW_MS));
+            if let Some(time) = schedule.due(until, now, is_busy) {
                 runs.push(StartRun { stack: stack.name.clone(), job: name.clone(), scheduled_at: Some(time) });
             }
-            next = next.into_iter().chain(schedule.next(now.max(service.scheduled_until))).min();
+            next = next.into_iter().chain(schedule.next(now.max(until))).min();
         }
     }
     (runs, next)

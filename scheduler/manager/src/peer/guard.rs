@@ -256,7 +256,7 @@ fn authorize(
     let subject = &certificate.subject;
     match certificate.validity(now) {
         Validity::Valid => {}
-        Validity::Expired if rule == Access::Renewal => {}
+        Validity::Expired | Validity::Early if rule == Access::Renewal => {}
         Validity::Expired => return Err(validity_error(certificate, now, "expired", certificate.not_after)),
         Validity::Early => return Err(validity_error(certificate, now, "begins", certificate.not_before)),
     }

@@ -11,7 +11,7 @@ use orch_api::{clock, routes};
 use orch_core::{AuthorityCommand, Command, SecurityCommand};
 use orch_identity::Authorities;
 use orch_identity::authority::{Authority, NODE_LIFE, Request};
-use orch_identity::certificate::Subject;
+use orch_identity::certificate::{Subject, Validity};
 use orch_spec::role::Role;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ const PHASE_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// How long a manager that another one has refused waits for a leader.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The clock may be set: it is checked at least this often.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// No certificate could be issued.
 #[derive(Debug, thiserror::Error)]
@@ -253,7 +253,9 @@ pub async fn keep(
             continue;
         };
 
-        let due = certificate.renew_at(share);
+        // A clock that was ahead has dated it, so other nodes refuse it.
+        let is_early = certificate.validity(clock::now()) == Validity::Early;
+        let due = if is_early { clock::now() } else { certificate.renew_at(share) };
         let wait = due.duration_since(clock::now()).unwrap_or_default();
         let known = leadership.clone();
         // The certificate is saved first, so another role in it shows a change that was interrupted.
@@ -313,6 +315,10 @@ pub async fn keep(
             // The manager that answered may not have applied the new role yet.
             tokio::time::sleep(ROLE_CHECK_DELAY * 2u32.pow(tries - 1)).await;
             role_changed.notify_one();
+        }
+        if is_early {
+            // If the wrong clock is this node's, the new certificate is early too.
+            tokio::time::sleep(RENEWAL_RETRY_DELAY).await;
         }
         if is_outdated {
             // The managers' answer to the new certificate takes a moment.

@@ -243,9 +243,11 @@ impl Repository<'_> {
 
     /// The same, unless it knows a newer one.
     async fn record_if_newer(&self, backup: &StackSnapshot) -> Result<(), ErrorDetail> {
+        let now = orch_api::clock::now_ms();
+        let time = |created_at| orch_spec::StoredTime::of(created_at).or_epoch(now);
         let is_older = self
             .known(&backup.stack)
-            .is_some_and(|known| known.created_at > backup.created_at && known.name != backup.name);
+            .is_some_and(|known| time(known.created_at) > time(backup.created_at) && known.name != backup.name);
         if is_older || backup.copy.is_some() {
             return Ok(());
         }
@@ -339,7 +341,8 @@ impl Repository<'_> {
             // The newest backup may be one of those that cannot be read.
             let decoded = all.iter().map(|backup| Ok((backup.cluster.clone(), document::decode(backup)?)));
             let decoded: Vec<_> = decoded.collect::<Result<_, ErrorDetail>>()?;
-            let latest = self.data.read(|state| state.latest_backup(stack, &decoded, trusts_present));
+            let latest =
+                self.data.read(|state| state.latest_backup(stack, &decoded, trusts_present, orch_api::clock::now_ms()));
             let latest = latest.map_err(refused)?;
             all.retain(|backup| latest.is_some_and(|latest| latest.name == backup.name));
             latest.map(|latest| latest.created_at)

@@ -52,10 +52,10 @@ fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64
     for stack in state.stacks.values() {
         let expires_at = if stack.removing.is_none() { stack.data.expires_at } else { None };
         let expiry = expires_at.map(|at| (at.max(expiry_from), Work::Expire(stack.name.clone(), at)));
-        let retry = state.next_retry(stack);
-        let run = state.next_scheduled_run(stack).into_iter().chain(retry).min();
+        let retry = state.next_retry(stack, now);
+        let run = state.next_scheduled_run(stack, now).into_iter().chain(retry).min();
         let run = run.map(|at| (at, Work::Schedule(stack.name.clone(), (stack.data.scheduled_until, retry))));
-        let verification = state.next_verification(stack).map(|at| (at, Work::Verify(stack.name.clone(), at)));
+        let verification = state.next_verification(stack, now).map(|at| (at, Work::Verify(stack.name.clone(), at)));
 
         for (at, timed) in [expiry, run, verification].into_iter().flatten() {
             if at <= now {

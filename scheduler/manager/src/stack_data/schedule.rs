@@ -19,10 +19,10 @@ impl Data {
         let now = orch_api::clock::now_ms();
         let due = self.read(|state| {
             let record = state.stacks.get(stack)?;
-            let is_new = state.next_scheduled_run(record).is_some_and(|at| at <= now);
+            let is_new = state.next_scheduled_run(record, now).is_some_and(|at| at <= now);
             // A repetition leaves the clock alone.
             let at = if is_new { now } else { record.data.scheduled_until };
-            (is_new || state.next_retry(record)? <= now).then(|| (record.data.clone(), at))
+            (is_new || state.next_retry(record, now)? <= now).then(|| (record.data.clone(), at))
         });
         let Some((settings, at)) = due else { return Ok(()) };
 
@@ -54,6 +54,9 @@ impl Data {
             let listed = state.listed_snapshots(Some(stack)).into_iter();
             listed.filter(|earlier| earlier.cause == Cause::Schedule && !earlier.is_imported).cloned().collect()
         });
+        // Those of a clock that was ahead take no place of `keep`. They stay: the present clock may be the wrong one.
+        let now = orch_api::clock::now_ms();
+        older.retain(|earlier| earlier.created_at <= now);
 
         // A repetition sends the snapshot of the failed run. With new ones, an outage of the repository would use up `keep`.
         let snapshot = match older.pop_if(|earlier| at == settings.scheduled_until && earlier.created_at >= at) {
@@ -100,6 +103,7 @@ impl Data {
         // A laptop or a new host with the same stack file must not push out the backups of the real data.
         let cluster = self.read(|state| state.cluster.clone());
         backups.retain(|backup| backup.cause == Cause::Schedule.as_str() && backup.cluster == cluster);
+        backups.retain(|backup| backup.time <= now.max(snapshot.created_at));
         let readable: Vec<_> = backups.iter().filter_map(|backup| document::decode(backup).ok()).collect();
         let old = expired(&readable);
         backups.retain(|backup| old.contains(&backup.time) && backup.time != snapshot.created_at);

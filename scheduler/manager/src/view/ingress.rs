@@ -135,7 +135,7 @@ pub(crate) fn certificate(state: &State, served: &ServedRoute<'_>) -> Certificat
 
     let none = HostCertificate::default();
     let known = state.ingress.certificates.get(name).unwrap_or(&none);
-    let next = state.ingress.next_order(name);
+    let next = state.ingress.next_order(name, now);
     CertificateView {
         source: if host::is_local(name) { "local" } else { "acme" }.to_owned(),
         state: match &known.issued {

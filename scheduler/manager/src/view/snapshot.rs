@@ -81,7 +81,10 @@ pub(crate) fn backup(state: &State, stack: &Stack) -> Option<BackupView> {
     let status = state.backup_status(stack, now)?;
     Some(BackupView {
         repo: status.repo,
-        age_seconds: status.newest.as_ref().map(|newest| now.saturating_sub(newest.created_at) / 1000),
+        age_seconds: status
+            .newest
+            .as_ref()
+            .and_then(|newest| Some(orch_spec::StoredTime::of(newest.created_at).age_ms(now)? / 1000)),
         name: status.newest.map(|newest| newest.name),
         missing: status.missing,
         verified_at: status.verified_at.map(time),

@@ -30,4 +30,5 @@ pub mod model;
 pub use load::schema::stack_schema;
 pub use syntax::suggest::suggest;
 
+pub use orch_duration::StoredTime;
 pub use orch_holder::{Holder, RemovedVolume, sent_files, stay_of_removed};

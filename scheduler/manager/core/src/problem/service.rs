@@ -119,7 +119,10 @@ fn why_stuck(state: &State, job: &Service, run: &JobRun, tasks: &[&Task], now: N
         return Some("its container fails again and again".to_owned());
     }
     let skips = state.revision(job.revision).spec.overlap() == Overlap::Skip;
-    if skips && job.scheduled_until >= run.started_at.saturating_add(SKIPPING_GRACE_MS) {
+    if skips
+        && orch_spec::StoredTime::of(job.scheduled_until).or_epoch(now.wall)
+            >= run.started_at.saturating_add(SKIPPING_GRACE_MS)
+    {
         return Some("the later runs of its schedule are skipped".to_owned());
     }
     None

@@ -48,7 +48,7 @@ impl State {
         changes: &mut Changes,
     ) -> Result<Answer, Refusal> {
         let StartRun { stack, job, scheduled_at } = request;
-        let Some(overlap) = self.check_run(request)? else { return Ok(Answer::default()) };
+        let Some(overlap) = self.check_run(request, moment.now_ms)? else { return Ok(Answer::default()) };
 
         let index = self.index;
         if let Some(at) = scheduled_at
@@ -109,7 +109,7 @@ impl State {
     }
 
     /// The overlap policy of a job; `None` = the scheduled time is not due.
-    fn check_run(&self, request: &StartRun) -> Result<Option<Overlap>, Refusal> {
+    fn check_run(&self, request: &StartRun, now_ms: u64) -> Result<Option<Overlap>, Refusal> {
         let StartRun { stack, job, scheduled_at } = request;
         let Some(record) = self.stacks.get(stack) else { return Err(Missing::Stack(stack.clone()).into()) };
         if record.removing.is_some() {
@@ -125,8 +125,8 @@ impl State {
             return Err(SpecFault::Options(format!("service {job} is not a job")).into());
         }
 
-        let is_due =
-            scheduled_at.is_none_or(|at| spec.is_scheduled() && !service.orphan && at > service.scheduled_until);
+        let until = self.schedule_clock(service.scheduled_until, now_ms);
+        let is_due = scheduled_at.is_none_or(|at| spec.is_scheduled() && !service.orphan && at > until);
         Ok(is_due.then(|| spec.overlap()))
     }
 

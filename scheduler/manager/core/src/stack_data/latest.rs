@@ -3,6 +3,7 @@
 //! A repository may have backups of several lineages under one stack: of volumes that were recreated, of a lost host, of a laptop.
 //! The newest of all may be that of an empty volume, so a person chooses whenever more than one lineage can be meant.
 
+use orch_spec::StoredTime;
 use orch_spec::snapshot::time_text;
 
 use crate::error::{DataFault, Refusal};
@@ -56,12 +57,13 @@ impl State {
     /// `trusts_present`: the data that the stack has now is the one that is meant.
     ///
     /// # Errors
-    /// When several lineages fit. The error names the newest backup of each.
+    /// When several lineages fit, or a wrong clock hides which backup is the newest. The error names those that can be meant.
     pub fn latest_backup<'b>(
         &self,
         stack: &str,
         backups: &'b [(String, StackSnapshot)],
         trusts_present: bool,
+        now_ms: u64,
     ) -> Result<Option<&'b StackSnapshot>, Refusal> {
         let all = series_of(self, stack, backups);
         let mut fitting: Vec<&Series<'b>> = all.iter().filter(|series| !self.is_continued(series, &all)).collect();
@@ -89,10 +91,35 @@ impl State {
         }
 
         if fitting.len() < 2 {
-            return Ok(fitting.pop().map(Series::last));
+            return fitting.pop().map(|series| self.newest_of(stack, series, now_ms)).transpose();
         }
         let newest = fitting.iter().map(|series| self.describe_series(series)).collect::<Vec<_>>().join(", ");
         Err(DataFault::Lineages { stack: stack.to_owned(), newest }.into())
+    }
+
+    /// The last backup of a series. One from the future may be an old one of a clock that was ahead, or the newest one while the present
+    /// clock is behind. Only the cluster that has sent them knows their order.
+    fn newest_of<'b>(&self, stack: &str, series: &Series<'b>, now_ms: u64) -> Result<&'b StackSnapshot, Refusal> {
+        let last = series.last();
+        let Some(last_past) = series.backups.iter().rfind(|backup| backup.created_at <= now_ms) else {
+            return Ok(last);
+        };
+        if std::ptr::eq(*last_past, last) {
+            return Ok(last);
+        }
+
+        let recorded = self.stack_backups.get(stack).into_iter().flat_map(|record| record.newest.values());
+        let recorded: Vec<u64> = recorded.map(|backup| backup.created_at).collect();
+        let sent_last = [*last_past, last].into_iter().find(|backup| recorded.contains(&backup.created_at));
+        if let Some(backup) = sent_last.filter(|_| series.cluster == self.cluster) {
+            return Ok(backup);
+        }
+        if StoredTime::of(last.created_at).read(now_ms).is_some() {
+            return Ok(last);
+        }
+
+        let describe = |backup: &StackSnapshot| format!("{} ({})", backup.name, time_text(backup.created_at));
+        Err(DataFault::FromFuture { stack: stack.to_owned(), future: describe(last), past: describe(last_past) }.into())
     }
 
     /// Whether a new host continues the data of a lost one. If both have sent it at the same time, one is a drill.
@@ -158,10 +185,32 @@ mod tests {
             (cluster.to_owned(), StackSnapshot { name, stack: "shop".into(), created_at, parts, ..Default::default() })
         };
         let backups: Vec<_> = backups.split_whitespace().zip(0..).map(backup).collect();
-        match state.latest_backup("shop", &backups, false) {
+        match state.latest_backup("shop", &backups, false, 100) {
             Ok(found) => found.map_or("none".to_owned(), |it| it.name.clone()),
             Err(refusal) => format!("one of {}", refusal.to_string().matches("UTC").count()),
         }
+    }
+
+    #[test]
+    fn backup_from_the_future_is_the_latest_only_if_it_was_sent_last() {
+        const HOUR: u64 = 3_600_000;
+        let backups = [1, 2, 10].map(|hour: u64| {
+            let (name, created_at) = (hour.to_string(), hour * HOUR);
+            ("own".to_owned(), StackSnapshot { name, stack: "shop".into(), created_at, ..Default::default() })
+        });
+        let latest = |sent_last: Option<usize>, hour: u64| {
+            let mut state = State { cluster: "own".to_owned(), ..State::default() };
+            let known = sent_last.map(|place| ("repo".to_owned(), crate::KnownBackup::of(&backups[place].1)));
+            state.stack_backups.entry("shop".to_owned()).or_default().newest.extend(known);
+            state.latest_backup("shop", &backups, false, hour * HOUR).ok().flatten().map(|backup| backup.name.as_str())
+        };
+
+        assert_eq!(latest(Some(1), 3), Some("2"), "a clock was ahead");
+        assert_eq!(latest(Some(1), 9), Some("2"), "its time has nearly come");
+        assert_eq!(latest(Some(2), 3), Some("10"), "the clock is behind");
+        assert_eq!(latest(None, 3), None, "a new host cannot tell");
+        assert_eq!(latest(None, 9), Some("10"), "clocks differ");
+        assert_eq!(latest(None, 0), Some("10"), "the clock is behind all of them");
     }
 
     #[test]

@@ -181,3 +181,8 @@ pub(super) fn needs_secrets_of_policy(state: &State) -> bool {
 pub(super) fn records_no_places(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// A time that a wrong clock had stored held its schedule back until it came.
+pub(super) fn trusts_future_times(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}

@@ -148,7 +148,7 @@ impl State {
         let Some(VolumeReplica { id, node, .. }) = volume.replica.clone() else { return };
 
         let stack = volume.stack.clone();
-        let age_ms = moment.now_ms.saturating_sub(volume.created_at);
+        let age_ms = self.age_of_data(volume.created_at, moment.now_ms);
         if let Some(replica) = self.snapshots.get_mut(&id) {
             replica.last_copies.insert(name.to_owned(), LastCopy { node: node.clone(), age_ms });
         }
@@ -194,7 +194,7 @@ impl State {
 
         let ends_stack = ends_stack || self.is_stack_down(name);
         let stack_age = self.age_of_stack(name, moment.now_ms);
-        let mut removal = Removal { before, ends_stack, is_disposable, stack_age };
+        let mut removal = Removal { before, ends_stack, is_disposable, stack_age, time: self.time };
 
         // Removals in a row are one step, as those of a prune. The first one has seen the whole stack.
         if let Some(earlier) = self.removals.get(name)
@@ -219,7 +219,16 @@ impl State {
         let since = whole_removal.map_or(0, |snapshot| snapshot.named);
 
         let mut releases = self.releases.get(name).into_iter().flat_map(|releases| &releases.kept);
-        releases.find(|release| release.index > since).map_or(0, |release| now_ms.saturating_sub(release.created_at))
+        releases.find(|release| release.index > since).map_or(0, |release| self.age_of_data(release.created_at, now_ms))
+    }
+
+    /// The milliseconds by which the stay of removed data is chosen. Data of a wrong clock counts as old, and stays longest.
+    pub(super) fn age_of_data(&self, created_at: u64, now_ms: u64) -> u64 {
+        if legacy::trusts_future_times(self) {
+            return now_ms.saturating_sub(created_at);
+        }
+
+        orch_spec::StoredTime::of(created_at).age_ms(now_ms).unwrap_or(KEPT_MS)
     }
 
     /// Forgets the removal of the stack with the shortest life: the trash has kept its volumes for the shortest time.
@@ -238,7 +247,7 @@ impl State {
     /// Forgets the removals whose volumes no trash has any more.
     pub(crate) fn forget_old_removals(&mut self) {
         let now = self.time;
-        self.removals.retain(|_, removal| now.saturating_sub(removal.before.created_at) < KEPT_MS);
+        self.removals.retain(|_, removal| now.saturating_sub(removal.time) < KEPT_MS);
     }
 }
 

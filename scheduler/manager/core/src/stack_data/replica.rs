@@ -406,7 +406,7 @@ impl State {
             &format!("a service mounts it together with folder {folder}, which no other node has")
         } else if !self.nodes.keys().any(|node| node != from && self.may_have_replica(&group, node)) {
             "no other node is ready, has this version of orch, can run its services and is free of other copies"
-        } else if now_ms.saturating_sub(taken) > replication.max_loss_ms {
+        } else if orch_spec::StoredTime::of(taken).age_ms(now_ms).is_none_or(|age| age > replication.max_loss_ms) {
             "none was completed within `max_loss`; the log of the leader names failures"
         } else if !self.all_have_leases(&group) {
             "a container without a lease mounts it: one of `run`, of another stack, or from before `x-replicate`"

@@ -151,7 +151,7 @@ impl State {
     /// How long the trash would keep these volumes, milliseconds.
     fn stay_of_parts(&self, stack: &str, parts: &[SnapshotPart], now_ms: u64) -> u64 {
         let created = parts.iter().filter_map(|part| self.volumes.get(&part.name)).map(|volume| volume.created_at);
-        let oldest_ms = now_ms.saturating_sub(created.min().unwrap_or(now_ms));
+        let oldest_ms = created.map(|at| self.age_of_data(at, now_ms)).max().unwrap_or(0);
         let age = Duration::from_millis(oldest_ms.max(self.age_of_stack(stack, now_ms)));
         u64::try_from(stay_of_removed(age).as_millis()).unwrap_or(u64::MAX)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_spec::StoredTime;
 use orch_spec::id::NodeId;
 use orch_spec::model::{MountSource, ServiceSpec, StackSpec};
 use orch_spec::snapshot::{LATEST, Policy, When};
@@ -56,20 +57,21 @@ impl StackData {
 
 impl Stack {
     /// Since when the stack has run with its schedule, milliseconds since the epoch.
-    pub(super) fn scheduled_since(&self) -> u64 {
-        self.created_at.max(self.data.scheduled_since)
+    pub(super) fn scheduled_since(&self, now_ms: u64) -> u64 {
+        let created_at = StoredTime::of(self.created_at).or_epoch(now_ms);
+        created_at.max(StoredTime::of(self.data.scheduled_since).or_epoch(now_ms))
     }
 }
 
 impl State {
     /// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
-    pub fn next_snapshot(&self, stack: &Stack) -> Option<u64> {
+    pub fn next_snapshot(&self, stack: &Stack, now_ms: u64) -> Option<u64> {
         let when = self.running_schedule(stack)?.schedule?;
-        let until = stack.data.scheduled_until;
+        let until = StoredTime::of(stack.data.scheduled_until).or_epoch(now_ms);
         let due = if until == 0 { 0 } else { when.after(until)? };
 
         // The volumes of a stack that starts are not complete yet.
-        let since = stack.scheduled_since();
+        let since = stack.scheduled_since(now_ms);
         if due < since && !self.stack_tasks(&stack.name).filter(|task| task.is_replica()).all(has_started) {
             return Some(when.after(since)?.min(since.saturating_add(START_LIMIT_MS)));
         }
@@ -77,30 +79,32 @@ impl State {
     }
 
     /// When the leader takes that snapshot. In the middle of a release, the data may fit neither version.
-    pub fn next_scheduled_run(&self, stack: &Stack) -> Option<u64> {
-        let due = self.next_snapshot(stack)?;
+    pub fn next_scheduled_run(&self, stack: &Stack, now_ms: u64) -> Option<u64> {
+        let due = self.next_snapshot(stack, now_ms)?;
         let Some((_, deploying)) = self.release_in_progress(stack) else { return Some(due) };
         // A series of releases must not hold it back for longer.
-        let waits_since = deploying.created_at.min(due.max(stack.scheduled_since()));
+        let waits_since = deploying.created_at.min(due.max(stack.scheduled_since(now_ms)));
         Some(due.max(waits_since.saturating_add(RELEASE_LIMIT_MS)))
     }
 
     /// When the last run of a stack's schedule is repeated, if it has failed; milliseconds since the epoch.
-    pub fn next_retry(&self, stack: &Stack) -> Option<u64> {
+    pub fn next_retry(&self, stack: &Stack, now_ms: u64) -> Option<u64> {
         let record = self.running_schedule(stack).and(self.stack_backups.get(&stack.name))?;
         let delay = FIRST_RETRY_DELAY_MS << record.failures.checked_sub(1)?.min(8);
-        Some(record.failed_at.max(stack.created_at).saturating_add(delay.min(MAX_RETRY_DELAY_MS)))
+        let [failed_at, created_at] =
+            [record.failed_at, stack.created_at].map(|at| StoredTime::of(at).or_epoch(now_ms));
+        Some(failed_at.max(created_at).saturating_add(delay.min(MAX_RETRY_DELAY_MS)))
     }
 
     /// When the newest backup of a stack is verified next, milliseconds since the epoch. An interval begins with the first backup.
-    pub fn next_verification(&self, stack: &Stack) -> Option<u64> {
+    pub fn next_verification(&self, stack: &Stack, now_ms: u64) -> Option<u64> {
         let policy = self.running_schedule(stack)?;
         let when = policy.verify?;
         // There is nothing to verify before the first backup.
         self.known_backup(&stack.name, &policy.repo?)?;
-        match self.stack_backups.get(&stack.name)?.verified_until {
+        match StoredTime::of(self.stack_backups.get(&stack.name)?.verified_until).or_epoch(now_ms) {
             0 if matches!(when, When::Every(_)) => Some(0),
-            0 => when.after(stack.scheduled_since()),
+            0 => when.after(stack.scheduled_since(now_ms)),
             until => when.after(until),
         }
     }
@@ -177,9 +181,10 @@ impl State {
 
     /// Moves the clock of a schedule past a run, and notes the repository that the run has found.
     fn advance_schedule(&mut self, stack: &str, at: u64, repository: &Option<String>, error: &Option<String>) {
+        let until = self.stacks.get(stack).map_or(0, |record| self.schedule_clock(record.data.scheduled_until, at));
         let Some(Stack { data, .. }) = self.stacks.get_mut(stack) else { return };
         self.paused_schedules.remove(stack);
-        data.scheduled_until = data.scheduled_until.max(at);
+        data.scheduled_until = until.max(at);
         data.repository = data.repository.take().or(repository.clone());
         data.snapshot_error.clone_from(error);
 
@@ -192,6 +197,15 @@ impl State {
                 snapshot.repository.clone_from(&data.repository);
             }
         }
+    }
+
+    /// The time up to which a schedule has run, as an entry for the time `at` reads it.
+    pub(crate) fn schedule_clock(&self, until: u64, at: u64) -> u64 {
+        if legacy::trusts_future_times(self) {
+            return until;
+        }
+
+        StoredTime::of(until).or_epoch(at)
     }
 
     /// Counts the runs of a schedule that have failed in a row.

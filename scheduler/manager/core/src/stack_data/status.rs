@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use orch_spec::StoredTime;
 use orch_spec::id::NodeId;
 use orch_spec::model::MountSource;
 use orch_spec::snapshot::{Cause, Policy, is_folder, same_repo};
@@ -64,21 +65,28 @@ impl State {
         let policy = stack.data.scheduled()?;
 
         let name = &stack.name;
-        let newest = self.newest_scheduled(stack, &policy);
+        let newest = self.newest_scheduled(stack, &policy, now_ms);
         let missing = self.missing_mounts(stack, &policy, newest.as_ref());
         let noun = if policy.repo.is_some() { "backup" } else { "snapshot" };
 
         // A schedule that an `up` has just set has not had its turn.
-        let since = stack.scheduled_since().max(newest.as_ref().map_or(0, |backup| backup.created_at));
-        let is_late = late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
+        let created_at = newest.as_ref().map_or(0, |backup| StoredTime::of(backup.created_at).or_epoch(now_ms));
+        let since = stack.scheduled_since(now_ms).max(created_at);
+        let of_wrong_clock = newest.as_ref().filter(|backup| StoredTime::of(backup.created_at).read(now_ms).is_none());
+        let is_late =
+            of_wrong_clock.is_none() && late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
         let awaited_until = since.saturating_add(FIRST_RUN_MS);
         let is_lacking = newest.is_none()
             && !is_late
-            && (now_ms > awaited_until || self.next_snapshot(stack).is_some_and(|next| next > awaited_until));
+            && (now_ms > awaited_until || self.next_snapshot(stack, now_ms).is_some_and(|next| next > awaited_until));
         let is_empty = newest.as_ref().is_some_and(|backup| backup.data.is_empty()) && !missing.is_empty();
 
         let mut problems = self.problems_of_runs(stack, &policy);
 
+        if let Some(backup) = of_wrong_clock {
+            let time = orch_spec::snapshot::time_text(backup.created_at);
+            problems.push(format!("the newest {noun} of {name} is dated {time}: a clock is wrong, or was"));
+        }
         if is_empty {
             problems.push(format!("the newest {noun} of {name} has no data"));
         }
@@ -138,10 +146,11 @@ impl State {
         problems
     }
 
-    fn newest_scheduled(&self, stack: &Stack, policy: &Policy) -> Option<KnownBackup> {
-        let mut listed = self.listed_snapshots(Some(&stack.name)).into_iter();
+    fn newest_scheduled(&self, stack: &Stack, policy: &Policy, now_ms: u64) -> Option<KnownBackup> {
+        let listed = self.listed_snapshots(Some(&stack.name)).into_iter();
+        let scheduled = listed.filter(|snapshot| snapshot.cause == Cause::Schedule && !snapshot.is_imported);
         let taken =
-            listed.rfind(|snapshot| snapshot.cause == Cause::Schedule && !snapshot.is_imported).map(KnownBackup::of);
+            scheduled.max_by_key(|snapshot| StoredTime::of(snapshot.created_at).or_epoch(now_ms)).map(KnownBackup::of);
         let newest = match (&policy.repo, self.stack_backups.get(&stack.name)) {
             (None, _) => taken,
             (Some(repo), Some(_)) => self.known_backup(&stack.name, repo).cloned(),
@@ -345,7 +354,8 @@ impl State {
 
 /// The age of a snapshot or backup, in its largest unit of which it has two.
 fn age(created_at: u64, now_ms: u64) -> String {
-    let seconds = now_ms.saturating_sub(created_at) / 1000;
+    let Some(age_ms) = StoredTime::of(created_at).age_ms(now_ms) else { return "an unknown time".to_owned() };
+    let seconds = age_ms / 1000;
     let larger = [(86_400, "days"), (3600, "hours"), (60, "minutes")].into_iter().find(|(unit, _)| seconds >= 2 * unit);
     let (unit, name) = larger.unwrap_or((1, if seconds == 1 { "second" } else { "seconds" }));
     format!("{} {name}", seconds / unit)

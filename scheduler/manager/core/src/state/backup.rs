@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use orch_spec::StoredTime;
 use orch_spec::id::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -81,9 +82,10 @@ impl Backups {
         self.made.last().map(|last| last.at)
     }
 
-    /// When the next one is due, seconds since the epoch. A last one in the future comes from a clock that was wrong.
+    /// When the next one is due, seconds since the epoch.
     pub fn due_at(&self, now: u64) -> u64 {
-        self.last_at().filter(|last| *last <= now).map_or(now, |last| last + self.schedule.every)
+        let is_known = |last: &u64| StoredTime::of(last.saturating_mul(1000)).read(now.saturating_mul(1000)).is_some();
+        self.last_at().filter(is_known).map_or(now, |last| last + self.schedule.every)
     }
 
     /// The managers that could not write the backup that is due now; empty when the last attempt has succeeded.

@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orch_assignment::KeyedChain;
+use orch_spec::StoredTime;
 use orch_spec::ingress::{IpNet, host};
 use orch_spec::model::ContentBytes;
 use serde::{Deserialize, Serialize};
 
 /// Minutes between failed orders. Let's Encrypt allows five failures an hour for each name.
 const RETRY_MINUTES: [u64; 9] = [1, 5, 15, 30, 60, 120, 240, 480, 1440];
+/// The longest pause that a CA asks for, milliseconds: the limits of Let's Encrypt count a week.
+const LONGEST_PAUSE_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The settings and certificates of the ingress.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -180,18 +183,21 @@ impl Ingress {
     }
 
     /// The time of the next order for a host, milliseconds since the epoch: the one that its CA has named, else when a third of its
-    /// certificate's life is left.
-    pub fn next_order(&self, name: &str) -> u64 {
+    /// certificate's life is left. One that a clock has dated in the future is replaced at once.
+    pub fn next_order(&self, name: &str, now_ms: u64) -> u64 {
         let Some(known) = self.certificates.get(name).filter(|known| !known.is_requested) else { return 0 };
         let usable = known
             .issued
             .as_ref()
             .filter(|issued| host::is_local(name) || issued.directory == self.settings.acme_directory);
+        // No pause is longer, so a later time comes from a wrong clock.
+        let failed_at = known.retry_at.saturating_sub(LONGEST_PAUSE_MS);
         match usable {
+            Some(it) if known.failures == 0 && StoredTime::of(it.issued_at).read(now_ms).is_none() => 0,
             Some(it) if known.failures == 0 => {
                 known.renew_at.unwrap_or(it.not_after - it.not_after.saturating_sub(it.issued_at) / 3)
             }
-            _ => known.retry_at,
+            _ => StoredTime::of(failed_at).read(now_ms).map_or(0, |_| known.retry_at),
         }
     }
 }
@@ -209,7 +215,7 @@ mod tests {
         let directory = ingress.settings.acme_directory.clone();
         let mut after = |outcome| {
             ingress.certificates.entry(HOST.to_owned()).or_default().record(&outcome, 0, 1440);
-            ingress.next_order(HOST)
+            ingress.next_order(HOST, 100)
         };
         assert_eq!(
             [(); 10].map(|()| after(Err("no".to_owned())) / 60_000),
@@ -219,8 +225,8 @@ mod tests {
         let pair = KeyedChain { chain: empty.clone(), key: empty };
         assert_eq!(after(Ok(IssuedCertificate { pair, issued_at: 100, not_after: 1000, directory })), 700);
         ingress.certificates.get_mut(HOST).unwrap().schedule(300);
-        assert_eq!(ingress.next_order(HOST), 300);
+        assert_eq!(ingress.next_order(HOST, 100), 300);
         ingress.settings.acme_directory.push('2');
-        assert_eq!(ingress.next_order(HOST), 0, "a certificate of a staging authority is replaced");
+        assert_eq!(ingress.next_order(HOST, 100), 0, "a certificate of a staging authority is replaced");
     }
 }

@@ -15,4 +15,7 @@ pub struct Removal {
     pub is_disposable: bool,
     /// How long the stack had existed, milliseconds.
     pub stack_age: u64,
+    /// When it was recorded, by the log's time. That may be far from any clock.
+    #[serde(default)]
+    pub time: u64,
 }

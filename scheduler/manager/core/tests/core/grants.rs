@@ -416,7 +416,7 @@ fn image_name_of_a_bound_client_is_noticed_when_another_stack_begins_to_use_it()
 
 #[test]
 fn schedule_stops_when_the_client_that_has_chosen_its_repository_is_gone() {
-    let runs = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"]).is_some();
+    let runs = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"], fleet.clock).is_some();
     let file = with_policy("s3:https://own/b", "{environment: ONE}");
     for (role, stacks) in [(Role::Deploy, &["web"][..]), (Role::Deploy, &[]), (Role::Admin, &[])] {
         let mut fleet = fleet();

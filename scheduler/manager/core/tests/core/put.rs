@@ -661,7 +661,7 @@ fn schedule_of_snapshots_rests_while_a_stack_has_no_service() {
         &mut fleet,
         "{x-snapshots: {schedule: 1h}, services: {db: {image: db, volumes: ['data:/d']}}, volumes: {data: {}}}",
     );
-    let is_due = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"]).is_some();
+    let is_due = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"], fleet.clock).is_some();
     remove(&mut fleet, "db");
     assert!(!is_due(&fleet));
     change(&mut fleet, "db", |spec| mount(spec, "web_data")).expect("it can be created again");

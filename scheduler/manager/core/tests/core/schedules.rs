@@ -120,7 +120,7 @@ fn failed_run_is_repeated_after_minutes() {
     deploy(&mut fleet, "'data:/data'");
     let delays = [Some("full"); 6].into_iter().chain([None]).map(|error| {
         end_run(&mut fleet, error);
-        fleet.state.next_retry(&fleet.state.stacks["web"]).map(|at| (at - fleet.clock).div_ceil(MINUTE_MS))
+        fleet.state.next_retry(&fleet.state.stacks["web"], fleet.clock).map(|at| (at - fleet.clock).div_ceil(MINUTE_MS))
     });
     assert_eq!(delays.collect::<Vec<_>>(), [Some(1), Some(2), Some(4), Some(8), Some(15), Some(15), None]);
 }
@@ -129,7 +129,7 @@ fn failed_run_is_repeated_after_minutes() {
 fn first_snapshot_waits_at_most_a_minute_for_the_start() {
     let mut fleet = Fleet::new(1);
     fleet.up(&file("x-snapshots: {schedule: 24h}\nservices: {db: {image: db}}")).expect("it can be brought up");
-    let next = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"]);
+    let next = |fleet: &Fleet| fleet.state.next_snapshot(&fleet.state.stacks["web"], fleet.clock);
     assert_eq!(next(&fleet), Some(fleet.state.stacks["web"].created_at + MINUTE_MS));
     fleet.settle();
     assert_eq!(next(&fleet), Some(0));
@@ -143,7 +143,10 @@ fn due_snapshot_waits_at_most_a_quarter_of_an_hour_for_a_release() {
     end_run(&mut fleet, None);
     let wait = |fleet: &Fleet| {
         let stack = &fleet.state.stacks["web"];
-        Some((fleet.state.next_scheduled_run(stack)? - fleet.state.next_snapshot(stack)?).div_ceil(MINUTE_MS))
+        Some(
+            (fleet.state.next_scheduled_run(stack, fleet.clock)? - fleet.state.next_snapshot(stack, fleet.clock)?)
+                .div_ceil(MINUTE_MS),
+        )
     };
     assert_eq!(wait(&fleet), Some(0));
     fleet.up(&file(&stack("two"))).expect("it can be updated");
@@ -200,7 +203,10 @@ fn schedule_of_a_restored_cluster_waits_for_an_up() {
         deploy(&mut fleet, "'data:/data'");
         assert_eq!(fleet.state.hold_schedules(is_elsewhere), problems(&fleet, 0));
         let stack = &fleet.state.stacks["web"];
-        assert_eq!((stack.data.hold, fleet.state.next_snapshot(stack).is_none()), (Some(hold), is_elsewhere));
+        assert_eq!(
+            (stack.data.hold, fleet.state.next_snapshot(stack, fleet.clock).is_none()),
+            (Some(hold), is_elsewhere)
+        );
         deploy(&mut fleet, "'data:/data'");
         assert_eq!(fleet.state.stacks["web"].data.hold, None);
     }

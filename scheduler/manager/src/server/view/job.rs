@@ -33,8 +33,10 @@ pub(super) fn view(stack: &Stack, name: &str, service: &Service, spec: &ServiceS
 
 fn schedule(stack: &Stack, service: &Service, spec: &ServiceSpec) -> Option<ScheduleView> {
     let schedule = spec.schedule()?;
+    let now = now_ms();
+    let from = now.max(orch_spec::StoredTime::of(service.scheduled_until).or_epoch(now));
     Some(ScheduleView {
-        next: if stack.data.held_as().is_none() { schedule.next(now_ms().max(service.scheduled_until)) } else { None },
+        next: if stack.data.held_as().is_none() { schedule.next(from) } else { None },
         cron: schedule.expressions(),
         time_zone: schedule.time_zone,
         overlap: schedule.overlap.as_str().to_owned(),

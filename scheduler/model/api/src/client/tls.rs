@@ -16,7 +16,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 
 /// Clocks may differ by so much, seconds: an hour is what a machine with the wrong daylight saving is off.
-pub const CLOCK_SKEW: u64 = 90 * 60;
+pub const CLOCK_SKEW: u64 = orch_spec::StoredTime::TOLERANCE_MS / 1000;
 /// The error when a server's certificate is of an unknown CA.
 const UNKNOWN_AUTHORITY: &str = "its certificate is of a CA that is not trusted here; if the cluster's CA was replaced by \
                                  force, a node must leave the cluster and join again, and a client needs a new certificate";
