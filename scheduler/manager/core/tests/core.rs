@@ -30,6 +30,8 @@ mod fleet;
 mod folders;
 #[path = "core/grants.rs"]
 mod grants;
+#[path = "core/growth.rs"]
+mod growth;
 #[path = "core/key_samples.rs"]
 #[expect(dead_code, reason = "a test of orch-spec reads the keys without samples")]
 mod key_samples;

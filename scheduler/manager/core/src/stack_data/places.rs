@@ -110,6 +110,21 @@ impl State {
         gone.sort();
         for (_, name) in gone.iter().rev().skip(KEPT_GONE_STACKS) {
             self.places.remove(name);
+            self.forget_removed_stack(name);
+        }
+    }
+
+    /// Drops the other records of a stack that has left no data. Its next `up` asks the nodes for its folders again.
+    fn forget_removed_stack(&mut self, name: &str) {
+        if self.has_containers_or_volumes(name) || self.snapshots.values().any(|snapshot| snapshot.taker() == name) {
+            return;
+        }
+
+        self.folders.remove(name);
+        self.kept_binds.remove(name);
+        self.paused_schedules.remove(name);
+        if self.stack_backups.get(name).is_some_and(|record| record.newest.is_empty()) {
+            self.stack_backups.remove(name);
         }
     }
 }
