@@ -293,17 +293,22 @@ pub(crate) fn doctor(settings: &Settings, findings: Vec<orch_launch::Finding>, f
 
 /// The probes of this host's agent, if one runs. Without an agent they are left out, as no agent is started for them.
 fn probed_paths(settings: &Settings) -> Result<Vec<Finding>> {
-    /// If all probes fail, the round that is under way and this one take ten seconds each.
-    const PROBES_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(40);
     if orch_console::connect::probe(&settings.socket).is_err() {
         return Ok(Vec::new());
     }
-    let client = orch_api::client::Client::unix(&settings.socket);
+
+    let client = orch_api::client::Client::unix(&settings.socket).watched_by(&settings.watchdog);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ask = async { tokio::time::timeout(PROBES_TIMEOUT, client.call(&routes::DOCTOR, [], &())).await };
-    let Ok(Ok(mut checks)) = runtime.block_on(ask) else {
-        printer::message("the agent has not probed the network paths: it is older, or does not answer");
-        return Ok(Vec::new());
+    let mut checks = match runtime.block_on(client.call(&routes::DOCTOR, [], &())) {
+        Ok(checks) => checks,
+        Err(orch_api::client::ClientError::Frozen(frozen)) => {
+            let remedy = "restart it, as with `systemctl restart orch`".to_owned();
+            return Ok(vec![Finding { check: "agent".to_owned(), ok: false, found: frozen.to_string(), remedy }]);
+        }
+        Err(_) => {
+            printer::message("the agent has not probed the network paths: it is older, or does not answer");
+            return Ok(Vec::new());
+        }
     };
     checks.findings.retain(|finding| finding.check.starts_with(Finding::PATH_PREFIX));
     Ok(checks.findings)

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use orch_api::client::Client;
+use orch_api::client::{Client, Watchdog};
 use orch_launch::{LOCKED_LINE, READY_LINE, data_lock, folders};
 use orch_notice::Notice;
 
@@ -70,10 +70,11 @@ const USER_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "USER", "XDG_RUNTI
 /// When no agent is running and none could be started.
 pub fn connect(settings: &Settings) -> Result<Client> {
     if let Some(endpoint) = &settings.remote {
-        return Ok(Client::new(endpoint.clone()).noting(&settings.stale_index));
+        return Ok(Client::new(endpoint.clone()).noting(&settings.stale_index).watched_by(&settings.watchdog));
     }
     let again = settings.clone();
-    let client = Client::unix(&settings.socket).noting(&settings.stale_index).recovering(move || drop(connect(&again)));
+    let client = Client::unix(&settings.socket).noting(&settings.stale_index).watched_by(&settings.watchdog);
+    let client = client.recovering(move || drop(connect(&again)));
     match probe(&settings.socket) {
         Ok(()) if settings.start_agent && data_lock::is_outdated(&settings.data_dir) => start(settings)?,
         Ok(()) => return Ok(client),
@@ -109,7 +110,8 @@ pub fn connect_existing(settings: &Settings) -> Result<Option<Client>> {
 pub fn connect_local(settings: &Settings) -> Option<Client> {
     let holds_images = settings.data_dir.join("engine/images/refs.json").exists();
     let socket = settings.run_dir.join("orch.sock");
-    let local = Settings { remote: None, socket, start_agent: holds_images, ..settings.clone() };
+    let local =
+        Settings { remote: None, socket, start_agent: holds_images, watchdog: Watchdog::default(), ..settings.clone() };
     match connect(&local) {
         Ok(client) => Some(client),
         Err(error) => {
@@ -161,7 +163,7 @@ enum Launch {
 
 /// Starts an agent, and waits until it is ready or has exited.
 fn launch(settings: &Settings) -> Result<Launch> {
-    let log_path = settings.run_dir.join("agent.log");
+    let log_path = settings.run_dir.join(orch_launch::LOG_FILE);
     let log = std::fs::OpenOptions::new()
         .create(true)
         .append(true)

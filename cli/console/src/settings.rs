@@ -114,6 +114,8 @@ pub struct Settings {
     pub reports_to_github: bool,
     /// Set by the command's clients when an answer may be outdated.
     pub stale_index: StaleIndex,
+    /// Shared by the command's clients, so that only the first one waits for a frozen agent.
+    pub watchdog: orch_api::client::Watchdog,
     /// Set by the command's clients when the cluster replaces its CA.
     pub has_new_ca: Arc<AtomicBool>,
 }
@@ -213,6 +215,7 @@ impl Settings {
             remove_orphans: yes("COMPOSE_REMOVE_ORPHANS"),
             reports_to_github: false,
             stale_index: StaleIndex::default(),
+            watchdog: orch_api::client::Watchdog::default(),
             has_new_ca: Arc::default(),
         };
         match target {

@@ -13,6 +13,9 @@ use orch_spec::model::ByteSize;
 
 pub use folders::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
 
+/// The file in the run directory that gets the log of an agent which a command has started.
+pub const LOG_FILE: &str = "agent.log";
+
 /// Default of `ORCH_REGISTRIES`.
 pub const DEFAULT_REGISTRIES: &str = "/etc/orch/registries.toml";
 /// Line that the agent prints when its socket is ready. Each further line is a warning for the user.

@@ -16,6 +16,7 @@ pub mod request;
 pub mod tls;
 pub mod unenforced;
 pub mod volume;
+mod watchdog;
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -40,6 +41,7 @@ use tokio::net::{TcpStream, UnixStream};
 use self::answer_first::AnswerFirst;
 use self::limit::{Counted, Limit};
 use self::recovery::{Attempts, Recovery};
+pub use self::watchdog::{Frozen, Watchdog};
 pub use crate::routes::route::escape;
 use crate::routes::route::{self, Call, RawCall, Route, Rule};
 use crate::wire::error::{ErrorBody, ErrorCode, ErrorDetail, Reason};
@@ -90,6 +92,9 @@ pub enum ClientError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// The agent accepts connections, and answers nothing.
+    #[error(transparent)]
+    Frozen(#[from] Frozen),
     /// The answer cannot be decoded by this version.
     #[error("cannot parse the agent's answer to {doing}; check that agent and command have the same version")]
     Answer {
@@ -223,6 +228,7 @@ pub struct Client {
     recovery: Option<Recovery>,
     limit: Option<Limit>,
     stale_index: Option<StaleIndex>,
+    watchdog: Option<Watchdog>,
 }
 
 impl Client {
@@ -233,7 +239,7 @@ impl Client {
 
     /// A client of the agent there.
     pub fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, recovery: None, limit: None, stale_index: None }
+        Self { endpoint, recovery: None, limit: None, stale_index: None, watchdog: None }
     }
 
     /// Repeats requests while the agent restarts. `reconnect` starts one if none returns, and blocks until it answers.
@@ -252,6 +258,12 @@ impl Client {
     #[must_use]
     pub fn noting(self, stale_index: &StaleIndex) -> Self {
         Self { stale_index: Some(stale_index.clone()), ..self }
+    }
+
+    /// Lets requests fail when the agent is frozen.
+    #[must_use]
+    pub fn watched_by(self, watchdog: &Watchdog) -> Self {
+        Self { watchdog: Some(watchdog.clone()), ..self }
     }
 
     /// Where the agent is.
@@ -381,7 +393,12 @@ impl Client {
             Some(limit) => Some(limit.turn().await.map_err(connect)?),
             None => None,
         };
-        let stream = Counted { stream: self.endpoint.connect().await.map_err(connect)?, _turn: turn };
+        let mut stream = self.endpoint.connect().await.map_err(connect)?;
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.check(&self.endpoint)?;
+            stream = watchdog.watch(stream, &self.endpoint);
+        }
+        let stream = Counted { stream, _turn: turn };
         // After an upgrade, a failed write is news.
         let is_upgrade = headers.iter().any(|(name, _)| name == UPGRADE);
         let stream: Box<dyn Connection> =
@@ -509,7 +526,11 @@ fn whole(body: Bytes) -> Body {
 }
 
 pub(crate) fn broken(path: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> ClientError {
-    ClientError::Broken { doing: path.to_owned(), source: source.into() }
+    let source = source.into();
+    match Frozen::cause_of(&*source) {
+        Some(frozen) => frozen.into(),
+        None => ClientError::Broken { doing: path.to_owned(), source },
+    }
 }
 
 /// A streamed answer.
