@@ -136,6 +136,9 @@ async fn join(settings: &Settings, args: ClusterJoin) -> Result<()> {
             .hint("it keeps trying; `orch cluster info` shows its state, and the agent's log the reason")
             .into());
     }
+    if joined.role != NodeRole::Worker {
+        wait_until_listed(&client, &joined.node).await;
+    }
     printer::message(&format!("this host joined cluster {} as {} {}", joined.cluster, joined.role, joined.node));
     Ok(())
 }
@@ -163,6 +166,18 @@ pub(crate) async fn wait_for_membership(client: &Client, expected: impl Fn(&Clus
         }
     }
     false
+}
+
+/// Waits until the log has the first report of a new manager's node. Before that, a command cannot label or drain it.
+async fn wait_until_listed(client: &Client, node: &str) {
+    let until = Instant::now() + MEMBERSHIP_TIMEOUT;
+    while Instant::now() < until {
+        let nodes = client.call(&routes::NODES, [], &()).await.unwrap_or_default();
+        if nodes.iter().any(|listed| listed.id == node) {
+            return;
+        }
+        tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
+    }
 }
 
 async fn leave(settings: &Settings, force: bool) -> Result<()> {
