@@ -85,6 +85,8 @@ struct Container {
     health_output: String,
     /// Why orch could not start the last health check.
     check_error: String,
+    /// It was healthy and is unhealthy now, and a `deploy.restart_policy` would restart it.
+    lacks_restart_policy: bool,
     /// Why published ports do not answer.
     ports: Vec<String>,
     waiting_on: Vec<String>,
@@ -201,6 +203,7 @@ async fn explain_task(client: &Client, task: &TaskView) -> Container {
         error: if task.blocked.is_empty() { status.error.clone() } else { task.blocked.clone() },
         health_output: if status.health == Health::Healthy { String::new() } else { status.health_output.clone() },
         check_error: diagnosis.check_error,
+        lacks_restart_policy: diagnosis.lacks_restart_policy,
         ports: diagnosis.listeners.map(|listeners| story::dead_ports(&task.ports, &listeners)).unwrap_or_default(),
         waiting_on: task.waiting_on.iter().map(|wait| wait.text.clone()).chain(notes).collect(),
         nodes,

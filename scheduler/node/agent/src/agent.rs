@@ -97,6 +97,7 @@ impl Agent {
         let host_has_booted = boot::is_first_start(&config.data_dir.join("agent"));
         if host_has_booted {
             boot::start_locals(&mut state, &records);
+            state.observed.has_booted = true;
         }
 
         let registries = orch_registry::Options { file: Some(config.registries.clone()), ..Default::default() };
@@ -120,6 +121,7 @@ impl Agent {
             builds: Builds::default(),
             plan_times: Histogram::default(),
             layer_sizes: Arc::default(),
+            disk_fault: Mutex::default(),
             dirty: Notify::new(),
             version: watch::Sender::new(0),
         });
@@ -141,6 +143,23 @@ impl Agent {
     /// Whether this is the first agent since the host booted; see [`boot`].
     pub fn host_has_booted(&self) -> bool {
         self.host_has_booted
+    }
+
+    /// Why the data directory takes no writes, as after an error of its disk. A disk that is only full has no fault.
+    pub fn disk_fault(&self) -> Option<String> {
+        self.shared.disk_fault.lock().clone()
+    }
+
+    /// The present statuses of the assigned tasks.
+    pub fn statuses(&self) -> Vec<orch_spec::task::TaskStatus> {
+        let (state, now) = (self.shared.lock(), crate::now_ms());
+        let tasks = state.assignment.tasks.iter();
+        tasks.map(|task| crate::state::task::status(task, state.observed.tasks.get(&task.id), now)).collect()
+    }
+
+    /// Whether no container runs or is to run, and no route is served. The agent of a single host may exit then.
+    pub fn is_at_rest(&self) -> bool {
+        self.shared.lock().is_at_rest(crate::now_ms())
     }
 
     /// The node's part of the API.

@@ -60,6 +60,8 @@ pub struct Shared {
     /// Durations of planning rounds.
     pub(crate) plan_times: Histogram,
     pub(crate) layer_sizes: Arc<layer_sizes::LayerSizes>,
+    /// Why the data directory took no writes at the last look.
+    pub(crate) disk_fault: Mutex<Option<String>>,
     /// Wakes the reconcile loop after a change.
     pub(crate) dirty: Notify,
     /// Incremented with every change, for requests that wait for one.

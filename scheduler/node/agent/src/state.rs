@@ -106,6 +106,7 @@ impl State {
             return NodePlan::default();
         }
 
+        self.observed.first_plan_at.get_or_insert(self.observed.boot_time);
         self.auto_remove(now);
         let needed: BTreeSet<&String> = self.assignment.tasks.iter().map(|task| &task.image_id).collect();
         self.observed.images.retain(|image, missing| missing.busy || needed.contains(image));
@@ -409,6 +410,20 @@ impl State {
     /// Whether this node has neither a container nor an assignment.
     pub fn is_idle(&self) -> bool {
         self.locals.is_empty() && self.is_free_of_stacks()
+    }
+
+    /// See [`Agent::is_at_rest`](crate::Agent::is_at_rest).
+    pub(crate) fn is_at_rest(&self, now: u64) -> bool {
+        let has_ended = |task: &&TaskAssignment| {
+            let Some(seen) = self.observed.tasks.get(&task.id).filter(|seen| !seen.sandbox) else { return false };
+            match task::state(task, seen, now) {
+                TaskState::Exited => task.desired != DesiredTask::Removed,
+                TaskState::Created => matches!(task.desired, DesiredTask::Created | DesiredTask::Stopped),
+                _ => false,
+            }
+        };
+        let has_only_ended = self.assigned && self.assignment.ingress.is_none() && self.desired().iter().all(has_ended);
+        self.is_idle() || has_only_ended && self.backoff.in_progress() == 0 && !self.backoff.has_waiting()
     }
 
     /// Whether nothing is assigned to this node, not even the routes and ports of others, and only standalone containers are left.

@@ -94,6 +94,11 @@ fn add_container(container: &Container, lines: &mut Vec<String>) {
     facts.extend(container.waiting_on.iter().map(|text| ("waits for", text)));
     facts.extend(container.nodes.iter().map(|text| ("not on", text)));
     lines.extend(facts.iter().filter(|(_, text)| !text.is_empty()).map(|(title, text)| format!("  {title}: {text}")));
+    if container.lacks_restart_policy {
+        lines.push(
+            "  not restarted: `deploy.restart_policy: {condition: any}` restarts a container that hangs".to_owned(),
+        );
+    }
 
     let health: Vec<String> = container.health_output.lines().map(orch_api::excerpt::line).collect();
     add_block("output of the health check", &health, lines);

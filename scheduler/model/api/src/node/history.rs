@@ -125,6 +125,8 @@ pub struct Diagnosis {
     pub listeners: Option<Vec<SocketAddr>>,
     /// Why orch could not start its last health check; empty if it could.
     pub check_error: String,
+    /// It was healthy and is unhealthy now, and a `deploy.restart_policy` would restart it.
+    pub lacks_restart_policy: bool,
 }
 
 /// The end of one run of a container.

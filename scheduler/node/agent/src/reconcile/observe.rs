@@ -192,7 +192,10 @@ fn update(state: &mut State, task: &TaskId, container: &ContainerId, info: Optio
             && old.as_ref().is_none_or(|old| old.state != ContainerState::Exited || old.finished_at != new.finished_at)
     });
     if has_exited && let Some(new) = &new {
-        seen.record.note_exit(new.started_at.unwrap_or(0), new.finished_at.unwrap_or(0));
+        // A start that has failed keeps the start time of the run before it, and must not count as that long run.
+        let has_run = old.is_none_or(|old| old.state != ContainerState::Exited || old.started_at != new.started_at);
+        let started_at = if has_run { new.started_at } else { new.finished_at };
+        seen.record.note_exit(started_at.unwrap_or(0), new.finished_at.unwrap_or(0));
         seen.health = Health::None;
         state.keep_exit(&new.id, new.exit_code.unwrap_or(0));
         return;

@@ -122,6 +122,18 @@ pub(crate) fn low_disk(shared: &Shared) -> Option<String> {
     })
 }
 
+/// Why the data directory takes no writes. After an error, ext4 and XFS refuse to open a file for writing, though their mount still
+/// counts as writable. So the check writes nothing.
+pub(crate) fn disk_fault(shared: &Shared) -> Option<String> {
+    let folder = &shared.config.data_dir;
+    let file = folder.join("agent").join(crate::state::boot::BOOT_ID_FILE);
+    match std::fs::File::options().write(true).open(file).err()?.raw_os_error()? {
+        nix::libc::EROFS => Some(format!("the disk of {} is read-only", folder.display())),
+        nix::libc::EIO => Some(format!("the disk of {} has an I/O error", folder.display())),
+        _ => None,
+    }
+}
+
 /// `linux/amd64` and the like.
 fn platform() -> String {
     let host = orch_engine::image::Platform::host();

@@ -21,6 +21,7 @@ use super::log::{LOG_CHUNK_BYTES, time};
 use super::{Answer, Refusal, blocking, find};
 use crate::history::logs::KeptLog;
 use crate::monitoring::{last_exit, sampler};
+use crate::state::task::lacks_policy_to_heal;
 use crate::{Shared, now_ms};
 
 pub(super) fn routes() -> Router<Arc<Shared>> {
@@ -135,9 +136,11 @@ async fn diagnosis(State(shared): State<Arc<Shared>>, Path(id): Path<String>) ->
 
         let Some(task) = shared.lock().task_of(&container).cloned() else { return Ok(Json(diagnosis)) };
         diagnosis.last_exit = last_exit::describe(&shared, &task);
+        let state = shared.lock();
         if diagnosis.last_exit.is_none()
-            && let Some(seen) = shared.lock().observed.tasks.get(&task)
+            && let Some(seen) = state.observed.tasks.get(&task)
         {
+            diagnosis.lacks_restart_policy = state.task(&task).is_some_and(|task| lacks_policy_to_heal(task, seen));
             diagnosis.last_exit.clone_from(&seen.record.last_exit);
             diagnosis.check_error.clone_from(&seen.check_error);
         }

@@ -10,7 +10,7 @@ use crate::state::State;
 use crate::state::record::Records;
 
 /// The file in the agent's data directory that holds the id of the last boot.
-const BOOT_ID_FILE: &str = "boot-id";
+pub(crate) const BOOT_ID_FILE: &str = "boot-id";
 
 /// Whether this is the first agent since the host booted; records the boot. `false` for the first agent ever, which knows no earlier boot.
 pub(crate) fn is_first_start(dir: &Path) -> bool {

@@ -3,6 +3,8 @@
 //! Level-triggered: the only history it uses is in [`TaskRecord`](crate::state::task::TaskRecord), so it returns the same plan after a crash at
 //! any point, and an empty plan once the desired state is reached. Executing an operation never decides anything.
 
+mod boot_order;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -197,6 +199,10 @@ pub struct Observed {
     pub lease: Lease,
     /// The clock by which they are measured.
     pub boot_time: u64,
+    /// This is the first agent since the host has booted.
+    pub has_booted: bool,
+    /// When this agent has first planned, by the clock of `boot_time`.
+    pub first_plan_at: Option<u64>,
 }
 
 impl Observed {
@@ -264,7 +270,7 @@ pub fn plan(assignment: &Assignment, desired: &[&TaskAssignment], observed: &Obs
         let needs_name = seen.container.is_none() && task.desired != DesiredTask::Removed;
         let waits = needs_name && leaving.contains(task.container_name.as_str());
         if seen.activity.is_none() && !waits {
-            TaskPlanner { task, seen, by_id: &by_id, observed, now }.plan(&mut out);
+            TaskPlanner { task, seen, assignment, by_id: &by_id, observed, now }.plan(&mut out);
         }
     }
 
@@ -413,6 +419,7 @@ pub fn networks_of(task: &TaskAssignment) -> impl Iterator<Item = &NetworkName> 
 struct TaskPlanner<'a> {
     task: &'a TaskAssignment,
     seen: &'a ObservedTask,
+    assignment: &'a Assignment,
     /// All tasks of this node.
     by_id: &'a BTreeMap<&'a TaskId, &'a TaskAssignment>,
     observed: &'a Observed,
@@ -421,7 +428,7 @@ struct TaskPlanner<'a> {
 
 impl TaskPlanner<'_> {
     fn plan(&self, out: &mut NodePlan) {
-        let Self { task, seen, by_id, observed, now } = *self;
+        let Self { task, seen, by_id, observed, now, .. } = *self;
         if task.desired == DesiredTask::Removed {
             return removal(&task.id, seen, out);
         }
@@ -458,7 +465,7 @@ impl TaskPlanner<'_> {
     }
 
     fn create(&self, out: &mut NodePlan) {
-        let Self { task, seen, by_id, observed, now } = *self;
+        let Self { task, seen, by_id, observed, now, .. } = *self;
         if task.desired == DesiredTask::Stopped || !is_due(next_attempt(task, &seen.record), now, out) {
             return;
         }
@@ -504,7 +511,7 @@ impl TaskPlanner<'_> {
 
     /// For a container that has exited.
     fn start_again(&self, container: &ObservedContainer, out: &mut NodePlan) {
-        let Self { task, seen, by_id, observed, now } = *self;
+        let Self { task, seen, by_id, observed, now, .. } = *self;
         let cause = if is_restart_requested(task, &seen.record) {
             StartCause::Requested
         } else if seen.record.stopped_by_request {
@@ -519,6 +526,13 @@ impl TaskPlanner<'_> {
             }
             StartCause::Policy
         };
+
+        if cause != StartCause::Requested
+            && let Some(left_ms) = self.wait_after_boot(container)
+            && !is_due(Restart::At(now + left_ms), now, out)
+        {
+            return;
+        }
 
         if seen.sandbox && needs_new_sandbox(task) && !is_joined(task, by_id, observed) {
             out.operations.push(Operation::RemoveSandbox(task.id.clone()));

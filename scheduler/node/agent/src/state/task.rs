@@ -412,7 +412,7 @@ pub fn after_exit(task: &TaskAssignment, container: &ObservedContainer, record: 
         false => policy_of(task),
     };
     // A program that is stopped for its health has failed, also if it then exits with 0.
-    let code = if turned_unhealthy(task, container, record) { 1 } else { container.exit_code.unwrap_or(0) };
+    let code = if heals(task) && turned_unhealthy(container, record) { 1 } else { container.exit_code.unwrap_or(0) };
     let finished_at = container.finished_at.unwrap_or(now);
 
     // A start that has failed before the engine leaves the container's times as they were.
@@ -422,11 +422,23 @@ pub fn after_exit(task: &TaskAssignment, container: &ObservedContainer, record: 
     }
 }
 
-/// Whether a task of a cluster has been healthy, and this run of it is unhealthy. One that never was healthy is left to `up` and to
+/// Whether a task has been healthy, and this run of it is unhealthy. One that never was healthy is left to `up` and to
 /// rolling updates, which report its probe.
-fn turned_unhealthy(task: &TaskAssignment, container: &ObservedContainer, record: &TaskRecord) -> bool {
+fn turned_unhealthy(container: &ObservedContainer, record: &TaskRecord) -> bool {
     let unhealthy = KnownHealth { health: Health::Unhealthy, started_at: container.started_at };
-    task.in_cluster && record.was_healthy && record.health == Some(unhealthy)
+    record.was_healthy && record.health == Some(unhealthy)
+}
+
+/// Whether a task that hangs is restarted. `restart` alone does not ask for that on a single host, as in Compose.
+fn heals(task: &TaskAssignment) -> bool {
+    task.in_cluster || task.spec.deploy.restart_policy.is_some()
+}
+
+/// Whether a container of a stack hangs, and only the lack of a `deploy.restart_policy` keeps it from a restart.
+pub(crate) fn lacks_policy_to_heal(task: &TaskAssignment, seen: &ObservedTask) -> bool {
+    let running = seen.container.as_ref().filter(|container| container.is_alive());
+    let hangs = running.is_some_and(|container| turned_unhealthy(container, &seen.record));
+    hangs && !heals(task) && !task.one_off && !task.stack.is_empty()
 }
 
 /// Whether a running container is stopped because it is unhealthy. Only one that its policy restarts is.
@@ -437,7 +449,7 @@ pub fn restarts_for_health(
     now: u64,
 ) -> bool {
     let stopped = || ObservedContainer { finished_at: Some(now), lost: false, ..container.clone() };
-    turned_unhealthy(task, container, record) && after_exit(task, &stopped(), record, now) != Restart::Never
+    heals(task) && turned_unhealthy(container, record) && after_exit(task, &stopped(), record, now) != Restart::Never
 }
 
 /// Decides whether a failed creation or first start is retried: as if the container had exited then. Never for standalone containers and
