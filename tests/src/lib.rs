@@ -16,6 +16,7 @@ pub mod capture;
 pub mod client;
 pub mod cluster;
 pub mod day;
+pub mod disk;
 pub mod docker_client;
 pub mod guide;
 pub mod guide_page;

@@ -12,6 +12,7 @@ mod control_plane;
 mod docker_socket;
 mod instance;
 mod local_user;
+mod log_file;
 mod metrics;
 mod node_id;
 mod port;
@@ -20,6 +21,7 @@ mod supervisor;
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -143,7 +145,7 @@ async fn serve(args: &AgentOptions, lock: nix::fcntl::Flock<std::fs::File>, mut 
         () = docker.keep_running() => End::Exit,
         () = rootless::network_is_lost(&args.run_dir) => End::Exit,
         never = supervisor.watch(&composition.router, &composition.agent) => match never {},
-        reason = exit_reason(args.idle_exit, &composition, &activity) => {
+        reason = exit_reason(args.idle_exit, &args.run_dir, &composition, &activity) => {
             tracing::info!(reason, "exiting");
             supervisor.stopping();
             let _ = tokio::time::timeout(OPEN_REQUESTS_TIMEOUT, activity.answered()).await;
@@ -248,7 +250,7 @@ fn tell_command(text: &str) {
 }
 
 /// Waits for a reason to exit.
-async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activity) -> &'static str {
+async fn exit_reason(idle_exit: u64, run_dir: &Path, composition: &Composition, activity: &Activity) -> &'static str {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
         return std::future::pending().await;
@@ -260,13 +262,14 @@ async fn exit_reason(idle_exit: u64, composition: &Composition, activity: &Activ
             _ = terminate.recv() => return "SIGTERM",
             _ = interrupt.recv() => return "SIGINT",
             () = tokio::time::sleep(interval), if idle_exit > 0 => {
+                log_file::rotate(run_dir);
                 // A member of a cluster never exits when idle, nor does an agent with schedules, notifications or work on data.
                 let is_alone = composition.peers.membership().borrow().is_none();
                 let has_work = |control: &Control| control.read(|state| state.backups.is_some() || state.has_data_work() || state.has_scheduled_jobs() || !state.notifications.is_empty());
                 // Only a running agent empties the trash.
                 let has_trash = !composition.agent.engine().volumes().trash().is_empty();
                 let is_needed = has_trash || composition.control.as_ref().is_some_and(has_work);
-                let is_idle = composition.agent.is_idle() && composition.agent.log_drivers().is_idle();
+                let is_idle = composition.agent.is_at_rest() && composition.agent.log_drivers().is_idle();
                 if activity.take_had_clients() || !is_alone || is_needed || !is_idle {
                     idle_since = Instant::now();
                 } else if idle_since.elapsed() >= Duration::from_secs(idle_exit) {

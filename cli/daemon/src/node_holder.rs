@@ -68,7 +68,7 @@ fn hold(data_dir: &Path, run_dir: &Path, former_socket: &OsStr) -> Result<()> {
     let identity = Identity::at(data_dir.join("identity"));
     let node = crate::certified_node::read(data_dir)?.context("this node has no certificate")?;
     let peers = Peers::open(node, identity)?;
-    thread_priority::runtime()?.spawn(heartbeat::beat(peers, heartbeat::Sender::Restart));
+    thread_priority::runtime()?.spawn(heartbeat::beat(peers, heartbeat::Sender::Restart, std::sync::Arc::new(|| None)));
     wait_for_next_agent(run_dir, former_socket, HOLD_TIME);
     Ok(())
 }

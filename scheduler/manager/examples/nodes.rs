@@ -262,7 +262,7 @@ fn main() -> Outcome<()> {
         while let Some(node) = joins.next().await {
             let node = node?;
             figures.push(node.figures.clone());
-            urgent.spawn(heartbeat::beat(node.peers.clone(), heartbeat::Sender::Agent));
+            urgent.spawn(heartbeat::beat(node.peers.clone(), heartbeat::Sender::Agent, std::sync::Arc::new(|| None)));
             tokio::spawn(node.run(figures.len()));
         }
         Outcome::Ok(())

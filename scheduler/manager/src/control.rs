@@ -3,13 +3,14 @@
 //! Behind a [`Control`] run three threads: `driver` for raft, `log_writer` for the disk, and `applier` for the state, whose `dispatcher`
 //! sends the nodes their assignments. `request` numbers commands, so that a repeated request is carried out once. On the leader,
 //! `propose` reviews each change, [`due_commands`] proposes what the passing of time causes, by the `log_clock`, and [`lease`] renews
-//! the leases of nodes.
+//! the leases of nodes. `faults` has what no entry can say: that a node cannot store.
 
 pub(crate) mod applier;
 pub(crate) mod batching;
 pub(crate) mod dispatcher;
 pub(crate) mod driver;
 pub mod due_commands;
+pub(crate) mod faults;
 pub mod lease;
 mod legacy;
 pub(crate) mod log_clock;
@@ -34,6 +35,7 @@ use orch_spec::id::NodeId;
 use tokio::sync::{RwLock, Semaphore, oneshot, watch};
 
 use self::driver::Start;
+pub use self::faults::OwnNode;
 pub use self::reader::Reader;
 use self::threads::{Counters, MAX_INBOX_BYTES, Message, gone, spawn};
 use crate::raft::error::{ProposeError, StartError};
@@ -183,6 +185,11 @@ impl Control {
             return;
         }
         let _ = self.inbox.0.send(Message::Receive { from: from.clone(), bytes: message });
+    }
+
+    /// Lets the control plane ask the node in its own process, for what it cannot learn by the log.
+    pub fn attach_node(&self, node: Box<dyn OwnNode>) {
+        self.reader.shared.faults.attach(node);
     }
 
     /// Reports that the process of a manager has exited: if it led, an election starts without waiting for the timeout.

@@ -256,12 +256,16 @@ async fn desired(Inject(server): Injected, Path(id): Path<String>, body: Body<De
 }
 
 async fn stacks(Inject(server): Injected) -> Json<Vec<StackSummary>> {
-    Json(server.control.read(|state| state.stacks.keys().filter_map(|name| view::summary(state, name)).collect()))
+    Json(
+        server
+            .control
+            .read_present(|state| state.stacks.keys().filter_map(|name| view::summary(state, name)).collect()),
+    )
 }
 
 async fn stack(Inject(server): Injected, Path(name): Path<String>) -> Reply<StackView> {
     let now = server.control.now();
-    let view = server.control.read(|state| view::stack_with_causes(state, &name, now));
+    let view = server.control.read_present(|state| view::stack_with_causes(state, &name, now));
     view.map(Json).ok_or_else(|| not_found("stack", &name))
 }
 
@@ -288,7 +292,7 @@ async fn reachability(control: &Reader, stack: &str) -> Reachability {
 
 async fn tasks(Inject(server): Injected, query: Asked<TaskQuery>) -> Reply<Vec<TaskView>> {
     let Query(query) = query?;
-    Ok(Json(server.control.read(|state| {
+    Ok(Json(server.control.read_present(|state| {
         let mut found: Vec<&Task> = state.tasks.values().filter(|task| is_selected(task, &query)).collect();
         found.sort_by(|a, b| (&a.stack, a.order()).cmp(&(&b.stack, b.order())));
         found.into_iter().map(|task| view::task(state, task)).collect()
@@ -303,8 +307,9 @@ fn is_selected(task: &Task, query: &TaskQuery) -> bool {
 }
 
 async fn task(Inject(server): Injected, Path(id): Path<String>) -> Reply<TaskView> {
-    let found =
-        server.control.read(|state| state.tasks.get(&TaskId::from(id.as_str())).map(|task| view::task(state, task)));
+    let found = server
+        .control
+        .read_present(|state| state.tasks.get(&TaskId::from(id.as_str())).map(|task| view::task(state, task)));
     found.map(Json).ok_or_else(|| not_found("task", &id))
 }
 

@@ -11,6 +11,7 @@ mod deployed_files;
 mod docker_api;
 mod egress;
 mod encryption;
+mod failing_disk;
 mod folder_moves;
 mod history;
 mod host_guards;

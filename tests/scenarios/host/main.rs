@@ -34,6 +34,7 @@ mod egress;
 mod evidence;
 mod examples;
 mod exec_attach_cp;
+mod failing_disk;
 mod first_command;
 mod first_hour;
 mod from_docker;

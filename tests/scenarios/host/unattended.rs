@@ -1,11 +1,12 @@
-//! What a host does without a person: after a pause, on a full disk, and with a wrong file.
+//! What a host does without a person: after a pause or a boot, with a wrong clock, and with a wrong file.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use orch_tests::host::Host;
 use orch_tests::machine::Place;
-use orch_tests::wait::WAIT_TIMEOUT;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
 
 /// Longer than the time to live that `ci` gives its stack.
 const PAUSE: Duration = Duration::from_secs(17);
@@ -31,6 +32,133 @@ fn pause_of_the_host_leaves_ci_its_stack() {
 
     host.write("end", "");
     ci.exits_within(WAIT_TIMEOUT).ok();
+}
+
+#[test]
+fn frozen_agent_ends_its_commands() {
+    let host = Host::with_busybox();
+    host.stack("services: {db: {image: busybox, init: true, command: sh -c 'echo ready; sleep infinity'}}");
+    host.up();
+    let logs = host.start(&["logs", "-f"]);
+    logs.prints("ready");
+    let agent = host.agent().expect("the agent runs");
+
+    host.signal(agent, Signal::SIGSTOP);
+    let commands = [host.start(&["status"]), host.start(&["system", "doctor"]), host.start(&["up", "-d"]), logs];
+    let outputs = commands.map(|command| command.exits_within(WAIT_TIMEOUT * 3));
+    host.signal(agent, Signal::SIGCONT);
+
+    for output in outputs {
+        let transcript = output.fails().transcript();
+        assert!(transcript.contains("has not answered for"), "{transcript}");
+    }
+}
+
+#[test]
+fn schedules_and_latest_outlive_a_clock_that_was_ahead() {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    host.stack(
+        "name: shop
+x-snapshots: {schedule: 24h, repo: repo, passphrase: password, keep: 1}
+services:
+  db: {image: busybox, init: true, command: sleep infinity, volumes: ['data:/data']}
+  job: {image: busybox, command: 'true', deploy: {mode: replicated-job}, x-schedule: '* * * * *'}
+volumes: {data: {}}
+secrets: {password: {file: password}}",
+    );
+    // The agent's next minute begins in three seconds.
+    let boot = |days_ahead: i64| {
+        host.stop_agent();
+        let second = jiff::Timestamp::now().as_second() % 60;
+        host.clock_offset_seconds.store(days_ahead * 86_400 + 57 - second, Ordering::Relaxed);
+        host.start_agent();
+    };
+    let backup = || host.orch(&["ls", "--format", "json"]).ok().json()["backup"].clone();
+    let runs = || host.orch(&["job", "ls", "job"]).ok().lines().len();
+
+    boot(365);
+    host.up();
+    until(WAIT_TIMEOUT, "a backup of next year", || backup()["age_seconds"].is_u64());
+    let future = backup()["name"].clone();
+    host.exec("db", "echo newer >/data/file");
+    let earlier_runs = runs();
+
+    boot(0);
+    until(WAIT_TIMEOUT, "a backup of today", || backup()["age_seconds"].is_u64() && backup()["name"] != future);
+    until(WAIT_TIMEOUT, "the job runs", || runs() > earlier_runs);
+    host.exec("db", "rm /data/file");
+    host.orch(&["snapshot", "restore", "latest", "--data-only"]).ok();
+    assert_eq!(host.exec("db", "cat /data/file").trim(), "newer");
+    host.orch(&["snapshot", "ls", "--repo", "repo"]).ok().prints(&[future.as_str().unwrap()]);
+}
+
+#[test]
+fn boot_starts_a_service_after_its_healthy_dependency() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  db:
+    image: busybox
+    restart: unless-stopped
+    command: sh -c 'sleep 2; exec httpd -f -h /etc'
+    stop_grace_period: 0s
+    healthcheck: {test: 'wget -qO- http://127.0.0.1/passwd', interval: 200ms, retries: 100}
+  app:
+    image: busybox
+    init: true
+    restart: unless-stopped
+    command: sh -c 'timeout 1 wget -qO /dev/null http://db/passwd; echo $$? >>/starts; exec sleep infinity'
+    depends_on: {db: {condition: service_healthy}}",
+    );
+    host.up();
+    let starts = || host.orch(&["exec", "-T", "app", "cat", "/starts"]).stdout;
+    until(WAIT_TIMEOUT, "the first start", || starts() == "0\n");
+
+    host.lose_power();
+    host.start_agent();
+
+    until(WAIT_TIMEOUT, "the second start", || starts().lines().count() == 2);
+    assert_eq!(starts(), "0\n0\n");
+}
+
+#[test]
+fn hung_service_is_restarted_only_by_a_deploy_policy_and_why_names_it() {
+    let host = Host::with_busybox();
+    let worker = "image: busybox, init: true, command: sh -c 'touch /alive; exec sleep infinity',
+    healthcheck: {test: test -e /alive, interval: 200ms, retries: 2, start_period: 30s}";
+    host.stack(&format!(
+        "services:
+  plain: {{{worker}, restart: always}}
+  healing: {{{worker}, deploy: {{restart_policy: {{condition: any}}}}}}"
+    ));
+    host.up();
+
+    for service in ["plain", "healing"] {
+        host.exec(service, "rm /alive");
+    }
+
+    host.becomes("healing", "it is well again", |container| {
+        container["restarts"] == 1 && container["health"] == "healthy"
+    });
+    let hung = host.becomes("plain", "it is unhealthy", |container| container["health"] == "unhealthy");
+    assert_eq!(hung["restarts"], 0);
+    host.orch(&["why", "plain"]).ok().prints(&["deploy.restart_policy"]);
+}
+
+#[test]
+fn agent_of_a_stopped_stack_exits_and_the_next_one_starts_it() {
+    let host = Host::with_busybox();
+    host.stack("services: {db: {image: busybox, init: true, command: sleep infinity}}");
+    host.up();
+    host.orch(&["stop"]).ok();
+    host.stop_agent();
+
+    host.start_agent_with(&["--idle-exit", "1"]);
+    until(WAIT_TIMEOUT, "the agent exits", || host.agents().is_empty());
+
+    host.orch(&["start"]).ok();
+    assert_eq!(host.container("db")["state"], "running");
 }
 
 #[test]

@@ -17,6 +17,7 @@ use orch_engine::storage::StorageKind;
 use orch_identity::{Identity, Membership};
 use orch_launch::AgentOptions;
 use orch_netd::rootless::RelayConfig;
+use orch_scheduler::control::OwnNode;
 use orch_scheduler::peer::address::{change as address_change, discovery};
 use orch_scheduler::peer::entry::{self, Host};
 use orch_scheduler::peer::forward::{Leader, to_leader};
@@ -37,6 +38,7 @@ use orch_session::NodeLink;
 use orch_spec::id::{NetworkName, NodeId};
 use orch_spec::model::IpamPool;
 use orch_spec::role::Role;
+use orch_spec::task::TaskStatus;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
@@ -114,6 +116,19 @@ impl Composition {
     }
 }
 
+/// The agent as the manager in its process sees it.
+struct OwnAgent(Agent);
+
+impl OwnNode for OwnAgent {
+    fn statuses(&self) -> Vec<TaskStatus> {
+        self.0.statuses()
+    }
+
+    fn disk_fault(&self) -> Option<String> {
+        self.0.disk_fault()
+    }
+}
+
 async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpListener>) -> Result<Composition> {
     recovery::complete(&host).context("recover the cluster")?;
     let peers = host.peers.clone();
@@ -159,6 +174,7 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
     let plane =
         ControlPlaneClient { peers: peers.clone(), leader: Some(leader.clone()), knowledge: ClusterInfo::default() };
     let agent = start_agent(args, &peers, link, Arc::new(plane)).await?;
+    control.attach_node(Box::new(OwnAgent(agent.clone())));
     if agent.host_has_booted() {
         tokio::spawn(boot::start_stopped(leader.clone()));
     }
@@ -195,7 +211,8 @@ async fn manager(args: &AgentOptions, host: Host, sockets: mpsc::Receiver<TcpLis
         urgent: guarded(urgent_routes(own), admission),
     };
     urgent.spawn(serve_others(sockets, peers.clone(), ways, membership));
-    urgent.spawn(heartbeat::beat(peers.clone(), heartbeat::Sender::Agent));
+    let checked = control.clone();
+    urgent.spawn(heartbeat::beat(peers.clone(), heartbeat::Sender::Agent, Arc::new(move || checked.disk_fault())));
     let (wanted, authority) = watch::channel(None);
     tokio::spawn(authority::follow(leader.clone(), wanted));
     keep_certificate(&host, Some(leader), Arc::default(), authority);
@@ -228,7 +245,8 @@ async fn worker(
     let ways =
         Routers { ordinary: guarded(router.clone(), admission), runtime: Handle::current(), urgent: Router::new() };
     urgent.spawn(serve_others(sockets, peers.clone(), ways, Some(membership)));
-    urgent.spawn(heartbeat::beat(peers.clone(), heartbeat::Sender::Agent));
+    let checked = agent.clone();
+    urgent.spawn(heartbeat::beat(peers.clone(), heartbeat::Sender::Agent, Arc::new(move || checked.disk_fault())));
     keep_certificate(&host, None, knowledge.role_changed.clone(), knowledge.authority.subscribe());
     tokio::spawn(discovery::run_on_worker(peers.clone(), knowledge));
     tokio::spawn(address_change::keep(host.clone()));

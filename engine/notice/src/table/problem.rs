@@ -61,6 +61,9 @@ kinds! {
     Problem repeats no_leader()
         "the managers have no leader: containers keep running, but nothing can be changed or replaced"
         => "orch cluster info";
+    Problem repeats node_cannot_store(node, why)
+        "node {node} cannot store anything: {why}"
+        => "orch system doctor";
     Problem repeats node_down(node)
         "node {node} is down"
         => "orch node ls";

@@ -11,5 +11,6 @@ mod legacy;
 pub(crate) mod place_volume;
 mod removal;
 mod repeated;
+mod reserve;
 pub(crate) mod start_job;
 pub(crate) mod tracking;

@@ -24,6 +24,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
 
 use crate::control::applier::{self, ApplyTask};
+use crate::control::faults::Faults;
 use crate::control::log_clock::LogClock;
 use crate::control::log_writer;
 use crate::control::threads::{Counters, Message, Reply, Shared, gone, panic_text, spawn};
@@ -121,6 +122,7 @@ struct Driver {
     joining: HashMap<u64, (u64, oneshot::Sender<Result<Invitation, ProposeError>>)>,
     reading: HashMap<u64, oneshot::Sender<Result<u64, ProposeError>>>,
     next_number: u64,
+    has_logged_full_disk: bool,
     ending: Option<(Instant, oneshot::Sender<()>)>,
 }
 
@@ -128,6 +130,7 @@ impl Driver {
     fn open(start: Start) -> Result<(Self, Receiver<Message>), StartError> {
         let Start { disk, folder, bootstrap, node, address, transport, inbox: (events, inbox), received } = start;
         let election = (ELECTION_TICKS, 2 * ELECTION_TICKS);
+        let faults = Faults::of(node.clone());
         let settings = Settings {
             node,
             address,
@@ -156,6 +159,7 @@ impl Driver {
             state: RwLock::new(Arc::new(opened.state)),
             security: watch::Sender::default(),
             gone: Mutex::default(),
+            faults,
             leadership: watch::Sender::default(),
             time: LogClock::default(),
             counters: Counters::default(),
@@ -187,6 +191,7 @@ impl Driver {
             joining: HashMap::new(),
             reading: HashMap::new(),
             next_number: 0,
+            has_logged_full_disk: false,
             ending: None,
         };
         Ok((driver, inbox))
@@ -257,10 +262,14 @@ impl Driver {
 
     fn take(&mut self, message: Message) -> Result<(), StartError> {
         match message {
-            Message::Propose { data, durable, reply, _permit } => {
+            Message::Propose { data, durable, frees_space, reply, _permit } => {
                 let number = self.next_number();
                 self.waiting.insert(number, reply);
-                self.raft_node.propose(number, data, durable);
+                if frees_space {
+                    self.raft_node.propose_removal(number, data, durable);
+                } else {
+                    self.raft_node.propose(number, data, durable);
+                }
             }
             Message::Add { node, address, reply } => {
                 let number = self.next_number();
@@ -294,10 +303,17 @@ impl Driver {
                 self.raft_node.receive(&from, bytes);
             }
             Message::Gone(node) => self.raft_node.process_exited(&node),
-            Message::Written { number, space } => self.raft_node.written(number, space),
+            Message::Written { number, space } => {
+                self.raft_node.written(number, space);
+                self.has_logged_full_disk = false;
+                self.shared.faults.set_waiting_write(None);
+            }
             Message::Full { number, why } => {
-                tracing::warn!(why, "the disk of the control log is full, will retry");
+                if !std::mem::replace(&mut self.has_logged_full_disk, true) {
+                    tracing::warn!(why, "the disk of the control log is full, will retry");
+                }
                 self.raft_node.full(number, why);
+                self.shared.faults.set_waiting_write(self.raft_node.waits_for_space());
             }
             Message::Applied(applied) => self.raft_node.applied(applied),
             Message::Built { index, term, members, bytes } => self.raft_node.built(index, term, &members, bytes),

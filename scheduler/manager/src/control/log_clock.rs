@@ -2,7 +2,7 @@
 //!
 //! The clocks of two managers may differ by an hour. If timers were compared with the leader's clock, every update, pause and grace period
 //! would wait for that hour when the former leader's clock was ahead, or end at once when the new leader's is. Clocks are only used for
-//! people, tokens and certificates.
+//! people, tokens, certificates, schedules and the age of data.
 
 use std::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Turns a command into an entry of the log, with the leader's review if it needs one.
 
 use orch_api::clock::now_ms;
-use orch_core::{Answer, Command, Entry, Refusal};
+use orch_core::{Answer, Command, Entry, NotificationCommand, Refusal};
 use orch_spec::request::Goal;
 
 use super::threads::Message;
@@ -76,12 +76,63 @@ impl Control {
             entry.command,
             Command::Report { .. } | Command::Reports(_) | Command::ReserveAddress(_) | Command::ReleaseAddress { .. }
         );
-        let data = serde_json::to_vec(entry).map_err(|error| ProposeError::Unavailable(error.to_string()))?;
+        let data = encode(entry)?;
         if data.len() > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { limit_mib: MAX_COMMAND_BYTES >> 20 });
         }
 
-        let permit = self.admission.clone().acquire_owned().await.map_err(|_| self.gone())?;
-        self.ask(|reply| Message::Propose { data, durable, reply, _permit: permit }).await?
+        // Most entries are reports. To tell whether one frees space takes a look at all tasks, so that waits for a full disk.
+        let result = match self.send_to_log(data, durable, false).await {
+            Err(ProposeError::Full(_)) if self.read(|state| state.frees_space(&entry.command)) => {
+                self.send_to_log(encode(entry)?, durable, true).await
+            }
+            result => result,
+        };
+
+        if matches!(entry.command, Command::Report { .. } | Command::Reports(_)) {
+            self.shared.faults.note_report(result.as_ref().err());
+        }
+        result
     }
+
+    async fn send_to_log(
+        &self,
+        data: Vec<u8>,
+        durable: bool,
+        frees_space: bool,
+    ) -> Result<(u64, Answer), ProposeError> {
+        let permit = self.admission.clone().acquire_owned().await.map_err(|_| self.gone())?;
+        self.ask(|reply| Message::Propose { data, durable, frees_space, reply, _permit: permit }).await?
+    }
+
+    /// Proposes a change of a notification. If the only manager cannot store it, it stays in memory until [`Self::store_kept`] can.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub(crate) async fn propose_or_keep(&self, name: String, command: NotificationCommand) -> Result<(), ProposeError> {
+        let mut entry = Entry { nonce: random(), ..Entry::new(0, Command::Notification { name, command }) };
+        self.stamp(&mut entry);
+
+        if self.shared.faults.first_kept().is_none() {
+            match self.append_in_turn(&mut entry).await {
+                Err(ProposeError::Full(_) | ProposeError::Gone(Some(_))) if self.is_only_manager() => {}
+                result => return result.map(drop),
+            }
+        }
+        self.shared.faults.keep(entry)
+    }
+
+    /// Stores the entries that [`Self::propose_or_keep`] has kept, as far as the log takes them. They keep the IDs of their messages.
+    pub(crate) async fn store_kept(&self) {
+        while let Some(mut entry) = self.shared.faults.first_kept() {
+            if !matches!(self.append_in_turn(&mut entry).await, Ok(_) | Err(ProposeError::Refused(_))) {
+                return;
+            }
+            self.shared.faults.drop_first_kept();
+        }
+    }
+}
+
+fn encode(entry: &Entry) -> Result<Vec<u8>, ProposeError> {
+    serde_json::to_vec(entry).map_err(|error| ProposeError::Unavailable(error.to_string()))
 }

@@ -1,10 +1,12 @@
 //! The half of [`Control`](super::Control) that changes nothing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::clock::now_ms;
-use orch_core::{Answer, Command, Entry, Naming, Refusal, State};
+use orch_core::{Answer, Command, Entry, Naming, Now, Refusal, State};
+use orch_spec::id::NodeId;
 use tokio::sync::watch;
 
 use crate::control::request;
@@ -28,6 +30,54 @@ impl Reader {
     /// Reads the state. This blocks changes, so it must be quick.
     pub fn read<T>(&self, view: impl FnOnce(&State) -> T) -> T {
         view(&self.shared.state.read())
+    }
+
+    /// Reads the state for a person. While the only manager cannot store, that has what its node sees now, and the messages that were
+    /// sent about it. No change may be planned from it.
+    pub(crate) fn read_present<T>(&self, view: impl FnOnce(&State) -> T) -> T {
+        let is_stuck = self.is_only_manager() && self.own_fault().is_some();
+        let unstored = self.read(|state| self.shared.faults.unstored(state, is_stuck, self.now()));
+        if unstored.is_empty() {
+            return self.read(view);
+        }
+
+        let mut present = self.read(State::clone);
+        let index = present.index;
+        for entry in &unstored {
+            let _ = present.review_and_apply(entry);
+        }
+        present.index = index;
+        view(&present)
+    }
+
+    /// The present time by both clocks.
+    pub(crate) fn now(&self) -> Now {
+        Now { log: self.log_time(), wall: now_ms() }
+    }
+
+    pub(crate) fn is_only_manager(&self) -> bool {
+        self.read(|state| state.members.managers.len() <= 1)
+    }
+
+    /// Why this manager stores and applies no entries, or its node can start no containers. It does not wait for the state.
+    pub fn disk_fault(&self) -> Option<String> {
+        let stopped = self.shared.gone.lock().clone();
+        self.shared.faults.of_disk().or(stopped)
+    }
+
+    /// The same, or why it refuses reports. With other managers, one of those takes them.
+    pub(crate) fn own_fault(&self) -> Option<String> {
+        self.disk_fault().or_else(|| self.shared.faults.refused_report().filter(|_| self.is_only_manager()))
+    }
+
+    /// The nodes that cannot store anything, each with the reason.
+    pub(crate) fn storage_faults(&self) -> BTreeMap<NodeId, String> {
+        self.shared.faults.all(self.own_fault())
+    }
+
+    /// Records the fault that a node's heartbeat has named.
+    pub(crate) fn hear_fault(&self, node: &NodeId, why: String) {
+        self.shared.faults.hear(node, why);
     }
 
     /// Reads the state unless it is being changed: for threads that must not wait.

@@ -14,6 +14,7 @@ use orch_spec::id::NodeId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
+use crate::control::faults::Faults;
 use crate::control::log_clock::LogClock;
 use crate::raft::error::{ProposeError, StartError};
 use crate::raft::node::machine::Applied;
@@ -32,6 +33,8 @@ pub(crate) struct Shared {
     pub(crate) security: watch::Sender<()>,
     /// Why the control plane has stopped, if it has.
     pub(crate) gone: Mutex<Option<String>>,
+    /// What this node and others cannot store.
+    pub(crate) faults: Faults,
     /// The current leader.
     pub(crate) leadership: watch::Sender<Leadership>,
     /// The log's time.
@@ -64,6 +67,8 @@ pub(crate) enum Message {
         data: Vec<u8>,
         /// Whether it must be on disk even when this is the only raft node.
         durable: bool,
+        /// See [`State::frees_space`].
+        frees_space: bool,
         /// The waiting caller.
         reply: Reply,
         /// Its place in the queue.

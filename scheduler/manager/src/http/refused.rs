@@ -70,6 +70,11 @@ impl From<ProposeError> for Refused {
                 let hint = "containers keep running; repeat the command when this is repaired: `orch cluster info`, `orch node ls`";
                 Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
             }
+            other @ ProposeError::Full(_) => {
+                let hint = "containers keep running; `orch system df` shows what takes the space, and `orch system prune`, \
+                            `orch stop` and `orch down -v` still work";
+                Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
+            }
             other @ ProposeError::TooLarge { .. } => Self(ErrorDetail::new(ErrorCode::Invalid, other.to_string())),
             other @ ProposeError::ChangePending => {
                 let hint = "repeat the command; `orch cluster info` shows which managers vote";

@@ -2,7 +2,7 @@
 //!
 //! [`watch`] decides which messages are due, and the state queues them. Each receiver has a task of its own, so a slow one delays no other
 //! and never the control plane. A message leaves the queue only after its receiver has accepted it: a new leader loses none, and repeats
-//! at most the one that was under way.
+//! at most the one that was under way. The only manager of a host or cluster also sends while it cannot store, and records that later.
 
 mod answer;
 pub(crate) mod body;
@@ -12,12 +12,13 @@ mod watch;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use orch_core::{Command, NotificationCommand, NotificationSettings};
+use orch_core::{NotificationCommand, NotificationSettings};
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::body::Event;
 use self::watch::Watch;
 use crate::control::Control;
+use crate::raft::node::Standing;
 use crate::view::problems;
 
 /// Between two looks at the problems. Most begin by the passing of time, which no log entry announces.
@@ -29,9 +30,18 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Attempts for a message whose content the receiver rejects. It must not hold up the later ones.
 const REJECTED_ATTEMPTS: u32 = 5;
 
-/// Runs until the control plane stops.
+/// Runs until the control plane stops, and beyond that if no other manager can report it.
 pub async fn run(control: Control) {
-    control.while_leading(|| lead(&control)).await;
+    let mut leadership = control.leadership();
+    let has_failed = async { leadership.wait_for(|now| now.standing == Standing::Quarantined).await.is_ok() };
+    let has_failed = tokio::select! {
+        () = control.while_leading(|| lead(&control)) => false,
+        has_failed = has_failed => has_failed,
+    };
+
+    if has_failed && control.is_only_manager() {
+        lead(&control).await;
+    }
 }
 
 /// What the leader keeps for one notification.
@@ -47,15 +57,17 @@ async fn lead(control: &Control) {
     let mut receivers: BTreeMap<String, Receiver> = BTreeMap::new();
 
     // The state of a new leader may still lack entries of the previous one.
-    while control.read_index().await.is_err() {
+    while !control.is_gone() && control.read_index().await.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     let mut applied = control.watch();
     loop {
         applied.mark_unchanged();
+        control.store_kept().await;
         let now = control.now();
-        let commands = control.read(|state| {
+        let faults = control.storage_faults();
+        let commands = control.read_present(|state| {
             receivers.retain(|name, receiver| {
                 let stays = state
                     .notifications
@@ -69,7 +81,7 @@ async fn lead(control: &Control) {
 
             let is_needed =
                 state.notifications.values().any(|notification| notification.settings.heartbeat_ms.is_none());
-            let mut present = if is_needed { problems::all(state, now) } else { Vec::new() };
+            let mut present = if is_needed { problems::all(state, now, &faults) } else { Vec::new() };
             present.extend(state.passed_problems(now));
 
             let mut commands = Vec::new();
@@ -99,7 +111,7 @@ async fn lead(control: &Control) {
 
 /// Proposes a change; `false` if the log has not taken it.
 async fn record(control: &Control, name: &str, command: NotificationCommand) -> bool {
-    let proposed = control.propose(Command::Notification { name: name.to_owned(), command }).await;
+    let proposed = control.propose_or_keep(name.to_owned(), command).await;
     proposed.inspect_err(|error| tracing::warn!(notification = name, %error, "cannot record a notification")).is_ok()
 }
 
@@ -110,10 +122,11 @@ async fn send(control: Control, name: String, settings: NotificationSettings) {
     let mut last_delivered = None;
 
     loop {
-        let next = control.read(|state| state.notifications.get(&name)?.queue.front().cloned());
+        let next = control.read_present(|state| state.notifications.get(&name)?.queue.front().cloned());
         let event = match next {
-            _ if heartbeat.is_some() => Event::Heartbeat,
-            Some(message) => control.read(|state| Event::of(state, message)),
+            // A heartbeat says that orch works.
+            _ if heartbeat.is_some() && control.own_fault().is_none() => Event::Heartbeat,
+            Some(message) => control.read_present(|state| Event::of(state, message)),
             None => {
                 tokio::time::sleep(MESSAGE_INTERVAL).await;
                 continue;
@@ -129,8 +142,9 @@ async fn send(control: Control, name: String, settings: NotificationSettings) {
         };
         failures = if called.is_ok() { 0 } else { failures + 1 };
 
-        let known = control
-            .read(|state| state.notifications.get(&name).map(|known| (known.delivered_at, known.failure.clone())));
+        let known = control.read_present(|state| {
+            state.notifications.get(&name).map(|known| (known.delivered_at, known.failure.clone()))
+        });
         let (delivered_at, failure) = known.unwrap_or_default();
         let command = match called {
             // A heartbeat that works needs no log entries.

@@ -453,12 +453,16 @@ impl Leader {
         };
 
         let timeout = tokio::time::sleep(LEADER_TIMEOUT);
-        let is_current = !self.control.is_gone()
-            && tokio::select! {
+        let is_current = if self.control.is_gone() {
+            // A single node knows everything without its log.
+            !self.control.read(State::has_several_nodes)
+        } else {
+            tokio::select! {
                 is_current = current => is_current,
                 is_current = leaderless => is_current,
                 () = timeout => false,
-            };
+            }
+        };
 
         let index = self.control.read(|state| state.index);
         let mut response = next.run(request).await;

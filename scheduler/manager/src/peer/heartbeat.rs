@@ -6,6 +6,8 @@
 //!
 //! During a planned restart of the agent, another process of its host sends them ([`Sender::Restart`]). The node is then suspect, but not
 //! down. Nothing about the restart is stored, so it makes no difference which manager leads meanwhile, or whether that has restarted too.
+//!
+//! A node that cannot store anything says so in its heartbeats. They then do not count, and the cluster goes on without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,6 +63,9 @@ pub enum Sender {
     /// The process that bridges a planned restart of the agent. Its heartbeats renew no lease.
     Restart,
 }
+
+/// Tells why this node cannot store anything, if it cannot. It must not block.
+pub type FaultCheck = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The time of each node's last heartbeat, by this process's monotonic clock.
 #[derive(Debug, Clone)]
@@ -157,7 +162,10 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
             Place::Nowhere => (false, None),
         };
         // Heartbeats of a removed node do not count. A manager that does not lead cannot know and keeps the connection.
-        if is_member && beat.is_restarting {
+        let is_well = beat.fault.is_none();
+        if is_member && let Some(why) = beat.fault {
+            leader.control.hear_fault(&node, why);
+        } else if is_member && beat.is_restarting {
             pulse.record_restart(&node, Instant::now());
         } else if is_member {
             pulse.record(&node, Instant::now());
@@ -166,9 +174,10 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
         }
         // Read after the heartbeat was recorded: a node whose leases are renewed has not been silent since.
         let renew = |state: &State| pulse.confirmation.renew(state, &node, boot_time_ms());
-        let lease = if counted && !beat.is_restarting { leader.control.try_read(renew).flatten() } else { None };
+        let is_renewed = counted && is_well && !beat.is_restarting;
+        let lease = if is_renewed { leader.control.try_read(renew).flatten() } else { None };
         let interval_ms = u64::try_from(interval(nodes, counted).as_millis()).unwrap_or_default();
-        let answer = Beat { number: beat.number, counted, leader: other, lease, interval_ms, is_restarting: false };
+        let answer = Beat { number: beat.number, counted, leader: other, lease, interval_ms, ..Beat::default() };
         if orch_session::write(&mut connection, &answer).await.is_err() {
             return;
         }
@@ -176,7 +185,7 @@ pub async fn answer(leader: Leader, pulse: LastHeartbeats, node: NodeId, mut con
 }
 
 /// Sends heartbeats to all managers indefinitely. Runs on the urgent thread ([`thread_priority`](crate::raft::thread_priority)).
-pub async fn beat(peers: Peers, sender: Sender) {
+pub async fn beat(peers: Peers, sender: Sender, fault: FaultCheck) {
     let mut membership = peers.membership();
     let mut connections: BTreeMap<(NodeId, String), tokio::task::JoinHandle<()>> = BTreeMap::new();
     loop {
@@ -192,7 +201,7 @@ pub async fn beat(peers: Peers, sender: Sender) {
         });
         for manager in others {
             let (node, address) = manager.clone();
-            let sending = keep_sending(peers.clone(), ManagerAddress { node, address }, sender);
+            let sending = keep_sending(peers.clone(), ManagerAddress { node, address }, sender, fault.clone());
             connections.entry(manager).or_insert_with(|| tokio::spawn(sending));
         }
         if membership.changed().await.is_err() {
@@ -201,16 +210,16 @@ pub async fn beat(peers: Peers, sender: Sender) {
     }
 }
 
-async fn keep_sending(peers: Peers, manager: ManagerAddress, sender: Sender) {
+async fn keep_sending(peers: Peers, manager: ManagerAddress, sender: Sender, fault: FaultCheck) {
     loop {
         // The session logs why a manager is unreachable.
-        let _ = send_heartbeats(&peers, &manager, sender).await;
+        let _ = send_heartbeats(&peers, &manager, sender, &fault).await;
         peers.pause(HEARTBEAT_RETRY_DELAY).await;
     }
 }
 
 /// Sends heartbeats to one manager until it stops answering.
-async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress, sender: Sender) -> Option<()> {
+async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress, sender: Sender, fault: &FaultCheck) -> Option<()> {
     let name = if manager.node.0.is_empty() { MANAGER_NAME.to_owned() } else { node_name(&manager.node.0) };
     let upgrading =
         peers.upgrade(Lane::Urgent, &manager.address, &name, routes::PEER_HEARTBEAT.with([], &()), HEARTBEAT);
@@ -220,7 +229,7 @@ async fn send_heartbeats(peers: &Peers, manager: &ManagerAddress, sender: Sender
         let began = Instant::now();
         let sent_at = boot_time_ms();
         number += 1;
-        let beat = Beat { number, is_restarting: sender == Sender::Restart, ..Beat::default() };
+        let beat = Beat { number, is_restarting: sender == Sender::Restart, fault: fault(), ..Beat::default() };
         let exchange = async {
             orch_session::write(&mut connection, &beat).await?;
             orch_session::read::<Beat>(&mut connection).await

@@ -64,6 +64,9 @@ pub enum ProposeError {
     /// The command could not be made durable; nothing has changed.
     #[error("the control plane cannot accept changes now: {0}")]
     Unavailable(String),
+    /// The log has no room for it; nothing has changed.
+    #[error("the control plane cannot accept changes now: {0}")]
+    Full(String),
     /// The control plane has stopped; it is unknown whether the command was applied. With the fault, unless it was shut down.
     #[error("the control plane has stopped: {}", .0.as_deref().unwrap_or("it was shut down"))]
     Gone(Option<String>),
@@ -75,6 +78,7 @@ impl ProposeError {
         matches!(
             self,
             Self::Unavailable(_)
+                | Self::Full(_)
                 | Self::ChangePending
                 | Self::NotLeader { .. }
                 | Self::Refused(Refusal::Busy { .. } | Refusal::Unreviewed)
@@ -111,6 +115,7 @@ impl From<Failure> for ProposeError {
             Failure::NotLeader(leader) => Self::NotLeader { leader },
             Failure::ChangePending => Self::ChangePending,
             Failure::Busy(why) => Self::Unavailable(why),
+            Failure::Full(why) => Self::Full(why),
             // Nothing was applied, so the new leader can be asked.
             Failure::Lost => Self::NotLeader { leader: None },
             Failure::Unknown => Self::Unknown,

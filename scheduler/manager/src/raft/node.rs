@@ -75,6 +75,8 @@ const UPLOAD_TIMEOUT_TICKS: u64 = 120;
 const SNAPSHOT_OFFER_TICKS: u64 = 1200;
 /// Space that is kept free for entries and hard states that raft writes by itself, bytes.
 const RESERVED_LOG_BYTES: u64 = 4096;
+/// Further space that only proposals which free space may use, bytes: enough for the removal of some hundred containers.
+const REMOVAL_RESERVE_BYTES: u64 = 256 << 10;
 /// What a proposal adds to its data in the log at most, bytes: header, numbers, a hard state.
 const PROPOSAL_OVERHEAD_BYTES: u64 = 96;
 /// A larger frame is sent in parts of this size, bytes.
@@ -123,6 +125,8 @@ pub enum Failure {
     NotLeader(Option<NodeId>),
     /// The proposal cannot be accepted now; nothing was changed.
     Busy(String),
+    /// The disk of the log has no room for it; nothing was changed.
+    Full(String),
     /// Another leader's entry has replaced it; it will never be applied.
     Lost,
     /// It is unknown whether it was or will be applied.
@@ -432,9 +436,18 @@ impl RaftNode {
     /// Proposes a command. It must be on disk before it is committed, unless `durable` is false and this is the only raft node. The result
     /// is in [`Work::failed`] or among the state machine's answers, by its number.
     pub fn propose(&mut self, number: u64, data: Vec<u8>, durable: bool) {
+        self.propose_command(Proposal { number, data, durable, may_use_reserve: false, change: None });
+    }
+
+    /// The same for a command that frees space. It is accepted on a full disk, too.
+    pub fn propose_removal(&mut self, number: u64, data: Vec<u8>, durable: bool) {
+        self.propose_command(Proposal { number, data, durable, may_use_reserve: true, change: None });
+    }
+
+    fn propose_command(&mut self, proposal: Proposal) {
         // The first change after an upgrade already follows the new rules.
         self.agree_on_rules();
-        self.admit(Proposal { number, data, durable, change: None });
+        self.admit(proposal);
     }
 
     fn fail(&mut self, number: u64, failure: Failure) {
@@ -500,17 +513,14 @@ impl RaftNode {
         if self.unwritten.front().is_some_and(|write| write.number == number && write.reserves) {
             self.unwritten.pop_front();
             self.reserving = false;
-            let successor = self.hand_over_for_space();
-            for proposal in std::mem::take(&mut self.proposals.parked) {
-                let failure = match &successor {
-                    Some(successor) => Failure::NotLeader(Some(successor.clone())),
-                    None => Failure::Busy(why.clone()),
-                };
-                self.fail(proposal.number, failure);
-            }
-            return;
+            return self.refuse_parked(&why);
         }
         self.full = Some(why);
+    }
+
+    /// Why a write waits for disk space, if one does. No later entry is stored or applied meanwhile.
+    pub fn waits_for_space(&self) -> Option<&str> {
+        self.full.as_deref()
     }
 
     /// The state machine has applied entries up to here.

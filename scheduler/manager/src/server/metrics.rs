@@ -96,9 +96,10 @@ pub fn write(leader: &Leader, out: &mut Exposition) {
 
     if leads {
         let now = leader.control.now();
-        leader.control.read(|state| {
+        let faults = leader.control.storage_faults();
+        leader.control.read_present(|state| {
             cluster(state, out);
-            problems(state, now, out);
+            problems(state, &crate::view::problems::all(state, now, &faults), out);
         });
     }
 
@@ -125,8 +126,7 @@ fn requests(out: &mut Exposition) {
 }
 
 /// The list of `status`, and the notifications that cannot deliver it.
-fn problems(state: &State, now: orch_core::Now, out: &mut Exposition) {
-    let all = crate::view::problems::all(state, now);
+fn problems(state: &State, all: &[orch_core::Problem], out: &mut Exposition) {
     out.value("orch_problems", Kind::Gauge, "Problems that `orch status` lists.", all.len() as f64);
 
     let mut each = out.metric("orch_problem", Kind::Gauge, "A problem that `orch status` lists; always 1.");

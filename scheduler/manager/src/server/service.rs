@@ -25,14 +25,14 @@ pub(super) fn find(state: &State, name: &str) -> Result<(String, String), Refuse
 
 pub(super) async fn services(Inject(server): Injected, query: Asked<ServiceQuery>) -> Reply<Vec<ServiceView>> {
     let Query(query) = query?;
-    Ok(Json(server.control.read(|state: &State| {
+    Ok(Json(server.control.read_present(|state: &State| {
         let stacks = state.stacks.keys().filter(|name| query.stack.as_ref().is_none_or(|wanted| wanted == *name));
         stacks.filter_map(|name| view::stack(state, name)).flat_map(|stack| stack.services).collect()
     })))
 }
 
 pub(super) async fn service(Inject(server): Injected, Path(name): Path<String>) -> Reply<ServiceDetail> {
-    server.control.read(|state| {
+    server.control.read_present(|state| {
         let (stack, service) = find(state, &name)?;
         let detail = detail(state, &stack, &service).ok_or_else(|| not_found("service", &name))?;
         let target = state.service_rollback_target(&stack, &service).ok();

@@ -40,7 +40,9 @@ async fn problems(Inject(server): Injected) -> Json<Vec<ProblemView>> {
     let now = server.control.now();
     let has_leader = server.control.leadership().borrow().leader.is_some();
 
-    let (mut all, is_cluster) = server.control.read(|state| (problems::all(state, now), state.is_cluster()));
+    let faults = server.control.storage_faults();
+    let (mut all, is_cluster) =
+        server.control.read_present(|state| (problems::all(state, now, &faults), state.is_cluster()));
     if is_cluster && !has_leader {
         all.retain(|problem| problem.kind != ProblemKind::QuorumAtRisk);
         all.insert(0, problems::no_leader());

@@ -1,14 +1,14 @@
 //! The list of problems: those that [`State::problems`] finds, and those of routes and published ports. A pure function, like that one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use orch_api::status::ProblemView;
 use orch_certificate::Certificate;
 use orch_core::{Now, Problem, ProblemKind, ServedRoute, ServiceRef, State};
 use orch_notice as notice;
+use orch_spec::id::NodeId;
 use orch_spec::ingress::Tls;
 
-use crate::control::Reader;
 use crate::view::ingress;
 use crate::view::snapshot::time;
 use crate::view::unpublished;
@@ -16,16 +16,18 @@ use crate::view::unpublished;
 /// A certificate is a problem with less than this part of its life left: its renewal, which begins at a third, keeps failing.
 const LAST_PART_OF_LIFE: u64 = 6;
 
-impl Reader {
-    /// The present time by both clocks.
-    pub(crate) fn now(&self) -> Now {
-        Now { log: self.log_time(), wall: orch_api::clock::now_ms() }
-    }
-}
-
-/// All problems, the most urgent first.
-pub(crate) fn all(state: &State, now: Now) -> Vec<Problem> {
+/// All problems, the most urgent first. `faults`: the nodes that cannot store anything, each with the reason.
+pub(crate) fn all(state: &State, now: Now, faults: &BTreeMap<NodeId, String>) -> Vec<Problem> {
     let mut problems = state.problems(now);
+    for (node, why) in faults.iter().filter_map(|(id, why)| Some((state.nodes.get(id)?, why))) {
+        let name = &node.facts.hostname;
+        let problem = Problem::new(ProblemKind::NodeDown, "", name, notice::node_cannot_store(&name, &why));
+        match problems.iter_mut().find(|known| known.key() == problem.key()) {
+            Some(down) => *down = Problem { since: down.since, is_planned: down.is_planned, ..problem },
+            None => problems.push(problem),
+        }
+    }
+
     for problem in unreachable_services(state) {
         if !problems.iter().any(|known| known.goes_on_as(&problem)) {
             problems.push(problem);

@@ -29,7 +29,7 @@ fn changes_are_refused_while_the_disk_is_full() {
         disk.set_room(Some(disk.used() + (2 << 20)));
         let (count, error) = fill(&control).await;
         assert!(count > 10, "{count}");
-        assert!(matches!(error, ProposeError::Unavailable(_)) && error.to_string().contains("full"), "{error}");
+        assert!(matches!(error, ProposeError::Full(_)) && error.to_string().contains("full"), "{error}");
         control.propose(volume(5000)).await.expect_err("it is still full");
         // Reads continue.
         assert_eq!(control.read(|state| state.volumes.len()), count);
@@ -40,6 +40,25 @@ fn changes_are_refused_while_the_disk_is_full() {
             Control::start_on(Box::new(disk.after_power_loss(Loss::Everything))).await.expect("it starts again");
         assert_eq!(control.read(|state| state.volumes.len()), count + 1);
         assert!(!control.read(|state| state.volumes.contains_key("volume-5000")));
+    });
+}
+
+#[test]
+fn full_disk_still_takes_removals_also_after_a_compaction() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        for room in [1 << 20, 6 << 20] {
+            let disk = SimulatedDisk::default();
+            let control = Control::start_on(Box::new(disk.clone())).await.expect("it starts");
+            disk.set_room(Some(disk.used() + room));
+            let (count, _) = fill(&control).await;
+            while control.propose(Command::Tick).await.is_ok() {}
+
+            for number in 0..count {
+                let removal = Command::RemoveVolume { name: format!("volume-{number}") };
+                control.propose(removal).await.expect("the log has kept room for it");
+            }
+        }
     });
 }
 

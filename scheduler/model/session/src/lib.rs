@@ -149,6 +149,9 @@ pub struct Beat {
     /// one of the agent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_restarting: bool,
+    /// From a node: why it cannot store anything. The heartbeat then does not count, except for managers of 0.4.0 and earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
 }
 
 /// The difference of two assignments.

@@ -2,7 +2,10 @@
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Failure, Job, PROPOSAL_OVERHEAD_BYTES, Proposal, RESERVED_LOG_BYTES, RaftNode, Unwritten, members};
+use super::{
+    Failure, Job, PROPOSAL_OVERHEAD_BYTES, Proposal, REMOVAL_RESERVE_BYTES, RESERVED_LOG_BYTES, RaftNode, Unwritten,
+    members,
+};
 
 impl RaftNode {
     /// Proposes a command when the log has space. Without space it is parked or refused before raft receives it.
@@ -11,15 +14,33 @@ impl RaftNode {
             let leader = if self.removed { None } else { self.leader() };
             return self.fail(proposal.number, Failure::NotLeader(leader));
         }
-        let needed = proposal.data.len() as u64 + PROPOSAL_OVERHEAD_BYTES + RESERVED_LOG_BYTES;
-        let taken = self.unwritten.iter().map(|write| write.cost).sum::<u64>() + self.admitted;
-        if self.proposals.parked.is_empty() && self.space.room >= taken + needed {
+        if self.proposals.parked.is_empty() && self.has_room_for(&proposal) {
             return self.propose_now(proposal);
         }
         let park = self.proposals.park(proposal);
         match park {
             Err(number) => self.fail(number, Failure::Busy("too many changes wait for the disk".to_owned())),
             Ok(()) => self.reserve(),
+        }
+    }
+
+    fn has_room_for(&self, proposal: &Proposal) -> bool {
+        let kept = RESERVED_LOG_BYTES + if proposal.may_use_reserve { 0 } else { REMOVAL_RESERVE_BYTES };
+        let taken = self.unwritten.iter().map(|write| write.cost).sum::<u64>() + self.admitted;
+        self.space.room >= taken + proposal.data.len() as u64 + PROPOSAL_OVERHEAD_BYTES + kept
+    }
+
+    /// The log cannot grow. Another manager takes over if it can, and otherwise only removals go on.
+    pub(super) fn refuse_parked(&mut self, why: &str) {
+        let successor = self.hand_over_for_space();
+        for proposal in std::mem::take(&mut self.proposals.parked) {
+            if successor.is_some() {
+                self.fail(proposal.number, Failure::NotLeader(successor.clone()));
+            } else if self.is_leader() && self.has_room_for(&proposal) {
+                self.propose_now(proposal);
+            } else {
+                self.fail(proposal.number, Failure::Full(why.to_owned()));
+            }
         }
     }
 
@@ -31,7 +52,7 @@ impl RaftNode {
         let parked: u64 =
             self.proposals.parked.iter().map(|waiting| waiting.data.len() as u64 + PROPOSAL_OVERHEAD_BYTES).sum();
         // Pending writes are done before the space is checked.
-        let bytes = usize::try_from(parked + 2 * RESERVED_LOG_BYTES).unwrap_or(usize::MAX);
+        let bytes = usize::try_from(parked + 2 * RESERVED_LOG_BYTES + REMOVAL_RESERVE_BYTES).unwrap_or(usize::MAX);
         self.push_write(Job::Reserve(bytes), Unwritten { reserves: true, ..Unwritten::default() });
     }
 

@@ -94,7 +94,11 @@ impl Job {
                 Err(error) if *own && !log.is_poisoned() => {
                     tracing::warn!(%error, "cannot store a snapshot: the control log stays as it is");
                 }
-                done => done?,
+                done => {
+                    done?;
+                    // Before another program takes the space that the former log has freed. The next proposal asks again.
+                    let _ = log.reserve(super::REMOVAL_RESERVE_BYTES as usize);
+                }
             },
         }
         Ok(Space { room: log.room(), size: log.size() })

@@ -166,7 +166,9 @@ impl RaftNode {
         }
         let command = Command::Member(change.clone());
         match record::encode_command(NO_TIME_MS, NO_NONCE, None, command) {
-            Ok(data) => self.admit(Proposal { number, data, durable: true, change: Some(change) }),
+            Ok(data) => {
+                self.admit(Proposal { number, data, durable: true, may_use_reserve: true, change: Some(change) })
+            }
             Err(error) => self.fail(number, Failure::Busy(error.to_string())),
         }
     }

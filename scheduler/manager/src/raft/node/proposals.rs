@@ -16,6 +16,8 @@ pub(crate) struct Proposal {
     pub(crate) data: Vec<u8>,
     /// Whether it must be on disk before it is committed even when this is the only raft node.
     pub(crate) durable: bool,
+    /// Whether it may use the space that the log keeps for a full disk.
+    pub(crate) may_use_reserve: bool,
     /// The change of the members in it, if any.
     pub(crate) change: Option<orch_core::MemberChange>,
 }

@@ -78,7 +78,9 @@ impl RaftNode {
         self.agreement.proposed = proposal;
         let command = Command::Member(MemberChange::Rules { newest });
         match record::encode_command(0, 0, None, command) {
-            Ok(data) => self.admit(Proposal { number: NO_CALLER, data, durable: false, change: None }),
+            Ok(data) => {
+                self.admit(Proposal { number: NO_CALLER, data, durable: false, may_use_reserve: true, change: None })
+            }
             Err(error) => tracing::warn!(%error, "cannot propose the rules in force"),
         }
     }

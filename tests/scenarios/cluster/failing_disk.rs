@@ -1,0 +1,63 @@
+//! A node that cannot store anything steps back, and the others go on without it.
+
+use orch_tests::cluster::Hosts;
+use orch_tests::disk::{Disk, FileSystem};
+use orch_tests::wait::{WAIT_TIMEOUT, until};
+
+fn shop(version: u32) -> String {
+    let idle = "image: busybox, init: true, command: sleep infinity";
+    format!("name: shop\nservices: {{web: {{{idle}, environment: {{V: '{version}'}}, deploy: {{replicas: 3}}}}}}")
+}
+
+/// A cluster with a replica on each node. Host 3 has an ext4 of its own, and does not lead.
+fn cluster(role: &str) -> Hosts {
+    let hosts = Hosts::new(3);
+    Disk::attach(hosts.host(3), FileSystem::Ext4, 64);
+    hosts.init();
+    for number in [2, 3] {
+        hosts.join(number, &hosts.token(&[role])).ok();
+    }
+    hosts.wait_for_node_count(1, 3);
+    hosts.load("busybox");
+    hosts.host(1).stack(&shop(1));
+    hosts.host(1).up();
+    assert_eq!(hosts.running(3).len(), 1);
+    hosts
+}
+
+fn goes_on_without_host_3(hosts: &Hosts, why: &str) {
+    let first = hosts.host(1);
+    until(WAIT_TIMEOUT, "status names the disk", || {
+        let problems = first.orch(&["status"]).stdout;
+        problems.contains("node host3 cannot store anything") && problems.contains(why)
+    });
+    until(WAIT_TIMEOUT, "its replica is replaced", || hosts.running(1).len() + hosts.running(2).len() == 3);
+
+    first.stack(&shop(2));
+    first.up();
+}
+
+#[test]
+fn worker_with_a_read_only_disk_steps_back() {
+    let hosts = cluster("worker");
+    Disk::of(hosts.host(3)).fail();
+    goes_on_without_host_3(&hosts, "read-only");
+}
+
+#[test]
+fn manager_with_a_full_disk_steps_back_and_returns() {
+    let hosts = cluster("manager");
+    hosts.wait_for_voter_count(3);
+    let (first, full) = (hosts.host(1), Disk::of(hosts.host(3)));
+    full.fill();
+    first.write("config", &"x".repeat(400_000));
+    for name in ["a", "b", "c", "d"] {
+        first.orch(&["config", "create", name, "config"]).ok();
+    }
+
+    goes_on_without_host_3(&hosts, "is full");
+
+    full.free();
+    until(WAIT_TIMEOUT, "it is back, and has removed its old replica", || hosts.running(3).is_empty());
+    until(WAIT_TIMEOUT, "the problem ends", || !first.orch(&["status"]).stdout.contains("host3"));
+}

@@ -1,0 +1,97 @@
+//! One host whose disk is read-only or full: orch says what is true, and the commands that help still work.
+
+use std::net::Ipv4Addr;
+
+use nix::sys::signal::Signal;
+use orch_tests::disk::{Disk, FileSystem};
+use orch_tests::host::Host;
+use orch_tests::receiver::Receiver;
+use orch_tests::wait::{WAIT_TIMEOUT, until};
+
+const IDLE: &str = "image: busybox, init: true, command: sleep infinity, restart: always";
+
+/// A host on an ext4 of its own, with the stack `shop` and a notification.
+fn shop() -> (Host, Receiver) {
+    let host = Host::with_busybox();
+    Disk::attach(&host, FileSystem::Ext4, 64);
+    let receiver = Receiver::start(&host, Ipv4Addr::LOCALHOST);
+    host.orch(&["notify", "add", "team", "--url", &receiver.url()]).ok();
+    host.stack(&format!("name: shop\nservices: {{db: {{{IDLE}}}}}"));
+    host.up();
+    (host, receiver)
+}
+
+/// Kills the container of `db`, and waits until `ps` shows that it cannot start again.
+fn crash(host: &Host) {
+    host.kill(host.process(&host.container("db")), Signal::SIGKILL);
+    host.becomes("db", "it has failed", |container| container["state"] == "failed");
+}
+
+/// Creates ever smaller configs until the log takes none.
+fn use_up_the_log(host: &Host) {
+    let mut number = 0;
+    for bytes in [200_000, 20_000, 2_000, 1] {
+        host.write("config", &"x".repeat(bytes));
+        while host.orch(&["config", "create", &format!("c{number}"), "config"]).stderr.is_empty() {
+            number += 1;
+        }
+    }
+}
+
+#[test]
+fn read_only_disk_is_a_problem_with_a_message_and_ps_stays_true() {
+    let (host, receiver) = shop();
+
+    Disk::of(&host).fail();
+
+    let message = receiver.gets("begin", "node-down");
+    assert!(message["text"].as_str().unwrap().contains("is read-only"), "{message}");
+    let status = host.orch(&["status"]).code(1).prints(&["cannot store anything"]);
+    assert!(!status.transcript().contains("leader"), "{}", status.transcript());
+
+    crash(&host);
+    let messages = receiver.messages();
+    assert_eq!(messages.iter().filter(|message| message["problem"]["kind"] == "node-down").count(), 1, "{messages:#?}");
+}
+
+#[test]
+fn full_disk_takes_the_down_that_frees_it_and_the_host_heals() {
+    let (host, receiver) = shop();
+    host.write("hog.yaml", &format!("name: hog\nservices: {{a: {{{IDLE}, volumes: ['d:/d']}}}}\nvolumes: {{d: {{}}}}"));
+    host.orch(&["-f", "hog.yaml", "up", "-d", "--wait"]).ok();
+    host.orch(&["-p", "hog", "exec", "-T", "a", "dd", "if=/dev/zero", "of=/d/x", "bs=1M", "count=30"]).ok();
+    Disk::of(&host).fill();
+    use_up_the_log(&host);
+
+    crash(&host);
+    host.orch(&["config", "create", "last", "config"]).fails().says(&["is full", "down -v"]);
+    let begin = receiver.gets("begin", "node-down");
+    assert!(begin["text"].as_str().unwrap().contains("is full"), "{begin}");
+
+    host.orch(&["-p", "hog", "down", "-v", "-t", "0"]).ok();
+    receiver.gets("end", "node-down");
+    host.orch(&["restart", "db"]).ok();
+    let messages = receiver.messages();
+    assert_eq!(messages.iter().filter(|message| message["problem"]["kind"] == "node-down").count(), 2, "{messages:#?}");
+}
+
+#[test]
+fn start_that_keeps_failing_is_tried_ever_less_often() {
+    let (host, _receiver) = shop();
+    // A run of this length resets the pauses.
+    std::thread::sleep(std::time::Duration::from_secs(10));
+    Disk::of(&host).fill();
+    crash(&host);
+
+    let attempt = |number: u64| {
+        let seen = host.becomes("db", "it has tried again", |container| {
+            container["restarts"].as_u64() >= Some(number) && container["state"] == "failed"
+        });
+        seen["finished_at"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap()
+    };
+    let (fifth, sixth) = (attempt(5), attempt(6));
+    assert!(sixth.duration_since(fifth).as_millis() >= 1600, "{fifth}, {sixth}");
+
+    Disk::of(&host).free();
+    until(WAIT_TIMEOUT, "it runs again", || host.container("db")["state"] == "running");
+}
