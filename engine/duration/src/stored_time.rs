@@ -5,19 +5,29 @@
 
 /// A time that some host's clock has shown, in milliseconds since the epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StoredTime(u64);
+pub struct StoredTime {
+    milliseconds: u64,
+    /// How far it may lie in the future and still count.
+    tolerance_ms: u64,
+}
 
 impl StoredTime {
     /// How far the clocks of two hosts may differ, milliseconds.
     pub const TOLERANCE_MS: u64 = 90 * 60_000;
 
+    /// For what must not happen twice because the clocks of two hosts differ: a run of a job, an order of a certificate.
     pub fn of(milliseconds: u64) -> Self {
-        Self(milliseconds)
+        Self { milliseconds, tolerance_ms: Self::TOLERANCE_MS }
+    }
+
+    /// For what had better happen once too often than an hour late: a backup, a restart.
+    pub fn exact(milliseconds: u64) -> Self {
+        Self { milliseconds, tolerance_ms: 60_000 }
     }
 
     /// The time, unless it lies in the future: then its clock was wrong, or the present one is.
     pub fn read(self, now_ms: u64) -> Option<u64> {
-        (self.0 <= now_ms.saturating_add(Self::TOLERANCE_MS)).then_some(self.0)
+        (self.milliseconds <= now_ms.saturating_add(self.tolerance_ms)).then_some(self.milliseconds)
     }
 
     /// The time, or the epoch in place of a wrong one. Whatever has waited for it is then due.
@@ -42,5 +52,6 @@ mod tests {
         let ages = [99, 100, 101, 102].map(|hour| StoredTime::of(hour * HOUR).age_ms(now));
         assert_eq!(ages, [Some(HOUR), Some(0), Some(0), None]);
         assert_eq!([101, 102].map(|hour| StoredTime::of(hour * HOUR).or_epoch(now)), [101 * HOUR, 0]);
+        assert_eq!([100, 101].map(|hour| StoredTime::exact(hour * HOUR).age_ms(now)), [Some(0), None]);
     }
 }

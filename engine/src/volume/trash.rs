@@ -28,6 +28,8 @@ use crate::runtime::record::read_json;
 const FOLDER: &str = ".trash";
 /// Nothing expires this soon after the start: the leader may have to finish an `undo` that a crash has interrupted.
 const START_DELAY: Duration = Duration::from_secs(60);
+/// How long a volume stays once it is long overdue. The host was off, or its clock is ahead, and then mostly gets the right time soon.
+const OVERDUE_STAY: Duration = Duration::from_secs(3600);
 /// How long a volume stays for an `undo` that has begun. Its containers must stop first.
 const RESERVATION: Duration = Duration::from_secs(3600);
 /// So many of the volumes that were erased early are remembered, for the commands that miss them.
@@ -49,8 +51,8 @@ pub struct Trashed {
     age: Duration,
     /// A wrong clock has dated its creation or its removal.
     has_wrong_time: bool,
-    /// When this process has found it in the trash.
-    found: Instant,
+    /// Since when its times and the clock have not fitted together.
+    in_doubt_since: Option<Instant>,
     reserved_until: Option<Instant>,
 }
 
@@ -72,7 +74,7 @@ impl Trashed {
             removed,
             age,
             has_wrong_time: known_age.is_none(),
-            found: Instant::now(),
+            in_doubt_since: None,
             reserved_until: None,
         }
     }
@@ -83,12 +85,19 @@ impl Trashed {
             .saturating_add(i64::try_from(orch_holder::stay_of_removed(self.age).as_nanos()).unwrap_or(i64::MAX))
     }
 
-    /// Without times to go by, its stay counts from when this process has found it.
-    fn has_expired(&self, now: i64) -> bool {
-        if self.has_wrong_time || StoredTime::of(milliseconds(self.removed)).read(milliseconds(now)).is_none() {
-            return self.found.elapsed() >= orch_holder::stay_of_removed(Duration::MAX);
-        }
-        self.expires() <= now
+    /// Without times to go by, its stay counts from when this process has noticed that.
+    fn has_expired(&mut self, now: i64) -> bool {
+        let is_after = |time, other| StoredTime::of(milliseconds(time)).read(milliseconds(other)).is_none();
+        let stay = if self.has_wrong_time || is_after(self.removed, now) {
+            orch_holder::stay_of_removed(Duration::MAX)
+        } else if is_after(now, self.expires()) {
+            OVERDUE_STAY.min(orch_holder::stay_of_removed(self.age))
+        } else {
+            self.in_doubt_since = None;
+            return self.expires() <= now;
+        };
+
+        self.in_doubt_since.get_or_insert_with(Instant::now).elapsed() >= stay
     }
 
     fn is_reserved(&self) -> bool {
@@ -283,9 +292,15 @@ impl Trash {
 
     /// Erases the volumes that have expired at this time, ns since 1970.
     pub fn expire(&self, now: i64) {
-        for volume in self.list() {
-            let has_expired = !self.is_on || volume.has_expired(now) && !volume.is_reserved();
-            if has_expired && let Err(error) = self.erase(&volume.id) {
+        let mut expired = Vec::new();
+        for volume in self.kept.lock().values_mut() {
+            if !self.is_on || volume.has_expired(now) && !volume.is_reserved() {
+                expired.push(volume.id.clone());
+            }
+        }
+
+        for id in expired {
+            if let Err(error) = self.erase(&id) {
                 warn_of(&error);
             }
         }
@@ -382,5 +397,6 @@ mod tests {
         assert!(has_expired(100, 101, 102));
         assert!(!has_expired(500, 101, 102), "a clock that was ahead has created it");
         assert!(!has_expired(100, 1, 102), "a clock that was behind has removed it");
+        assert!(!has_expired(100, 101, 500), "the clock is ahead now");
     }
 }

@@ -93,6 +93,83 @@ secrets: {password: {file: password}}",
     host.orch(&["snapshot", "ls", "--repo", "repo"]).ok().prints(&[future.as_str().unwrap()]);
 }
 
+fn boot_with_clock(host: &Host, offset_seconds: i64) {
+    host.stop_agent();
+    host.clock_offset_seconds.store(offset_seconds, Ordering::Relaxed);
+    host.start_agent();
+}
+
+#[test]
+fn latest_is_the_last_backup_whatever_the_clocks_said() {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    host.stack(
+        "name: shop
+x-snapshots: {repo: repo, passphrase: password}
+services: {db: {image: busybox, init: true, command: sleep infinity, volumes: ['data:/data']}}
+volumes: {data: {}}
+secrets: {password: {file: password}}",
+    );
+    host.up();
+
+    for (name, offset) in [("a", 400 * 86_400), ("b", 0), ("c", 3600), ("d", 0), ("e", -8 * 3600)] {
+        boot_with_clock(&host, offset);
+        host.exec("db", &format!("echo {name} >/data/file"));
+        host.orch(&["snapshot", "create", name]).ok();
+        host.orch(&["snapshot", "push", name]).ok();
+
+        boot_with_clock(&host, 0);
+        host.exec("db", "rm /data/file");
+        host.orch(&["snapshot", "restore", "latest", "--data-only"]).ok();
+        assert_eq!(host.exec("db", "cat /data/file").trim(), name);
+    }
+}
+
+#[test]
+fn backups_go_on_after_an_erasure_and_a_backup_under_a_clock_that_was_an_hour_ahead() {
+    let host = Host::with_busybox();
+    host.write("password", "correct");
+    host.stack(
+        "name: shop
+x-snapshots: {schedule: 24h, repo: repo, passphrase: password}
+services: {db: {image: busybox, init: true, command: sleep infinity, volumes: ['data:/data']}}
+volumes: {data: {}}
+secrets: {password: {file: password}}",
+    );
+    let backup = || host.orch(&["ls", "--format", "json"]).ok().json()["backup"]["name"].clone();
+    let next_backup = |former: &serde_json::Value| {
+        until(WAIT_TIMEOUT, "a new backup", || backup().is_string() && backup() != *former);
+        backup()
+    };
+
+    boot_with_clock(&host, 3600);
+    host.up();
+    let erased = next_backup(&serde_json::Value::Null);
+    host.orch(&["down", "-v", "--erase"]).ok();
+    // Its backup must get another name.
+    boot_with_clock(&host, 3660);
+    host.up();
+    let early = next_backup(&erased);
+
+    boot_with_clock(&host, 0);
+    let last = next_backup(&early);
+    host.orch(&["snapshot", "restore", "latest", "--dry-run"]).ok().says(&[last.as_str().unwrap()]);
+}
+
+#[test]
+fn container_that_has_exited_before_the_clock_went_back_is_restarted() {
+    let host = Host::with_busybox();
+    host.stack("services: {db: {image: busybox, init: true, command: sleep infinity, restart: always}}");
+    host.up();
+    let process = host.process(&host.container("db"));
+    host.stop_agent();
+    host.kill(process, Signal::SIGKILL);
+
+    boot_with_clock(&host, -8 * 3600);
+
+    host.becomes("db", "it runs again", |container| container["state"] == "running" && container["restarts"] == 1);
+}
+
 #[test]
 fn boot_starts_a_service_after_its_healthy_dependency() {
     let host = Host::with_busybox();

@@ -32,6 +32,8 @@ const MAX_ROLE_CHECKS: u32 = 6;
 const PHASE_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// How long a manager that another one has refused waits for a leader.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between two renewals of a certificate that is not valid yet.
+const EARLY_RENEWAL_PAUSE: Duration = Duration::from_secs(60);
 /// The clock may be set: it is checked at least this often.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -318,7 +320,7 @@ pub async fn keep(
         }
         if is_early {
             // If the wrong clock is this node's, the new certificate is early too.
-            tokio::time::sleep(RENEWAL_RETRY_DELAY).await;
+            tokio::time::sleep(EARLY_RENEWAL_PAUSE).await;
         }
         if is_outdated {
             // The managers' answer to the new certificate takes a moment.

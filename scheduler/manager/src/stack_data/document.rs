@@ -22,6 +22,9 @@ struct Document {
     copy: Option<String>,
     cause: Cause,
     paused_ms: u64,
+    /// Where the log of its cluster stood when it was taken, which orders backups whatever the clock said. Backups of 0.4.0 have 0.
+    #[serde(default)]
+    index: u64,
     volumes: Vec<SnapshotVolume>,
     /// The first IDs of the volumes' data, by key. Backups of 0.2.0 have none.
     #[serde(default)]
@@ -56,6 +59,16 @@ struct Format {
     format: u32,
 }
 
+#[derive(Default, Deserialize)]
+struct Position {
+    index: u64,
+}
+
+/// See [`Document::index`].
+pub(super) fn index(backup: &StoredBackup) -> u64 {
+    serde_json::from_str::<Position>(&backup.document).unwrap_or_default().index
+}
+
 pub(super) fn extras(backup: &StoredBackup) -> Extras {
     serde_json::from_str(&backup.document).unwrap_or_default()
 }
@@ -71,6 +84,7 @@ pub(super) fn encode(snapshot: &StackSnapshot, cluster: String, extras: Extras) 
         copy,
         cause,
         paused_ms,
+        index: if snapshot.is_imported { 0 } else { snapshot.named },
         volumes,
         data_ids,
         extras,

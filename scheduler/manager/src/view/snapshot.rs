@@ -84,7 +84,7 @@ pub(crate) fn backup(state: &State, stack: &Stack) -> Option<BackupView> {
         age_seconds: status
             .newest
             .as_ref()
-            .and_then(|newest| Some(orch_spec::StoredTime::of(newest.created_at).age_ms(now)? / 1000)),
+            .and_then(|newest| Some(orch_spec::StoredTime::exact(newest.created_at).age_ms(now)? / 1000)),
         name: status.newest.map(|newest| newest.name),
         missing: status.missing,
         verified_at: status.verified_at.map(time),

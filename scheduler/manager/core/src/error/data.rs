@@ -49,10 +49,8 @@ pub enum DataFault {
     NoTarget { has: String, stack: String, wants: String },
     #[error("the repository has backups of different data of stack {stack}; the newest of each are {newest}")]
     Lineages { stack: String, newest: String },
-    #[error(
-        "the newest backup of stack {stack} is {past} or {future}, which is in the future: a clock is wrong, or was"
-    )]
-    FromFuture { stack: String, past: String, future: String },
+    #[error("the newest backup of stack {stack} is {one} or {other}: their times may be those of a wrong clock")]
+    UnknownOrder { stack: String, one: String, other: String },
     #[error("node {node} has the files of the snapshots {names}")]
     OnNode { node: String, names: String },
     #[error("a reset would discard the data of stack {stack}, which `x-snapshots` protects")]
@@ -110,7 +108,7 @@ impl Hint for DataFault {
             }
             Self::Hidden { .. } => "remove the options to keep its data, or give the volume another `name`".to_owned(),
             Self::NoTarget { .. } => "give the volume its former key in the stack file".to_owned(),
-            Self::Lineages { .. } | Self::FromFuture { .. } => {
+            Self::Lineages { .. } | Self::UnknownOrder { .. } => {
                 "name one of them in place of `latest`; to give existing volumes its data, use `orch snapshot restore NAME`".to_owned()
             }
             Self::Volume { .. } | Self::Unmovable { .. } => return None,

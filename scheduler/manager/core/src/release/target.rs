@@ -265,10 +265,15 @@ impl State {
 
     /// The newest snapshot of a stack, without those of restores: a user has discarded their data.
     pub fn newest_data(&self, stack: &str) -> Option<&StackSnapshot> {
-        let listed = self.listed_snapshots(None);
-        listed
-            .into_iter()
-            .rfind(|snapshot| snapshot.taker() == stack && !matches!(snapshot.cause, Cause::Restore | Cause::Failover))
+        let mut listed = self.listed_snapshots(None);
+        listed.retain(|snapshot| {
+            snapshot.taker() == stack && !matches!(snapshot.cause, Cause::Restore | Cause::Failover)
+        });
+
+        // The log has the order of those that were taken here, whatever the clock said.
+        let (imported, own): (Vec<_>, Vec<_>) = listed.into_iter().partition(|snapshot| snapshot.is_imported);
+        let newest_own = own.into_iter().max_by_key(|snapshot| snapshot.named);
+        imported.into_iter().chain(newest_own).max_by_key(|snapshot| (snapshot.created_at, snapshot.named))
     }
 
     /// `undo` cannot take back a removal without a snapshot. The step before it has older data than its user expects.

@@ -125,7 +125,7 @@ impl State {
             return Err(SpecFault::Options(format!("service {job} is not a job")).into());
         }
 
-        let until = self.schedule_clock(service.scheduled_until, now_ms);
+        let until = self.schedule_clock(service.scheduled_until, orch_spec::StoredTime::of, now_ms);
         let is_due = scheduled_at.is_none_or(|at| spec.is_scheduled() && !service.orphan && at > until);
         Ok(is_due.then(|| spec.overlap()))
     }

@@ -7,7 +7,7 @@ use orch_spec::StoredTime;
 use orch_spec::snapshot::time_text;
 
 use crate::error::{DataFault, Refusal};
-use crate::state::{SnapshotPart, StackSnapshot, State};
+use crate::state::{KnownBackup, SnapshotPart, StackSnapshot, State};
 
 /// The backups of one lineage that one cluster has sent, the oldest first.
 struct Series<'b> {
@@ -97,29 +97,42 @@ impl State {
         Err(DataFault::Lineages { stack: stack.to_owned(), newest }.into())
     }
 
-    /// The last backup of a series. One from the future may be an old one of a clock that was ahead, or the newest one while the present
-    /// clock is behind. Only the cluster that has sent them knows their order.
+    /// The last backup of a series. After a wrong clock, its time and the index of the log name different ones. So they do after a
+    /// restore of the cluster, whose log then goes back. Only the cluster that has sent them can tell.
     fn newest_of<'b>(&self, stack: &str, series: &Series<'b>, now_ms: u64) -> Result<&'b StackSnapshot, Refusal> {
         let last = series.last();
-        let Some(last_past) = series.backups.iter().rfind(|backup| backup.created_at <= now_ms) else {
-            return Ok(last);
+        let backups = series.backups.iter().copied();
+        let rival = if last.named > 0 {
+            backups.max_by_key(|backup| backup.named)
+        } else {
+            // A backup of 0.4.0 has no index, and is in doubt only while its time has not come.
+            backups.rev().find(|backup| StoredTime::exact(backup.created_at).read(now_ms).is_some())
         };
-        if std::ptr::eq(*last_past, last) {
-            return Ok(last);
-        }
+        let Some(rival) = rival.filter(|rival| !std::ptr::eq(*rival, last)) else { return Ok(last) };
 
         let recorded = self.stack_backups.get(stack).into_iter().flat_map(|record| record.newest.values());
         let recorded: Vec<u64> = recorded.map(|backup| backup.created_at).collect();
-        let sent_last = [*last_past, last].into_iter().find(|backup| recorded.contains(&backup.created_at));
+        let sent_last = [rival, last].into_iter().find(|backup| recorded.contains(&backup.created_at));
         if let Some(backup) = sent_last.filter(|_| series.cluster == self.cluster) {
             return Ok(backup);
         }
-        if StoredTime::of(last.created_at).read(now_ms).is_some() {
-            return Ok(last);
-        }
 
-        let describe = |backup: &StackSnapshot| format!("{} ({})", backup.name, time_text(backup.created_at));
-        Err(DataFault::FromFuture { stack: stack.to_owned(), future: describe(last), past: describe(last_past) }.into())
+        let [one, other] = [rival, last].map(|backup| format!("{} ({})", backup.name, time_text(backup.created_at)));
+        Err(DataFault::UnknownOrder { stack: stack.to_owned(), one, other }.into())
+    }
+
+    /// Whether a snapshot is older than a backup of its stack: by the log if both were taken here, and else by their times.
+    pub fn is_older_than(&self, snapshot: &StackSnapshot, backup: &KnownBackup, now_ms: u64) -> bool {
+        let index = |created_at: u64| {
+            let mut own = self.snapshots.values().filter(|own| own.stack == snapshot.stack && !own.is_imported);
+            own.find(|own| own.is_listed() && own.created_at == created_at).map(|own| own.named)
+        };
+        let time = |created_at: u64| StoredTime::exact(created_at).or_epoch(now_ms);
+
+        match index(snapshot.created_at).zip(index(backup.created_at)) {
+            Some((of_snapshot, of_backup)) => of_snapshot < of_backup,
+            None => time(snapshot.created_at) < time(backup.created_at),
+        }
     }
 
     /// Whether a new host continues the data of a lost one. If both have sent it at the same time, one is a drill.
@@ -200,7 +213,7 @@ mod tests {
         });
         let latest = |sent_last: Option<usize>, hour: u64| {
             let mut state = State { cluster: "own".to_owned(), ..State::default() };
-            let known = sent_last.map(|place| ("repo".to_owned(), crate::KnownBackup::of(&backups[place].1)));
+            let known = sent_last.map(|place| ("repo".to_owned(), KnownBackup::of(&backups[place].1)));
             state.stack_backups.entry("shop".to_owned()).or_default().newest.extend(known);
             state.latest_backup("shop", &backups, false, hour * HOUR).ok().flatten().map(|backup| backup.name.as_str())
         };
@@ -209,8 +222,25 @@ mod tests {
         assert_eq!(latest(Some(1), 9), Some("2"), "its time has nearly come");
         assert_eq!(latest(Some(2), 3), Some("10"), "the clock is behind");
         assert_eq!(latest(None, 3), None, "a new host cannot tell");
-        assert_eq!(latest(None, 9), Some("10"), "clocks differ");
         assert_eq!(latest(None, 0), Some("10"), "the clock is behind all of them");
+    }
+
+    #[test]
+    fn backup_of_a_clock_that_was_behind_is_the_latest() {
+        let backups = [(1, 9), (5, 3)].map(|(created_at, named): (u64, u64)| {
+            let name = named.to_string();
+            ("own".to_owned(), StackSnapshot { name, stack: "shop".into(), created_at, named, ..Default::default() })
+        });
+        let latest = |sent_last: Option<usize>| {
+            let mut state = State { cluster: "own".to_owned(), ..State::default() };
+            let known = sent_last.map(|place| ("repo".to_owned(), KnownBackup::of(&backups[place].1)));
+            state.stack_backups.entry("shop".to_owned()).or_default().newest.extend(known);
+            state.latest_backup("shop", &backups, false, 10).ok().flatten().map(|backup| backup.name.as_str())
+        };
+
+        assert_eq!(latest(Some(0)), Some("9"));
+        assert_eq!(latest(Some(1)), Some("3"), "the cluster was restored");
+        assert_eq!(latest(None), None, "a new host cannot tell");
     }
 
     #[test]

@@ -196,8 +196,15 @@ impl State {
         Ok(())
     }
 
-    /// Whether a backup of this time is of an erased stack with the same name.
+    /// Whether a backup of this time is of an erased stack with the same name. Its snapshot tells, if that is still there: the clock may
+    /// have been wrong.
     pub(super) fn is_before_erasure(&self, stack: &str, created_at: u64) -> bool {
-        self.stack_backups.get(stack).and_then(|record| record.erased_at).is_some_and(|erased| created_at <= erased)
+        let Some(erased_at) = self.stack_backups.get(stack).and_then(|record| record.erased_at) else { return false };
+        let mut taken_here =
+            self.snapshots.values().filter(|snapshot| snapshot.stack == stack && !snapshot.is_imported);
+        match taken_here.find(|snapshot| snapshot.created_at == created_at) {
+            Some(snapshot) => snapshot.is_of_erased_stack,
+            None => created_at <= erased_at,
+        }
     }
 }

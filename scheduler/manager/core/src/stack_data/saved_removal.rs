@@ -142,7 +142,7 @@ impl State {
         let last = self.undo_snapshots(stack).pop().filter(|snapshot| snapshot.has_moved_volumes())?;
         let mut releases = self.releases.get(stack).into_iter().flat_map(|releases| &releases.kept);
 
-        let is_over = now_ms.saturating_sub(last.created_at) > SERIES_MS
+        let is_over = orch_spec::StoredTime::of(last.created_at).age_ms(now_ms).is_none_or(|age| age > SERIES_MS)
             || releases.any(|release| release.index > last.named)
             || present.iter().any(|part| last.has_taken(&part.key));
         if is_over { None } else { Some(last) }

@@ -58,8 +58,8 @@ impl StackData {
 impl Stack {
     /// Since when the stack has run with its schedule, milliseconds since the epoch.
     pub(super) fn scheduled_since(&self, now_ms: u64) -> u64 {
-        let created_at = StoredTime::of(self.created_at).or_epoch(now_ms);
-        created_at.max(StoredTime::of(self.data.scheduled_since).or_epoch(now_ms))
+        let created_at = StoredTime::exact(self.created_at).or_epoch(now_ms);
+        created_at.max(StoredTime::exact(self.data.scheduled_since).or_epoch(now_ms))
     }
 }
 
@@ -67,7 +67,7 @@ impl State {
     /// When the next snapshot of a stack is due, milliseconds since the epoch. One that was missed is made up for, once.
     pub fn next_snapshot(&self, stack: &Stack, now_ms: u64) -> Option<u64> {
         let when = self.running_schedule(stack)?.schedule?;
-        let until = StoredTime::of(stack.data.scheduled_until).or_epoch(now_ms);
+        let until = StoredTime::exact(stack.data.scheduled_until).or_epoch(now_ms);
         let due = if until == 0 { 0 } else { when.after(until)? };
 
         // The volumes of a stack that starts are not complete yet.
@@ -92,7 +92,7 @@ impl State {
         let record = self.running_schedule(stack).and(self.stack_backups.get(&stack.name))?;
         let delay = FIRST_RETRY_DELAY_MS << record.failures.checked_sub(1)?.min(8);
         let [failed_at, created_at] =
-            [record.failed_at, stack.created_at].map(|at| StoredTime::of(at).or_epoch(now_ms));
+            [record.failed_at, stack.created_at].map(|at| StoredTime::exact(at).or_epoch(now_ms));
         Some(failed_at.max(created_at).saturating_add(delay.min(MAX_RETRY_DELAY_MS)))
     }
 
@@ -102,7 +102,7 @@ impl State {
         let when = policy.verify?;
         // There is nothing to verify before the first backup.
         self.known_backup(&stack.name, &policy.repo?)?;
-        match StoredTime::of(self.stack_backups.get(&stack.name)?.verified_until).or_epoch(now_ms) {
+        match StoredTime::exact(self.stack_backups.get(&stack.name)?.verified_until).or_epoch(now_ms) {
             0 if matches!(when, When::Every(_)) => Some(0),
             0 => when.after(stack.scheduled_since(now_ms)),
             until => when.after(until),
@@ -181,7 +181,10 @@ impl State {
 
     /// Moves the clock of a schedule past a run, and notes the repository that the run has found.
     fn advance_schedule(&mut self, stack: &str, at: u64, repository: &Option<String>, error: &Option<String>) {
-        let until = self.stacks.get(stack).map_or(0, |record| self.schedule_clock(record.data.scheduled_until, at));
+        let until = self
+            .stacks
+            .get(stack)
+            .map_or(0, |record| self.schedule_clock(record.data.scheduled_until, StoredTime::exact, at));
         let Some(Stack { data, .. }) = self.stacks.get_mut(stack) else { return };
         self.paused_schedules.remove(stack);
         data.scheduled_until = until.max(at);
@@ -199,13 +202,13 @@ impl State {
         }
     }
 
-    /// The time up to which a schedule has run, as an entry for the time `at` reads it.
-    pub(crate) fn schedule_clock(&self, until: u64, at: u64) -> u64 {
+    /// The time up to which a schedule has run, as an entry for the time `at` reads it. `reading`: see [`StoredTime`].
+    pub(crate) fn schedule_clock(&self, until: u64, reading: fn(u64) -> StoredTime, at: u64) -> u64 {
         if legacy::trusts_future_times(self) {
             return until;
         }
 
-        StoredTime::of(until).or_epoch(at)
+        reading(until).or_epoch(at)
     }
 
     /// Counts the runs of a schedule that have failed in a row.

@@ -70,9 +70,10 @@ impl State {
         let noun = if policy.repo.is_some() { "backup" } else { "snapshot" };
 
         // A schedule that an `up` has just set has not had its turn.
-        let created_at = newest.as_ref().map_or(0, |backup| StoredTime::of(backup.created_at).or_epoch(now_ms));
+        let created_at = newest.as_ref().map_or(0, |backup| StoredTime::exact(backup.created_at).or_epoch(now_ms));
         let since = stack.scheduled_since(now_ms).max(created_at);
-        let of_wrong_clock = newest.as_ref().filter(|backup| StoredTime::of(backup.created_at).read(now_ms).is_none());
+        let of_wrong_clock =
+            newest.as_ref().filter(|backup| StoredTime::exact(backup.created_at).read(now_ms).is_none());
         let is_late =
             of_wrong_clock.is_none() && late_after(policy.schedule.as_ref()?, since).is_some_and(|late| now_ms > late);
         let awaited_until = since.saturating_add(FIRST_RUN_MS);
@@ -149,8 +150,9 @@ impl State {
     fn newest_scheduled(&self, stack: &Stack, policy: &Policy, now_ms: u64) -> Option<KnownBackup> {
         let listed = self.listed_snapshots(Some(&stack.name)).into_iter();
         let scheduled = listed.filter(|snapshot| snapshot.cause == Cause::Schedule && !snapshot.is_imported);
-        let taken =
-            scheduled.max_by_key(|snapshot| StoredTime::of(snapshot.created_at).or_epoch(now_ms)).map(KnownBackup::of);
+        let taken = scheduled
+            .max_by_key(|snapshot| StoredTime::exact(snapshot.created_at).or_epoch(now_ms))
+            .map(KnownBackup::of);
         let newest = match (&policy.repo, self.stack_backups.get(&stack.name)) {
             (None, _) => taken,
             (Some(repo), Some(_)) => self.known_backup(&stack.name, repo).cloned(),
@@ -354,7 +356,7 @@ impl State {
 
 /// The age of a snapshot or backup, in its largest unit of which it has two.
 fn age(created_at: u64, now_ms: u64) -> String {
-    let Some(age_ms) = StoredTime::of(created_at).age_ms(now_ms) else { return "an unknown time".to_owned() };
+    let Some(age_ms) = StoredTime::exact(created_at).age_ms(now_ms) else { return "an unknown time".to_owned() };
     let seconds = age_ms / 1000;
     let larger = [(86_400, "days"), (3600, "hours"), (60, "minutes")].into_iter().find(|(unit, _)| seconds >= 2 * unit);
     let (unit, name) = larger.unwrap_or((1, if seconds == 1 { "second" } else { "seconds" }));

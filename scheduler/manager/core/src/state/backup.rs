@@ -84,7 +84,8 @@ impl Backups {
 
     /// When the next one is due, seconds since the epoch.
     pub fn due_at(&self, now: u64) -> u64 {
-        let is_known = |last: &u64| StoredTime::of(last.saturating_mul(1000)).read(now.saturating_mul(1000)).is_some();
+        let is_known =
+            |last: &u64| StoredTime::exact(last.saturating_mul(1000)).read(now.saturating_mul(1000)).is_some();
         self.last_at().filter(is_known).map_or(now, |last| last + self.schedule.every)
     }
 

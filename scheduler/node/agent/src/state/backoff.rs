@@ -57,7 +57,8 @@ impl Backoff {
             None => true,
             // Its end causes the next plan.
             Some(Attempts { in_progress: true, .. }) => false,
-            Some(Attempts { again_at, .. }) if *again_at > now => {
+            // After the longest pause it is due in any case: the clock may have gone back.
+            Some(Attempts { again_at, .. }) if (now + 1..=now + MAX_RETRY_DELAY_MS).contains(again_at) => {
                 next = Some(next.map_or(*again_at, |next: u64| next.min(*again_at)));
                 false
             }

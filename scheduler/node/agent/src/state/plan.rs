@@ -389,7 +389,7 @@ fn volumes(assignment: &Assignment, observed: &Observed, out: &mut NodePlan) {
 
 fn images(desired: &[&TaskAssignment], observed: &Observed, now: u64, out: &mut NodePlan) {
     for (id, missing) in observed.images.iter().filter(|(_, missing)| !missing.busy) {
-        let needed = desired.iter().any(|task| task.image_id == *id && needs_image(task, observed));
+        let needed = desired.iter().any(|task| task.image_id == *id && needs_image(task, observed, now));
         if needed && is_due(Restart::At(missing.again_at), now, out) {
             out.operations.push(Operation::FetchImage(id.clone()));
         }
@@ -397,13 +397,13 @@ fn images(desired: &[&TaskAssignment], observed: &Observed, now: u64, out: &mut 
 }
 
 /// Whether the container of a task is still to be created.
-fn needs_image(task: &TaskAssignment, observed: &Observed) -> bool {
+fn needs_image(task: &TaskAssignment, observed: &Observed, now: u64) -> bool {
     if matches!(task.desired, DesiredTask::Removed | DesiredTask::Stopped) {
         return false;
     }
 
     let Some(seen) = observed.tasks.get(&task.id) else { return true };
-    seen.container.is_none() && next_attempt(task, &seen.record) != Restart::Never
+    seen.container.is_none() && next_attempt(task, &seen.record, now) != Restart::Never
 }
 
 /// The networks that a task is attached to.
@@ -466,7 +466,7 @@ impl TaskPlanner<'_> {
 
     fn create(&self, out: &mut NodePlan) {
         let Self { task, seen, by_id, observed, now, .. } = *self;
-        if task.desired == DesiredTask::Stopped || !is_due(next_attempt(task, &seen.record), now, out) {
+        if task.desired == DesiredTask::Stopped || !is_due(next_attempt(task, &seen.record, now), now, out) {
             return;
         }
 
@@ -495,7 +495,7 @@ impl TaskPlanner<'_> {
     /// For a container that has never run.
     fn start_first(&self, out: &mut NodePlan) {
         let Self { task, seen, now, .. } = *self;
-        if !is_due(next_attempt(task, &seen.record), now, out) {
+        if !is_due(next_attempt(task, &seen.record, now), now, out) {
             return;
         }
 
@@ -599,8 +599,11 @@ fn is_restart_requested(task: &TaskAssignment, record: &TaskRecord) -> bool {
 }
 
 /// When a container that has not run yet may be created or started: at once, but after a failure only on request or by its restart policy.
-fn next_attempt(task: &TaskAssignment, record: &TaskRecord) -> Restart {
-    if record.error.is_some() && !is_restart_requested(task, record) { retry(task, record) } else { Restart::At(0) }
+fn next_attempt(task: &TaskAssignment, record: &TaskRecord, now: u64) -> Restart {
+    match &record.error {
+        Some(error) if !is_restart_requested(task, record) => retry(task, record).counted_from(error.at, now),
+        _ => Restart::At(0),
+    }
 }
 
 /// Whether the time of a restart has come; otherwise the plan wakes up then.

@@ -366,6 +366,16 @@ pub enum Restart {
     At(u64),
 }
 
+impl Restart {
+    /// The same, or at once if its wait begins at a time of the future: the clock has gone back since.
+    pub(crate) fn counted_from(self, beginning: u64, now: u64) -> Self {
+        match self {
+            Self::At(_) if orch_spec::StoredTime::exact(beginning).read(now).is_none() => Self::At(0),
+            restart => restart,
+        }
+    }
+}
+
 /// Applies a restart policy to an exited container.
 ///
 /// The delay is Docker's: 100 ms after the first short run, doubled with each further one, at most a minute. A `delay` in the stack file
@@ -416,8 +426,10 @@ pub fn after_exit(task: &TaskAssignment, container: &ObservedContainer, record: 
     let finished_at = container.finished_at.unwrap_or(now);
 
     // A start that has failed before the engine leaves the container's times as they were.
-    match (restart(policy, code, finished_at, record), &record.error) {
-        (Restart::At(at), Some(error)) if error.at > at => Restart::At(error.at.saturating_add(FAILED_START_DELAY_MS)),
+    match (restart(policy, code, finished_at, record).counted_from(finished_at, now), &record.error) {
+        (Restart::At(at), Some(error)) if error.at > at => {
+            Restart::At(error.at.saturating_add(FAILED_START_DELAY_MS)).counted_from(error.at, now)
+        }
         (restart, _) => restart,
     }
 }

@@ -183,7 +183,8 @@ impl Transfer<'_> {
             PullWhen::Always => false,
             PullWhen::OlderThan(seconds) => {
                 let known = self.shared.engine.images().confirmed(&self.image.name);
-                known.is_some_and(|(_, at)| at.saturating_add(seconds.saturating_mul(1000)) > now_ms())
+                let age_ms = known.and_then(|(_, at)| orch_spec::StoredTime::exact(at).age_ms(now_ms()));
+                age_ms.is_some_and(|age_ms| age_ms < seconds.saturating_mul(1000))
             }
         }
     }
