@@ -13,6 +13,7 @@ pub mod folder;
 mod manifest;
 mod mirror;
 mod replica;
+mod reserve;
 mod reset;
 mod roots;
 mod space;
@@ -120,6 +121,7 @@ impl Progress {
 #[derive(Debug)]
 pub struct SnapshotStore {
     roots: Roots,
+    reserve: reserve::Reserve,
     discarded: (PathBuf, SyncSender<PathBuf>),
     /// The snapshots whose folders are being changed.
     busy: Mutex<BTreeSet<String>>,
@@ -163,6 +165,7 @@ impl Turn<'_> {
 
     /// Creates the folder for the files of a volume.
     fn create_data(&self, key: &str) -> Result<PathBuf, IoError> {
+        self.store.fill_reserve();
         self.create()?;
         let place = self.place(key);
         make(&place, 0o710).map_err(IoError::on("create", &place))?;
@@ -208,12 +211,18 @@ fn open_folder(path: &Path) -> Result<OwnedFd, IoError> {
 impl SnapshotStore {
     pub(crate) fn new(roots: Roots, discarded: PathBuf, to_delete: SyncSender<PathBuf>) -> Self {
         Self {
+            reserve: reserve::Reserve(roots.data_directory().join("reserve")),
             roots,
             discarded: (discarded, to_delete),
             busy: Mutex::default(),
             freed: Condvar::new(),
             standing: Mutex::default(),
         }
+    }
+
+    /// Keeps room for the snapshot of a removal, if the disk has it.
+    pub(crate) fn fill_reserve(&self) {
+        self.reserve.fill();
     }
 
     pub(crate) fn roots(&self) -> &Roots {
@@ -389,7 +398,10 @@ impl SnapshotStore {
         act: impl FnOnce(PathBuf) -> Result<T, VolumeError>,
     ) -> Result<T, VolumeError> {
         let turn = self.turn(id);
-        turn.create()?;
+        if turn.create().is_err() {
+            self.reserve.release();
+            turn.create()?;
+        }
         // It would describe a copy that has been there.
         let _ = std::fs::remove_file(self.index_file(id, key));
         act(turn.place(key))

@@ -13,6 +13,7 @@ mod trash;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -222,6 +223,18 @@ impl VolumeStore {
     /// The volumes that were removed, and can come back.
     pub fn trash(&self) -> &Trash {
         &self.trash
+    }
+
+    /// The folder of the volumes and the record of one, if they have a disk of their own.
+    pub fn file_on_own_disk(&self) -> Option<(&Path, PathBuf)> {
+        let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+        if device(&self.root) == device(&self.discarded) {
+            return None;
+        }
+
+        let mut names = std::fs::read_dir(&self.root).ok()?.flatten().map(|entry| entry.file_name());
+        let name = names.find(|name| name.to_str().is_some_and(is_valid_name))?;
+        Some((&self.root, self.root.join(name).join(VOLUME_FILE)))
     }
 
     /// Keeps volumes, also those that do not exist yet.

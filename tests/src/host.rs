@@ -443,6 +443,7 @@ impl Host {
             "engine/images/layers/",
             "engine/images/steps/",
             "engine/init-layer/",
+            "engine/reserve/",
             "control/",
             "control.before-upgrade/",
             "history/",

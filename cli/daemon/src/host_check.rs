@@ -29,6 +29,10 @@ const ONE_ID: &str = "this user has no subordinate ids, so all users of a contai
 /// Root who may not change the network.
 pub(crate) const FOREIGN_NETWORK: &str = "orch may not change this network: root of a user namespace needs a network of its own; an ordinary user needs none";
 
+/// The check that fails in place of that of overlayfs, if the data directory takes no writes.
+const DISK: &str = "disk";
+const REPAIR_DISK: &str = "`dmesg` has the errors of the disk; reboot to check it and to mount it for writing again";
+
 /// The limits of a masked /proc.
 fn masked_procfs() -> String {
     format!(
@@ -182,6 +186,12 @@ fn control_groups() -> Finding {
 fn storage(data_dir: &Path) -> Finding {
     let (name, engine, other) =
         ("overlayfs", data_dir.join("engine"), "set ORCH_DATA_DIR to an empty folder that you can write to");
+    if let Err(error) = std::fs::metadata(&engine)
+        && error.raw_os_error() == Some(nix::libc::EIO)
+    {
+        return failed(DISK, format!("cannot read {}: {error}", data_dir.display()), REPAIR_DISK);
+    }
+
     let recorded = match engine.exists().then(|| read_format(&engine)).transpose() {
         Ok(recorded) => recorded.flatten(),
         Err(error) => return failed(name, chain(&error), other),
@@ -209,14 +219,12 @@ fn storage(data_dir: &Path) -> Finding {
         ),
         (_, Err(error)) => {
             // Another folder would hide all stacks and volumes.
-            let remedy = match error.kind() {
+            let (name, remedy) = match error.kind() {
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                    "free some space: `orch system df` shows what takes it"
+                    (DISK, "free some space: `orch system df` shows what takes it")
                 }
-                ErrorKind::ReadOnlyFilesystem if recorded.is_some() => {
-                    "look for errors of the disk with `dmesg`, and mount it for writing again"
-                }
-                _ => other,
+                ErrorKind::ReadOnlyFilesystem if recorded.is_some() => (DISK, REPAIR_DISK),
+                _ => (name, other),
             };
             failed(name, format!("cannot write to {}: {error}", place.display()), remedy)
         }

@@ -48,6 +48,7 @@ pub(super) fn open(config: EngineConfig) -> Result<Arc<Inner>, EngineError> {
         data.discarded.clone(),
         to_delete.clone(),
     );
+    snapshots.fill_reserve();
     // A refusal costs only time.
     let _ = directory::spread(&data.containers);
     let Found { whole, unreadable } =

@@ -288,20 +288,15 @@ impl Control {
     /// called within a tokio runtime.
     pub fn assignments(&self, node: NodeId) -> watch::Receiver<Arc<Assignment>> {
         let (sender, assignments) = watch::channel(Arc::default());
-        self.send_assignments(node, sender);
-        assignments
-    }
-
-    /// The same with a given channel.
-    pub(crate) fn send_assignments(&self, node: NodeId, assignments: watch::Sender<Arc<Assignment>>) {
         let mut parts = self.assignment_parts(node);
         tokio::spawn(async move {
             let mut assembler = Assembler::default();
             while parts.changed().await.is_ok() {
                 let newest = parts.borrow_and_update().clone();
-                assignments.send_replace(assembler.advance(newest));
+                sender.send_replace(assembler.advance(newest));
             }
         });
+        assignments
     }
 
     /// The same in parts.

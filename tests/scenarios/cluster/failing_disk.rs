@@ -37,6 +37,13 @@ fn goes_on_without_host_3(hosts: &Hosts, why: &str) {
     first.up();
 }
 
+fn let_the_log_grow(hosts: &Hosts) {
+    hosts.host(1).write("config", &"x".repeat(400_000));
+    for name in ["a", "b", "c", "d"] {
+        hosts.host(1).orch(&["config", "create", name, "config"]).ok();
+    }
+}
+
 #[test]
 fn worker_with_a_read_only_disk_steps_back() {
     let hosts = cluster("worker");
@@ -50,14 +57,35 @@ fn manager_with_a_full_disk_steps_back_and_returns() {
     hosts.wait_for_voter_count(3);
     let (first, full) = (hosts.host(1), Disk::of(hosts.host(3)));
     full.fill();
-    first.write("config", &"x".repeat(400_000));
-    for name in ["a", "b", "c", "d"] {
-        first.orch(&["config", "create", name, "config"]).ok();
-    }
+    let_the_log_grow(&hosts);
 
     goes_on_without_host_3(&hosts, "is full");
 
     full.free();
     until(WAIT_TIMEOUT, "it is back, and has removed its old replica", || hosts.running(3).is_empty());
     until(WAIT_TIMEOUT, "the problem ends", || !first.orch(&["status"]).stdout.contains("host3"));
+}
+
+#[test]
+fn down_frees_the_manager_whose_disk_its_volume_has_filled() {
+    let hosts = cluster("manager");
+    hosts.wait_for_voter_count(3);
+    let first = hosts.host(1);
+    first.stack(
+        "name: hog
+services:
+  db: {image: busybox, init: true, command: sleep infinity, volumes: ['d:/d'], deploy: {placement: {constraints: [node.hostname == host3]}}}
+volumes: {d: {}}",
+    );
+    first.up();
+    first.exec("db", "dd if=/dev/zero of=/d/junk bs=1M count=30");
+    Disk::of(hosts.host(3)).fill();
+    let_the_log_grow(&hosts);
+    until(WAIT_TIMEOUT, "host3 is down", || first.orch(&["node", "ls"]).stdout.contains("down"));
+
+    first.orch(&["down", "-v", "-t", "0"]).ok();
+
+    hosts.wait_for_node_count(1, 3);
+    until(WAIT_TIMEOUT, "the problem ends", || !first.orch(&["status"]).stdout.contains("cannot store"));
+    assert_eq!(first.orch(&["volume", "ls", "-q"]).ok().text(), "");
 }

@@ -1,10 +1,12 @@
 //! One host whose disk is read-only or full: orch says what is true, and the commands that help still work.
 
 use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use orch_tests::disk::{Disk, FileSystem};
 use orch_tests::host::Host;
+use orch_tests::machine::Place;
 use orch_tests::receiver::Receiver;
 use orch_tests::wait::{WAIT_TIMEOUT, until};
 
@@ -75,11 +77,113 @@ fn full_disk_takes_the_down_that_frees_it_and_the_host_heals() {
     assert_eq!(messages.iter().filter(|message| message["problem"]["kind"] == "node-down").count(), 2, "{messages:#?}");
 }
 
+/// The stack `shop` with a volume that has data, and with this `x-snapshots`.
+fn protected_shop(host: &Host, policy: &str) {
+    host.stack(&format!(
+        "name: shop\nx-snapshots: {policy}\nservices: {{db: {{{IDLE}, volumes: ['data:/data']}}}}\nvolumes: {{data: {{}}}}"
+    ));
+    host.up();
+    host.exec("db", "echo orders >/data/file");
+}
+
+#[test]
+fn snapshot_is_sent_from_a_disk_that_is_full_or_read_only() {
+    let host = Host::with_busybox();
+    Disk::attach(&host, FileSystem::Ext4, 64);
+    protected_shop(&host, "{}");
+    let with_repo = |words: &[&str]| {
+        host.invoke(&[&["snapshot"], words, &["--repo", "repo"]].concat()).env("ORCH_PASSPHRASE", "correct").run()
+    };
+    for name in ["full", "failed"] {
+        host.orch(&["snapshot", "create", name]).ok();
+    }
+
+    Disk::of(&host).fill();
+    use_up_the_log(&host);
+    with_repo(&["push", "full"]).ok();
+
+    Disk::of(&host).free();
+    Disk::of(&host).fail();
+    host.orch(&["volume", "create", "other"]).fails().says(&["snapshot push"]);
+    with_repo(&["push", "failed"]).ok();
+    with_repo(&["ls"]).ok().prints(&["full", "failed"]);
+}
+
+#[test]
+fn full_disk_takes_the_erasure_of_a_stack_with_snapshots() {
+    let host = Host::with_busybox();
+    Disk::attach(&host, FileSystem::Ext4, 64);
+    protected_shop(&host, "{before_up: true}");
+    host.down();
+    until(WAIT_TIMEOUT, "the removal has freed its blocks", || {
+        orch_tests::traces::tree(&host.path(host.data()).join("engine/trash")).is_empty()
+    });
+    Disk::of(&host).fill();
+
+    host.orch(&["down", "-v", "--erase"]).ok();
+
+    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "");
+}
+
+#[test]
+fn disk_that_hangs_ends_a_change_and_is_a_problem() {
+    let (host, receiver) = shop();
+    let freeze = |option: &str| host.sh(Place::Host, &format!("fsfreeze {option} {}", host.data().display()));
+
+    freeze("--freeze");
+    let mut change = host.start(&["volume", "create", "data"]);
+    // Nothing may panic before the thaw: no process can end on a frozen disk.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !change.ended() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let status = host.orch(&["status"]);
+    while receiver.messages().is_empty() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    freeze("--unfreeze");
+
+    change.exits_within(WAIT_TIMEOUT).fails().says(&["does not answer"]);
+    status.code(1).prints(&["cannot store anything"]);
+    receiver.gets("begin", "node-down");
+    receiver.gets("end", "node-down");
+}
+
+#[test]
+fn doctor_names_a_disk_with_errors() {
+    let host = Host::with_busybox();
+    Disk::attach(&host, FileSystem::Xfs, 320);
+
+    Disk::of(&host).cut_power();
+
+    until(WAIT_TIMEOUT, "status names it", || host.orch(&["status"]).stdout.contains("has an I/O error"));
+    host.orch(&["system", "doctor"]).fails().prints(&["FAIL disk", "dmesg"]);
+}
+
+#[test]
+fn read_only_disk_of_the_volumes_is_a_problem() {
+    let host = Host::with_busybox();
+    let volumes = host.data().join("engine/volumes").display().to_string();
+    host.stop_agent();
+    let script = format!(
+        "truncate -s 32M {volumes}.disk; mkfs.ext4 -q -e remount-ro {volumes}.disk; mount {volumes}.disk {volumes}"
+    );
+    host.sh(Place::Host, &script);
+    protected_shop(&host, "{}");
+
+    host.sh(
+        Place::Host,
+        &format!("echo test >/sys/fs/ext4/$(basename $(findmnt -no SOURCE {volumes}))/trigger_fs_error"),
+    );
+
+    until(WAIT_TIMEOUT, "status names it", || host.orch(&["status"]).stdout.contains("volumes is read-only"));
+}
+
 #[test]
 fn start_that_keeps_failing_is_tried_ever_less_often() {
     let (host, _receiver) = shop();
     // A run of this length resets the pauses.
-    std::thread::sleep(std::time::Duration::from_secs(10));
+    std::thread::sleep(Duration::from_secs(10));
     Disk::of(&host).fill();
     crash(&host);
 

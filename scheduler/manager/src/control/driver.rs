@@ -171,7 +171,7 @@ impl Driver {
             let events = events.clone();
             let shared = shared.clone();
             let log = opened.log;
-            move || log_writer::run(log, &jobs, &events, &shared.counters.fsyncs)
+            move || log_writer::run(log, &jobs, &events, &shared)
         })?;
         let applying = spawn("raft-apply", {
             let shared = shared.clone();

@@ -14,6 +14,8 @@ use crate::raft::error::ProposeError;
 
 /// A node repeats its fault with each heartbeat. After this time without that, it is well again, or silent.
 const HEARD_FOR: Duration = Duration::from_secs(3);
+/// A write of the log that takes this long hangs. A busy disk takes seconds.
+const LONGEST_WRITE: Duration = Duration::from_secs(30);
 /// Changes of notifications that wait for the disk: two for each message.
 const MAX_KEPT_ENTRIES: usize = 1000;
 
@@ -37,6 +39,8 @@ pub(crate) struct Faults {
 struct Known {
     /// Why a write to the log waits.
     waiting_write: Option<String>,
+    /// When the write began that is under way.
+    writing_since: Option<Instant>,
     /// Why the log has refused the last report.
     refused_report: Option<String>,
     /// When the present fault of this node was first asked for.
@@ -66,6 +70,19 @@ impl Faults {
         self.known.lock().waiting_write = why.map(str::to_owned);
     }
 
+    /// Runs a write of the log, which is a fault while it takes too long.
+    pub(super) fn watch_write<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.known.lock().writing_since = Some(Instant::now());
+        let result = write();
+        self.known.lock().writing_since = None;
+        result
+    }
+
+    pub(super) fn hanging_write(&self) -> Option<String> {
+        let since = self.known.lock().writing_since?;
+        (since.elapsed() > LONGEST_WRITE).then(|| "the disk of the control log does not answer".to_owned())
+    }
+
     /// Records what has become of a node's report.
     pub(super) fn note_report(&self, error: Option<&ProposeError>) {
         self.known.lock().refused_report = match error {
@@ -77,7 +94,7 @@ impl Faults {
     /// Why this node's log stands still, or its disk takes no writes.
     pub(super) fn of_disk(&self) -> Option<String> {
         let waiting_write = self.known.lock().waiting_write.clone();
-        waiting_write.or_else(|| self.own.get()?.disk_fault())
+        waiting_write.or_else(|| self.hanging_write()).or_else(|| self.own.get()?.disk_fault())
     }
 
     pub(super) fn refused_report(&self) -> Option<String> {

@@ -5,9 +5,8 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use orch_api::error::chain;
-use orch_api::histogram::Histogram;
 
-use crate::control::threads::{Message, panic_text};
+use crate::control::threads::{Message, Shared, panic_text};
 use crate::raft::error::StartError;
 use crate::raft::node::Write;
 use crate::storage::log::{Log, LogError};
@@ -18,10 +17,10 @@ const MAX_APPENDS_PER_FSYNC: usize = 256;
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs until all senders of jobs are dropped, and closes the log.
-pub(crate) fn run(mut log: Log, jobs: &Receiver<Write>, events: &Sender<Message>, fsyncs: &Histogram) {
+pub(crate) fn run(mut log: Log, jobs: &Receiver<Write>, events: &Sender<Message>, shared: &Shared) {
     // The raft thread would hand the leadership over while this one waits for a CPU.
     crate::raft::thread_priority::raise_priority();
-    let done = catch_unwind(AssertUnwindSafe(|| write(&mut log, jobs, events, fsyncs)));
+    let done = catch_unwind(AssertUnwindSafe(|| write(&mut log, jobs, events, shared)));
     let failed = match done {
         Ok(Ok(())) => {
             if let Err(error) = log.append(std::iter::empty(), true) {
@@ -38,7 +37,7 @@ pub(crate) fn run(mut log: Log, jobs: &Receiver<Write>, events: &Sender<Message>
     let _ = events.send(Message::Failed(failed));
 }
 
-fn write(log: &mut Log, jobs: &Receiver<Write>, events: &Sender<Message>, fsyncs: &Histogram) -> Result<(), LogError> {
+fn write(log: &mut Log, jobs: &Receiver<Write>, events: &Sender<Message>, shared: &Shared) -> Result<(), LogError> {
     let mut next = None;
     loop {
         let Some(mut write) = next.take().or_else(|| jobs.recv().ok()) else { return Ok(()) };
@@ -54,10 +53,10 @@ fn write(log: &mut Log, jobs: &Receiver<Write>, events: &Sender<Message>, fsyncs
 
         let space = loop {
             let began = Instant::now();
-            match write.job.run(log) {
+            match shared.faults.watch_write(|| write.job.run(log)) {
                 Ok(space) => {
                     if write.is_synced_append() {
-                        fsyncs.observe(began.elapsed());
+                        shared.counters.fsyncs.observe(began.elapsed());
                     }
                     break Some(space);
                 }

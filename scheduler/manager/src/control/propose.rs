@@ -1,5 +1,7 @@
 //! Turns a command into an entry of the log, with the leader's review if it needs one.
 
+use std::time::Duration;
+
 use orch_api::clock::now_ms;
 use orch_core::{Answer, Command, Entry, NotificationCommand, Refusal};
 use orch_spec::request::Goal;
@@ -102,7 +104,20 @@ impl Control {
         frees_space: bool,
     ) -> Result<(u64, Answer), ProposeError> {
         let permit = self.admission.clone().acquire_owned().await.map_err(|_| self.gone())?;
-        self.ask(|reply| Message::Propose { data, durable, frees_space, reply, _permit: permit }).await?
+        tokio::select! {
+            answer = self.ask(|reply| Message::Propose { data, durable, frees_space, reply, _permit: permit }) => answer?,
+            // A person may wait for it. Reports wait on.
+            why = self.hanging_write(), if durable => Err(ProposeError::Hanging(why)),
+        }
+    }
+
+    async fn hanging_write(&self) -> String {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if let Some(why) = self.shared.faults.hanging_write() {
+                return why;
+            }
+        }
     }
 
     /// Proposes a change of a notification. If the only manager cannot store it, it stays in memory until [`Self::store_kept`] can.
@@ -113,9 +128,10 @@ impl Control {
         let mut entry = Entry { nonce: random(), ..Entry::new(0, Command::Notification { name, command }) };
         self.stamp(&mut entry);
 
-        if self.shared.faults.first_kept().is_none() {
+        if self.shared.faults.first_kept().is_none() && self.shared.faults.hanging_write().is_none() {
             match self.append_in_turn(&mut entry).await {
-                Err(ProposeError::Full(_) | ProposeError::Gone(Some(_))) if self.is_only_manager() => {}
+                Err(ProposeError::Full(_) | ProposeError::Hanging(_) | ProposeError::Gone(Some(_)))
+                    if self.is_only_manager() => {}
                 result => return result.map(drop),
             }
         }
@@ -124,7 +140,9 @@ impl Control {
 
     /// Stores the entries that [`Self::propose_or_keep`] has kept, as far as the log takes them. They keep the IDs of their messages.
     pub(crate) async fn store_kept(&self) {
-        while let Some(mut entry) = self.shared.faults.first_kept() {
+        while let Some(mut entry) = self.shared.faults.first_kept()
+            && self.shared.faults.hanging_write().is_none()
+        {
             if !matches!(self.append_in_turn(&mut entry).await, Ok(_) | Err(ProposeError::Refused(_))) {
                 return;
             }

@@ -13,6 +13,9 @@ use crate::control::request;
 use crate::control::threads::Shared;
 use crate::raft::node::Leadership;
 
+/// A write that hangs becomes a fault by the passing of time, which nothing announces.
+const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Reads the state of a control plane, and cannot propose. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Reader {
@@ -65,7 +68,14 @@ impl Reader {
         self.shared.faults.of_disk().or(stopped)
     }
 
-    /// The same, or why it refuses reports. With other managers, one of those takes them.
+    /// Waits until this manager has such a fault, or has none.
+    pub(crate) async fn wait_for_disk_fault(&self, is_present: bool) {
+        while self.disk_fault().is_some() != is_present {
+            tokio::time::sleep(FAULT_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// [`Self::disk_fault`], or why it refuses reports. With other managers, one of those takes them.
     pub(crate) fn own_fault(&self) -> Option<String> {
         self.disk_fault().or_else(|| self.shared.faults.refused_report().filter(|_| self.is_only_manager()))
     }

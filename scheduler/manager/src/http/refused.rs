@@ -72,8 +72,12 @@ impl From<ProposeError> for Refused {
             }
             other @ ProposeError::Full(_) => {
                 let hint = "containers keep running; `orch system df` shows what takes the space, and `orch system prune`, \
-                            `orch stop` and `orch down -v` still work";
+                            `orch stop`, `orch snapshot rm` and `orch down -v` still work";
                 Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
+            }
+            other @ ProposeError::Hanging(_) => {
+                let hint = "containers keep running; `dmesg` may say what is wrong with the disk";
+                Self(ErrorDetail::new(ErrorCode::Failed, other.to_string()).with_hint(hint))
             }
             other @ ProposeError::TooLarge { .. } => Self(ErrorDetail::new(ErrorCode::Invalid, other.to_string())),
             other @ ProposeError::ChangePending => {
@@ -85,8 +89,9 @@ impl From<ProposeError> for Refused {
                 Self(ErrorDetail::new(ErrorCode::LeaderChanged, other.to_string()).with_hint(NO_LEADER))
             }
             ProposeError::Gone(ref fault) => {
-                let hint =
-                    "containers keep running; see the agent's log, restart it, and check whether the change was made";
+                let hint = "containers keep running; see the agent's log, restart it, and check whether the change was made. If \
+                     `orch status` names the disk, no agent starts on it: save data with `orch snapshot push` or \
+                     `orch volume export`, and then reboot and repair the disk";
                 let reason = fault.is_none().then_some(Reason::AgentExits);
                 Self(ErrorDetail::new(ErrorCode::Unavailable, error.to_string()).with_hint(hint).with_reason(reason))
             }

@@ -31,6 +31,7 @@ use super::assignments::{AssignmentReceiver, decode};
 use super::forward::Leader;
 use super::report_queue::{self, Delivery};
 use super::{Lane, Peers, Upgraded};
+use crate::control::Reader;
 use crate::control::reports::merge;
 use crate::raft::random::random;
 use crate::view::version;
@@ -85,14 +86,46 @@ fn own_assignments(leader: &Leader) -> watch::Receiver<Arc<Assignment>> {
         // A standalone host knows everything.
         return control.assignments(node);
     }
+
     let (sender, assignments) = watch::channel(Arc::default());
+    let peers = leader.peers.clone();
     tokio::spawn(async move {
         if !control.catch_up(CONFIRMED_STATE_TIMEOUT).await {
             tracing::warn!("no leader has confirmed this manager's state: its containers follow the last known one");
         }
-        control.send_assignments(node, sender);
+        tokio::join!(
+            pass_on_newer(control.assignments(node), &sender),
+            follow_others_in_fault(&control, &peers, &sender)
+        );
     });
     assignments
+}
+
+/// Passes on each assignment, unless another source has given a newer one.
+async fn pass_on_newer(mut source: watch::Receiver<Arc<Assignment>>, assignments: &watch::Sender<Arc<Assignment>>) {
+    while source.changed().await.is_ok() {
+        let assignment = source.borrow_and_update().clone();
+        if assignment.version >= assignments.borrow().version {
+            assignments.send_replace(assignment);
+        }
+    }
+}
+
+/// While this manager cannot store, its state stands still. Its node then takes its assignments from another manager, as a worker does:
+/// one of them may be the removal that frees its disk.
+async fn follow_others_in_fault(control: &Reader, peers: &Peers, assignments: &watch::Sender<Arc<Assignment>>) {
+    loop {
+        control.wait_for_disk_fault(true).await;
+
+        // The reports keep their way.
+        let (_no_reports, reports) = mpsc::channel(1);
+        let (sender, received) = watch::channel(assignments.borrow().clone());
+        tokio::select! {
+            () = run_sessions(peers.clone(), ClusterInfo::default(), sender, reports) => return,
+            () = pass_on_newer(received, assignments) => return,
+            () = control.wait_for_disk_fault(false) => {}
+        }
+    }
 }
 
 /// Connects the agent in a manager's own process.
@@ -240,7 +273,8 @@ async fn run_sessions(
     let began = Instant::now();
 
     loop {
-        let managers = peers.membership().borrow().as_ref().map(|m| m.managers.clone()).unwrap_or_default();
+        let mut managers = peers.membership().borrow().as_ref().map(|m| m.managers.clone()).unwrap_or_default();
+        managers.retain(|manager| manager.node != *peers.node());
         let mut since = assignments.borrow().version;
         if since == 0 && began.elapsed() > CONFIRMED_STATE_TIMEOUT {
             // Any state will do.

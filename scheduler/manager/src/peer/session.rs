@@ -90,7 +90,11 @@ pub async fn serve(leader: Leader, admitted: Admitted, sessions: Sessions, query
     let delivering = tokio::spawn(deliver(leader.clone(), sessions.reports, node.clone(), turn, reports, took));
 
     let sender = AssignmentSender::new(&query);
-    let ended = send_updates(&leader, &admitted, sender, &sessions.rows, writer, taken, reading).await;
+    let has_successor = !leader.control.is_only_manager();
+    let ended = tokio::select! {
+        ended = send_updates(&leader, &admitted, sender, &sessions.rows, writer, taken, reading) => ended,
+        () = leader.control.wait_for_disk_fault(true), if has_successor => Ok("this manager cannot store anything"),
+    };
     tracing::info!(%node, reason = ended.map_or_else(|e| e.to_string(), str::to_owned), "a node's session ended");
     delivering.abort();
     // The reader holds half of the connection: without this the node would wait on it and try no other manager.

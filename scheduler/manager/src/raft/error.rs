@@ -67,6 +67,9 @@ pub enum ProposeError {
     /// The log has no room for it; nothing has changed.
     #[error("the control plane cannot accept changes now: {0}")]
     Full(String),
+    /// The command waits for a write that hangs, and is applied if that ends.
+    #[error("the change is not made yet, and may be made later: {0}")]
+    Hanging(String),
     /// The control plane has stopped; it is unknown whether the command was applied. With the fault, unless it was shut down.
     #[error("the control plane has stopped: {}", .0.as_deref().unwrap_or("it was shut down"))]
     Gone(Option<String>),

@@ -243,16 +243,27 @@ impl Repository<'_> {
 
     /// The same, unless it knows a newer one.
     async fn record_if_newer(&self, backup: &StackSnapshot) -> Result<(), ErrorDetail> {
-        let now = orch_api::clock::now_ms();
-        let time = |created_at| orch_spec::StoredTime::of(created_at).or_epoch(now);
-        let is_older = self
-            .known(&backup.stack)
-            .is_some_and(|known| time(known.created_at) > time(backup.created_at) && known.name != backup.name);
+        let known = self.known(&backup.stack).filter(|known| known.name != backup.name);
+        let is_older = known.is_some_and(|known| {
+            self.data.read(|state| state.is_older_than(backup, &known, orch_api::clock::now_ms()))
+        });
         if is_older || backup.copy.is_some() {
             return Ok(());
         }
 
-        self.record(&backup.stack, Some(backup)).await
+        self.unless_log_fails(self.record(&backup.stack, Some(backup)).await)
+    }
+
+    /// A backup is complete without its records, and matters most when the disk of the only manager is full or has failed.
+    fn unless_log_fails(&self, recorded: Result<(), ErrorDetail>) -> Result<(), ErrorDetail> {
+        let control = self.data.control();
+        match recorded {
+            Err(error) if control.is_only_manager() && (control.is_gone() || error.code == ErrorCode::Unavailable) => {
+                tracing::warn!(error = error.message, "failed to record a backup");
+                Ok(())
+            }
+            recorded => recorded,
+        }
     }
 
     /// Lets the cluster know that the repository has a snapshot of the nodes. That of a bound client lacks secrets, and is hers to remove.
@@ -263,7 +274,9 @@ impl Repository<'_> {
 
         let (stack, repo) = (snapshot.stack.clone(), self.access.repo.clone());
         let times = BTreeSet::from([snapshot.created_at]);
-        self.data.propose(DataCommand::InRepository { stack, repo, times, seen_by }).await.map(drop)
+        self.unless_log_fails(
+            self.data.propose(DataCommand::InRepository { stack, repo, times, seen_by }).await.map(drop),
+        )
     }
 
     /// The nodes that open the repository in a push or pull of a snapshot.
@@ -339,7 +352,10 @@ impl Repository<'_> {
                 .map(|backup| backup.time)
         } else {
             // The newest backup may be one of those that cannot be read.
-            let decoded = all.iter().map(|backup| Ok((backup.cluster.clone(), document::decode(backup)?)));
+            let decoded = all.iter().map(|backup| {
+                let snapshot = StackSnapshot { named: document::index(backup), ..document::decode(backup)? };
+                Ok((backup.cluster.clone(), snapshot))
+            });
             let decoded: Vec<_> = decoded.collect::<Result<_, ErrorDetail>>()?;
             let latest =
                 self.data.read(|state| state.latest_backup(stack, &decoded, trusts_present, orch_api::clock::now_ms()));

@@ -12,6 +12,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::Data;
 use crate::control::request::{self, Number};
+use crate::raft::node::{Leadership, Standing};
 use crate::raft::random::random;
 
 /// How long a request waits for the end of a job, and so how often a command shows progress.
@@ -101,11 +102,16 @@ impl Data {
         let mut leadership = self.control().leadership();
         let filling = Filling { data: self.clone(), job: job.clone() };
         tokio::spawn(async move {
-            let term = leadership.wait_for(|now| now.is_leader).await.map(|now| now.term).unwrap_or_default();
+            let is_settled = |now: &Leadership| now.is_leader || now.standing == Standing::Quarantined;
+            let term = leadership.wait_for(is_settled).await.map(|now| now.term).unwrap_or_default();
+            // A snapshot can still be sent from a disk that has failed. Work that needs the log fails at its first entry.
+            let control = filling.data.control();
+            let has_no_successor = control.is_gone() && control.is_only_manager();
+
             let result = tokio::select! {
                 result = work => result,
                 // The client asks the next leader.
-                _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => Err(ErrorDetail { code: ErrorCode::LeaderChanged, ..interrupted() }),
+                _ = leadership.wait_for(|now| !now.is_leader || now.term != term), if !has_no_successor => Err(ErrorDetail { code: ErrorCode::LeaderChanged, ..interrupted() }),
             };
 
             let is_final = !result.as_ref().is_err_and(|error| error.code == ErrorCode::LeaderChanged);

@@ -154,7 +154,8 @@ fn require_bind_sources(shared: &Shared, task: &TaskAssignment, container: &Cont
     }
 
     let Some(source) = lost.first() else { return Ok(()) };
-    Err(format!("its data in {} is gone; bring it back, or run `orch up` to start empty", source.display()).into())
+    let ways = "it starts when that is back; `orch up` would start it empty";
+    Err(format!("its data in {} is gone, or its disk is not mounted yet; {ways}", source.display()).into())
 }
 
 /// Whether a task has a new container for each start, as that of a job or of `run` does.
