@@ -52,6 +52,22 @@ fn worker_with_a_read_only_disk_steps_back() {
 }
 
 #[test]
+fn manager_with_a_read_only_disk_reports_through_the_others() {
+    let hosts = cluster("manager");
+    hosts.wait_for_voter_count(3);
+    let (first, failing) = (hosts.host(1), hosts.host(3));
+    let container = failing.orch(&["container", "ls", "--format", "json"]).ok().json();
+    let process = failing.process(&container);
+
+    Disk::of(failing).fail();
+    first.orch(&["volume", "create", "data"]).ok();
+    failing.kill(process, nix::sys::signal::Signal::SIGKILL);
+
+    until(WAIT_TIMEOUT, "it has a session", || failing.agent_log().contains("connected to a manager"));
+    goes_on_without_host_3(&hosts, "read-only");
+}
+
+#[test]
 fn manager_with_a_full_disk_steps_back_and_returns() {
     let hosts = cluster("manager");
     hosts.wait_for_voter_count(3);

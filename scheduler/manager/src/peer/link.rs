@@ -18,7 +18,7 @@ use orch_api::routes;
 use orch_api::tls::{MANAGER_NAME, node_name};
 use orch_assignment::{Assignment, NodeFacts, NodeReport};
 use orch_core::{Report, ReportOrder};
-use orch_identity::ManagerAddress;
+use orch_identity::{ManagerAddress, Membership};
 use orch_session::{ManagerMessage, NodeLink, NodeMessage, SESSION};
 use orch_spec::id::TaskId;
 use orch_spec::task::{TaskState, TaskStatus};
@@ -78,25 +78,19 @@ pub fn advertised(peers: &Peers) -> Option<IpAddr> {
     known.as_ref()?.advertise.parse::<std::net::SocketAddr>().ok().map(|address| address.ip())
 }
 
-/// The assignments of a manager's own node.
-fn own_assignments(leader: &Leader) -> watch::Receiver<Arc<Assignment>> {
-    let control = leader.control.clone();
-    let node = leader.peers.node().clone();
-    if leader.peers.membership().borrow().is_none() {
-        // A standalone host knows everything.
-        return control.assignments(node);
-    }
+/// The assignments of a manager's own node. `detoured`: the reports that its stopped control plane cannot take.
+fn own_assignments(leader: &Leader, detoured: mpsc::Receiver<NodeReport>) -> watch::Receiver<Arc<Assignment>> {
+    let Leader { control, peers } = leader.clone();
+    // A standalone host knows everything.
+    let is_in_cluster = peers.membership().borrow().is_some();
 
     let (sender, assignments) = watch::channel(Arc::default());
-    let peers = leader.peers.clone();
     tokio::spawn(async move {
-        if !control.catch_up(CONFIRMED_STATE_TIMEOUT).await {
+        if is_in_cluster && !control.catch_up(CONFIRMED_STATE_TIMEOUT).await {
             tracing::warn!("no leader has confirmed this manager's state: its containers follow the last known one");
         }
-        tokio::join!(
-            pass_on_newer(control.assignments(node), &sender),
-            follow_others_in_fault(&control, &peers, &sender)
-        );
+        let own = pass_on_newer(control.assignments(peers.node().clone()), &sender);
+        tokio::join!(own, follow_others_in_fault(&control, &peers, &sender, detoured));
     });
     assignments
 }
@@ -113,15 +107,19 @@ async fn pass_on_newer(mut source: watch::Receiver<Arc<Assignment>>, assignments
 
 /// While this manager cannot store, its state stands still. Its node then takes its assignments from another manager, as a worker does:
 /// one of them may be the removal that frees its disk.
-async fn follow_others_in_fault(control: &Reader, peers: &Peers, assignments: &watch::Sender<Arc<Assignment>>) {
-    loop {
+async fn follow_others_in_fault(
+    control: &Reader,
+    peers: &Peers,
+    assignments: &watch::Sender<Arc<Assignment>>,
+    mut reports: mpsc::Receiver<NodeReport>,
+) {
+    let has_others = |membership: &Option<Membership>| membership.as_ref().is_some_and(|it| it.managers.len() > 1);
+    while peers.membership().wait_for(has_others).await.is_ok() {
         control.wait_for_disk_fault(true).await;
 
-        // The reports keep their way.
-        let (_no_reports, reports) = mpsc::channel(1);
         let (sender, received) = watch::channel(assignments.borrow().clone());
         tokio::select! {
-            () = run_sessions(peers.clone(), ClusterInfo::default(), sender, reports) => return,
+            () = run_sessions(peers.clone(), ClusterInfo::default(), sender, &mut reports) => return,
             () = pass_on_newer(received, assignments) => return,
             () = control.wait_for_disk_fault(false) => {}
         }
@@ -131,7 +129,8 @@ async fn follow_others_in_fault(control: &Reader, peers: &Peers, assignments: &w
 /// Connects the agent in a manager's own process.
 pub fn local(leader: Leader) -> NodeLink {
     let node = leader.peers.node().clone();
-    let assignments = own_assignments(&leader);
+    let (detour, detoured) = mpsc::channel(AGENT_REPORT_QUEUE);
+    let assignments = own_assignments(&leader, detoured);
     let leases = leader.peers.leases();
 
     let (reports, mut receiver) = mpsc::channel(AGENT_REPORT_QUEUE);
@@ -163,6 +162,11 @@ pub fn local(leader: Leader) -> NodeLink {
                         Delivery::Taken => break,
                         // The clock was ahead in an earlier run of this process.
                         Delivery::Superseded(session) => turn.session = session.max(turn.session) + 1,
+                        // Another manager takes it, so that a container which has died here is not listed as running.
+                        Delivery::Stopped if leader.control.is_gone() && !leader.control.is_only_manager() => {
+                            let _ = detour.send(report).await;
+                            break;
+                        }
                         Delivery::Stopped => return,
                     }
                 }
@@ -251,10 +255,10 @@ impl Outbox {
 
 /// Connects the agent of a worker.
 pub fn remote(peers: Peers, knowledge: ClusterInfo) -> NodeLink {
-    let (reports, receiver) = mpsc::channel(AGENT_REPORT_QUEUE);
+    let (reports, mut receiver) = mpsc::channel(AGENT_REPORT_QUEUE);
     let (sender, assignments) = watch::channel(Arc::default());
     let leases = peers.leases();
-    tokio::spawn(run_sessions(peers, knowledge, sender, receiver));
+    tokio::spawn(async move { run_sessions(peers, knowledge, sender, &mut receiver).await });
     NodeLink { assignments, reports, leases }
 }
 
@@ -262,7 +266,7 @@ async fn run_sessions(
     peers: Peers,
     knowledge: ClusterInfo,
     assignments: watch::Sender<Arc<Assignment>>,
-    mut reports: mpsc::Receiver<NodeReport>,
+    reports: &mut mpsc::Receiver<NodeReport>,
 ) {
     let mut outbox = Outbox::default();
     let mut receiver = AssignmentReceiver::default();
@@ -311,7 +315,7 @@ async fn run_sessions(
                 assignments: &assignments,
                 receiver: &mut receiver,
                 outbox: &mut outbox,
-                reports: &mut reports,
+                reports: &mut *reports,
             };
             let ended = conversation.hold(connection).await;
             knowledge.connected.send_replace(false);

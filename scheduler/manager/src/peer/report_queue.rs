@@ -10,7 +10,7 @@ use orch_core::{Command, Report, ReportOrder, State};
 use orch_spec::id::NodeId;
 use tokio::sync::oneshot;
 
-use super::forward::{Leader, Place};
+use super::forward::Leader;
 use super::legacy;
 use super::round_queue::RoundQueue;
 use crate::control::batching;
@@ -127,7 +127,7 @@ async fn persist(leader: &Leader, command: Command) -> Option<Result<(), ErrorDe
             Err(error) if error.code == ErrorCode::Unavailable => {}
             answer => return Some(answer),
         }
-        if leader.place() == Place::Here && leader.control.is_gone() {
+        if leader.control.is_gone() {
             return None;
         }
         tokio::time::sleep(RETRY_DELAY).await;
