@@ -237,6 +237,20 @@ fn tasks_with_a_lease_never_run_twice() {
 }
 
 #[test]
+fn nodes_outlive_failed_disks_pauses_and_wrong_clocks_or_are_problems() {
+    let total = sweep(Kind { nodes: true, unattended: true, ..Kind::SAFETY }, 0, SEEDS_WITH_NODES);
+    println!("{total:?}");
+    for (what, count) in [
+        ("failed disks", total.failed_disks),
+        ("pauses", total.pauses),
+        ("wrong clocks", total.wrong_clocks),
+        ("services that lack containers", total.named_lacks),
+    ] {
+        assert!(count > 5, "the seeds have covered too few {what}: {count}");
+    }
+}
+
+#[test]
 fn diverged_replica_is_quarantined_and_rejoins() {
     for leader in [true, false] {
         let runs = (0..12).filter(|seed| World::new(Kind::SAFETY, *seed).twist(leader)).count();

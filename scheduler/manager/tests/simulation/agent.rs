@@ -27,6 +27,10 @@ pub(crate) struct Agent {
     pub(crate) up: bool,
     /// It and the managers can reach each other.
     pub(crate) linked: bool,
+    /// Its disk is read-only, full, or out of inodes, so no container is created or started. Its session goes on.
+    pub(crate) has_failed_disk: bool,
+    /// Its host stands still. Its connections stay open.
+    pub(crate) is_paused: bool,
     /// Since when it has been running and reachable without interruption.
     pub(crate) well_since: u64,
     pub(crate) session: Option<Session>,
@@ -84,6 +88,8 @@ impl Agent {
             number,
             up: true,
             linked: true,
+            has_failed_disk: false,
+            is_paused: false,
             well_since: 0,
             session: None,
             turn: usize::from(number),
@@ -103,6 +109,11 @@ impl Agent {
 
     pub(crate) fn is_healthy(&self) -> bool {
         self.up && self.linked
+    }
+
+    /// Whether it sends heartbeats that count.
+    pub(crate) fn is_beating(&self) -> bool {
+        self.is_healthy() && !self.has_failed_disk && !self.is_paused
     }
 
     /// Opens a session and returns its request and first reports. Every fourth session is that of a released agent, which gets wholes.
@@ -210,7 +221,8 @@ impl Agent {
                 let before = container.status.state;
                 let next = next(&container.status, task, now, luck, random);
                 let starts = next.state == TaskState::Running && before != TaskState::Running;
-                if !(starts && before != TaskState::Paused && waiting.contains(&task.id)) {
+                let lacks_disk = self.has_failed_disk && (starts || next.state == TaskState::Created);
+                if !(lacks_disk || starts && before != TaskState::Paused && waiting.contains(&task.id)) {
                     container.status = next;
                 }
                 if container.status.restarts > 0 && before == TaskState::Running && container.status.state != before {

@@ -11,6 +11,7 @@
 //! | N2 a task with a lease never runs twice, O8 nor do more tasks of its job than may | [`World::require_single_holders`] |
 //! | N3 suspect within two seconds, and ready again without intervention | [`World::cut_shortly`] |
 //! | N4 nothing is replaced after a short network failure | [`World::cut_shortly`] |
+//! | a service that lacks containers has a problem | [`World::require_problems`] |
 //! | N5 a new leader restarts nothing and marks no node | [`World::change_leader`], [`World::observe`] |
 
 use std::collections::{BTreeMap, VecDeque};
@@ -41,6 +42,8 @@ use crate::node::Proposal;
 
 #[path = "leases.rs"]
 mod leases;
+#[path = "unattended.rs"]
+mod unattended;
 use leases::Reading;
 pub(crate) use leases::{Claim, Holder};
 
@@ -127,6 +130,8 @@ pub(super) struct Fleet {
     sessions: u64,
     /// The only managers that nodes can reach; `None` = all.
     pub(super) reachable: Option<Vec<usize>>,
+    /// The managers whose clock is wrong, each with its offset in milliseconds.
+    clock_offsets: BTreeMap<usize, i64>,
 }
 
 /// The manager's side of an agent's session.
@@ -262,12 +267,12 @@ impl World {
 
     fn say_at(&mut self, place: usize, command: Command, client: bool) -> Option<u64> {
         self.next_command += 1;
+        let entry = Entry { nonce: self.next_command, ..self.entry_at(place, command) };
         let up = self.nodes[place].up.as_mut()?;
         let number = up.number();
         if !client {
             up.desk.outcomes.insert(number, None);
         }
-        let entry = Entry { nonce: self.next_command, ..Entry::new(self.now / MS, command) };
         up.waiting.push_back(Proposal { number, entry, durable: true, is_promised: client });
         self.pump(place);
         Some(number)
@@ -281,7 +286,7 @@ impl World {
             self.enforce_leases(place);
         }
         let agent = &mut self.fleet.agents[place];
-        if !agent.up {
+        if !agent.up || agent.is_paused {
             return;
         }
         let said = agent.look(self.now, &self.fleet.luck, &mut self.random);
@@ -451,7 +456,7 @@ impl World {
         let now = instant(self.now);
         let Some(leader) = self.leader() else { return };
         let agent = &self.fleet.agents[place];
-        if agent.is_healthy()
+        if agent.is_beating()
             && let Some(up) = &self.nodes[leader].up
         {
             up.desk.pulse.record(&agent.name, now);
@@ -509,7 +514,7 @@ impl World {
             for (node, _) in observed.into_iter().filter(|(_, state)| leads && **state != NodeState::Ready) {
                 self.summary.marked += 1;
                 let agent = self.fleet.agents.iter().find(|agent| agent.name == *node).expect("only agents are nodes");
-                let is_well = agent.is_healthy() && agent.holder.blind_for.is_none();
+                let is_well = agent.is_beating() && agent.holder.blind_for.is_none();
                 let well = if is_well { now - agent.well_since } else { 0 };
                 let limit = (SUSPECT_AFTER + HEARTBEAT_INTERVAL).as_micros() as u64;
                 assert!(well < limit, "N5: {node} is marked down though it has been healthy for {} ms", well / MS);
@@ -533,6 +538,9 @@ impl World {
         if self.kind.leases {
             return self.interrupt(place);
         }
+        if self.kind.unattended && self.random.below(4) > 0 {
+            return self.cause_unattended_fault(place);
+        }
         let back = (100 + self.random.below(7_000)) as u64;
         let agent = &mut self.fleet.agents[place];
         match self.random.below(3) {
@@ -546,13 +554,14 @@ impl World {
     /// An agent recovers.
     pub(super) fn recover_agent(&mut self, place: usize) {
         let agent = &mut self.fleet.agents[place];
-        if agent.holder.blind_for.take().is_some() || !agent.is_healthy() {
+        if agent.holder.blind_for.take().is_some() || !agent.is_beating() {
             agent.well_since = self.now;
         }
         if !agent.up {
             agent.floor = self.oracle.last_acknowledged;
         }
         (agent.up, agent.linked) = (true, true);
+        (agent.has_failed_disk, agent.is_paused) = (false, false);
     }
 
     /// A user changes services.

@@ -26,11 +26,20 @@ pub(crate) struct Kind {
     pub(crate) versions: bool,
     /// The nodes run services that never run twice, and are cut off for longer.
     pub(crate) leases: bool,
+    /// The disks of nodes fail, their hosts stand still, and the clocks of managers are wrong.
+    pub(crate) unattended: bool,
 }
 
 impl Kind {
-    pub(crate) const SAFETY: Self =
-        Self { mode: Mode::Safety, nodes: false, jobs: false, moves: false, versions: false, leases: false };
+    pub(crate) const SAFETY: Self = Self {
+        mode: Mode::Safety,
+        nodes: false,
+        jobs: false,
+        moves: false,
+        versions: false,
+        leases: false,
+        unattended: false,
+    };
     pub(crate) const LIVENESS: Self = Self { mode: Mode::Liveness, ..Self::SAFETY };
 }
 
@@ -43,6 +52,7 @@ impl fmt::Display for Kind {
             ("Moves", self.moves),
             ("Versions", self.versions),
             ("Leases", self.leases),
+            ("Unattended", self.unattended),
         ];
         for (name, is_set) in extras {
             if is_set {
@@ -67,6 +77,7 @@ impl FromStr for Kind {
                 (1.., "Moves") => kind.moves = true,
                 (1.., "Versions") => kind.versions = true,
                 (1.., "Leases") => kind.leases = true,
+                (1.., "Unattended") => kind.unattended = true,
                 _ => return Err(format!("`{word}` in `{text}` is no kind of run")),
             }
         }

@@ -255,7 +255,11 @@ impl Up {
             if is_promised {
                 self.proposed.insert(number, Bytes::from(data.clone()));
             }
-            self.replica.propose(number, data, durable);
+            if self.state.frees_space(&entry.command) {
+                self.replica.propose_removal(number, data, durable);
+            } else {
+                self.replica.propose(number, data, durable);
+            }
         }
     }
 

@@ -42,6 +42,10 @@ pub(crate) struct Summary {
     pub(crate) agreed: u64,
     pub(crate) renewed: u64,
     pub(crate) expired: u64,
+    pub(crate) failed_disks: u64,
+    pub(crate) pauses: u64,
+    pub(crate) wrong_clocks: u64,
+    pub(crate) named_lacks: u64,
 }
 
 impl AddAssign for Summary {
@@ -101,5 +105,10 @@ impl AddAssign for Summary {
         self.agreed += agreed;
         self.renewed += renewed;
         self.expired += expired;
+        let Self { failed_disks, pauses, wrong_clocks, named_lacks, .. } = other;
+        self.failed_disks += failed_disks;
+        self.pauses += pauses;
+        self.wrong_clocks += wrong_clocks;
+        self.named_lacks += named_lacks;
     }
 }

@@ -657,6 +657,9 @@ impl World {
             self.change_leader();
             self.require_convergence();
         }
+        if self.kind.unattended {
+            self.require_problems();
+        }
         // All replicas are idle for the last moment.
         let speaks = |event: &Event| matches!(event, Event::Client(_) | Event::Look(_) | Event::Steward(..));
         let quiet = std::mem::take(&mut self.queue);
