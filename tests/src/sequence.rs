@@ -10,6 +10,7 @@ mod announcement;
 mod backups;
 mod busy_store;
 mod die_events;
+mod fault;
 mod generator;
 mod goal;
 mod intent;
@@ -70,6 +71,8 @@ pub enum Invariant {
     /// `status` is silent exactly when the services answer and the backups are current, but for its time of grace and for recent crashes.
     /// It lists a consequence only with a cause, and until it is confirmed.
     StatusIsTrue,
+    /// A host with a fault does what its stacks ask, or has a problem. It lists no dead container as running.
+    FaultsAreProblems,
     /// A container has the files that were sent with its version, also after a rollback, a restore or a prune.
     FilesMatchRelease,
     /// A folder that no container writes to is in no warning, refusal or problem.
@@ -122,7 +125,7 @@ fn unless_known(checked: Result<(), Finding>) -> Result<(), Finding> {
 /// Runs a sequence on new hosts.
 #[must_use]
 pub fn play(sequence: &Sequence) -> Report {
-    let mut world = world::World::new(sequence.setup);
+    let mut world = world::World::new(sequence.setup, sequence.has_fault_of_disk());
     let (mut model, mut report) = (model::Model::default(), Report::default());
     let mut announcements = announcement::Announcements::default();
     let mut memories = last_save::Memories::default();
@@ -208,7 +211,7 @@ mod tests {
     #[test]
     fn sequence_is_read_back_from_its_text() {
         for (seed, setup) in (0..300).zip([Setup::Single, Setup::Cluster, Setup::Three].into_iter().cycle()) {
-            for focus in [Focus::Any, Focus::Releases, Focus::Consequences] {
+            for focus in [Focus::Any, Focus::Releases, Focus::Consequences, Focus::Faults] {
                 let sequence = draw(seed, setup, focus);
                 assert_eq!(sequence.to_string().parse(), Ok(sequence));
             }

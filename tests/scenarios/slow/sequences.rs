@@ -1,6 +1,7 @@
 //! A careless operator's sequences of commands; see `orch_tests::sequence`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +13,9 @@ use orch_tests::tidy::repository;
 /// Sequences that run at the same time. Each mostly waits.
 const PARALLEL: usize = 3;
 /// The seeds of a run without a time.
-const FIXED_SEEDS: std::ops::Range<u64> = 1..8;
+const FIXED_SEEDS: Range<u64> = 1..8;
+/// The same for sequences with faults, which take longer.
+const FIXED_SEEDS_OF_FAULTS: Range<u64> = 2..8;
 
 fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is invalid")))
@@ -77,21 +80,30 @@ fn focus(seed: u64) -> Focus {
     }
 }
 
-/// Plays the sequences of seeds, and prints each finding at once: a long search goes on after it.
 #[test]
 fn new_sequences_keep_the_invariants() {
-    let end = setting("ORCH_TESTS_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    let new_seed = || end.map(|_| SeededRandom::new("sequences").below(1 << 40));
-    let first = setting("ORCH_TESTS_SEED").or_else(new_seed).unwrap_or(FIXED_SEEDS.start);
     let setup = |seed: u64| match seed % 6 {
         0 => Setup::Three,
         1 | 2 => Setup::Cluster,
         _ => Setup::Single,
     };
+    search(FIXED_SEEDS, |seed| draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)), focus(seed)));
+}
+
+#[test]
+fn host_with_faults_keeps_the_invariants() {
+    search(FIXED_SEEDS_OF_FAULTS, |seed| draw(seed, Setup::Single, Focus::Faults));
+}
+
+/// Plays the sequences of seeds, and prints each finding at once: a long search goes on after it.
+fn search(fixed_seeds: Range<u64>, sequence_of: impl Fn(u64) -> Sequence + Sync) {
+    let end = setting("ORCH_TESTS_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let new_seed = || end.map(|_| SeededRandom::new("sequences").below(1 << 40));
+    let first = setting("ORCH_TESTS_SEED").or_else(new_seed).unwrap_or(fixed_seeds.start);
     let reports = in_parallel(|number| {
-        let goes_on = end.map_or(number < FIXED_SEEDS.end - FIXED_SEEDS.start, |end| Instant::now() < end);
+        let goes_on = end.map_or(number < fixed_seeds.end - fixed_seeds.start, |end| Instant::now() < end);
         let seed = goes_on.then_some(first + number)?;
-        let sequence = draw(seed, setting("ORCH_TESTS_SETUP").unwrap_or(setup(seed)), focus(seed));
+        let sequence = sequence_of(seed);
         let report = play(&sequence);
         let (steps, commands) = (report.steps, report.commands.clone());
         if report.finding.is_none() {

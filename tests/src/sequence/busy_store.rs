@@ -27,7 +27,8 @@ fn large_image(host: &Host) -> &'static [u8] {
 }
 
 fn is_unpacking(host: &Host) -> bool {
-    let mut layers = std::fs::read_dir(host.data().join("engine/images/layers")).into_iter().flatten().flatten();
+    let mut layers =
+        std::fs::read_dir(host.path(host.data()).join("engine/images/layers")).into_iter().flatten().flatten();
     layers.any(|layer| layer.file_name().to_string_lossy().starts_with("tmp-"))
 }
 

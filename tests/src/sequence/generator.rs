@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use nix::sys::signal::Signal;
 
+use super::fault::Fault;
 use super::stack_file::{BINDS, CHANGES, FAULTS, FOLDERS, SETTINGS, TYPOS};
 use super::step::{Command, Sequence, Setup, Step};
 use crate::random::SeededRandom;
@@ -285,6 +286,8 @@ pub enum Focus {
     Releases,
     /// Changes that open, start or end something, or give a service other data.
     Consequences,
+    /// Faults of the disk and the clock of a single host.
+    Faults,
 }
 
 struct Generator {
@@ -341,6 +344,8 @@ pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
     while it.steps.len() < end {
         if focus == Focus::Consequences && it.below(3) == 0 {
             it.risk();
+        } else if focus == Focus::Faults && it.below(3) == 0 {
+            it.add_fault();
         } else if it.below(if focus == Focus::Releases { 2 } else { 20 }) == 0 {
             it.release_or_backup()
         } else {
@@ -349,6 +354,10 @@ pub fn draw(seed: u64, setup: Setup, focus: Focus) -> Sequence {
     }
     if setup == Setup::Cluster && it.below(2) == 0 {
         it.run(LEAVE);
+    }
+    if focus == Focus::Faults {
+        let fault = it.pick(&[Fault::ReadOnly, Fault::ReadOnly, Fault::FullDisk, Fault::NoInodes]);
+        it.steps.push(Step::Breakdown(fault));
     }
     Sequence { setup, steps: it.steps }
 }
@@ -444,6 +453,20 @@ impl Generator {
             _ => Step::Run(command),
         };
         self.steps.push(step);
+    }
+
+    /// A command during a fault that needs no boot.
+    fn add_fault(&mut self) {
+        self.draw_variables();
+        let fault = self.pick(&[Fault::FullDisk, Fault::NoInodes, Fault::ClockAhead, Fault::ClockBehind, Fault::Pause]);
+        let command = match self.below(3) {
+            0 => self.any_command(),
+            _ => {
+                let template = self.pick(&[UP, UP, DOWN, WAY_BACK, "orch snapshot create --force $snapshot"]);
+                self.fill(template)
+            }
+        };
+        self.steps.push(Step::Fault(fault, command));
     }
 
     fn add_template(&mut self, template: &str) {

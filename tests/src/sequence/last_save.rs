@@ -35,7 +35,7 @@ impl Memories {
 
     /// A save is not lost, and the snapshot of a command that stops the database for it has that save.
     pub(super) fn check(&self, done: &Done, before: &Observation, after: &Observation) -> Result<(), String> {
-        let may_destroy = done.outcomes.iter().any(|it| it.intent.command == "reset" || it.intent.has("--erase"));
+        let may_destroy = done.may_destroy();
         if may_destroy || done.has_lost_host || before.is_updating() {
             return Ok(());
         }

@@ -262,7 +262,7 @@ impl Model {
             }
         }
 
-        let may_destroy = done.outcomes.iter().any(|it| it.intent.command == "reset" || it.intent.has("--erase"));
+        let may_destroy = done.may_destroy();
         let mut trashed = BTreeSet::new();
         for (store, markers) in &mut self.stores {
             // A copy gets the markers of its original with a snapshot.

@@ -220,7 +220,9 @@ impl Observation {
         }
         for host in hosts {
             self.images.extend(get(host, "/v1/images")?.iter().map(|it| text(it, "id").to_owned()));
-            for volume in std::fs::read_dir(host.data().join("engine/volumes")).into_iter().flatten().flatten() {
+            for volume in
+                std::fs::read_dir(host.path(host.data()).join("engine/volumes")).into_iter().flatten().flatten()
+            {
                 let name = volume.file_name().to_string_lossy().into_owned();
                 if name == TRASH {
                     continue;
@@ -232,12 +234,12 @@ impl Observation {
             }
             for volume in get(host, "/v1/node/trash")? {
                 let folder = format!("engine/volumes/{TRASH}/{}/{}/data", text(&volume, "id"), text(&volume, "name"));
-                self.in_trash.extend(markers_in(&host.data().join(folder)).into_iter().flatten());
+                self.in_trash.extend(markers_in(&host.path(host.data()).join(folder)).into_iter().flatten());
             }
-            self.saved.extend(saved_below(&host.data().join("engine/volumes")));
-            self.saved_in_snapshots.extend(saved_below(&host.data().join("engine/snapshots")));
+            self.saved.extend(saved_below(&host.path(host.data()).join("engine/volumes")));
+            self.saved_in_snapshots.extend(saved_below(&host.path(host.data()).join("engine/snapshots")));
             self.saved.extend(self.saved_in_snapshots.iter().cloned());
-            let files = crate::traces::tree(&host.data().join("engine/snapshots"));
+            let files = crate::traces::tree(&host.path(host.data()).join("engine/snapshots"));
             let names = files.iter().filter_map(|path| path.rsplit('/').next());
             self.in_snapshots.extend(names.filter(|name| name.starts_with(MARKER)).map(str::to_owned));
         }

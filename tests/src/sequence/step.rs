@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use nix::sys::signal::Signal;
 
+use super::fault::Fault;
+
 /// The hosts of a sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Setup {
@@ -48,6 +50,10 @@ pub(super) enum Step {
     Kill(Signal, u64, Command),
     /// `crash TIME COMMAND`: the agent of its host is killed, and started again.
     Crash(u64, Command),
+    /// `fault KIND COMMAND`: a single host has the fault while the command runs.
+    Fault(Fault, Command),
+    /// `breakdown KIND`: a single host gets the fault, and its containers crash. Only as the last step.
+    Breakdown(Fault),
     /// `lose`: the host of the volume `shop_data` is cut off until the others have given it up.
     Lose,
     /// `outage`: the host of the database of `shop` is cut off until the others list it as down.
@@ -65,6 +71,15 @@ pub(super) enum Step {
 pub struct Sequence {
     pub(super) setup: Setup,
     pub(super) steps: Vec<Step>,
+}
+
+impl Sequence {
+    /// Whether its host needs a file system of its own.
+    pub(super) fn has_fault_of_disk(&self) -> bool {
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::Fault(fault, _) | Step::Breakdown(fault) if fault.is_of_disk()))
+    }
 }
 
 impl fmt::Display for Command {
@@ -85,6 +100,8 @@ impl fmt::Display for Step {
             Self::Throughout(command, repeated) => write!(f, "{command} |* {repeated}"),
             Self::Kill(signal, delay, command) => write!(f, "kill {signal} {delay} {command}"),
             Self::Crash(delay, command) => write!(f, "crash {delay} {command}"),
+            Self::Fault(fault, command) => write!(f, "fault {fault} {command}"),
+            Self::Breakdown(fault) => write!(f, "breakdown {fault}"),
             Self::Lose => f.write_str("lose"),
             Self::Outage => f.write_str("outage"),
             Self::Backup => f.write_str("backup"),
@@ -144,6 +161,11 @@ impl Step {
                 let (delay, command) = with_number(rest)?;
                 Self::Crash(delay, Command::parse(command)?)
             }
+            ("fault", rest) => {
+                let (fault, command) = with_number(rest)?;
+                Self::Fault(fault, Command::parse(command)?)
+            }
+            ("breakdown", fault) => Self::Breakdown(fault.parse().ok()?),
             ("lose", "") => Self::Lose,
             ("outage", "") => Self::Outage,
             ("backup", "") => Self::Backup,

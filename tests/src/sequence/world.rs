@@ -16,8 +16,9 @@ use super::probe::Outside;
 use super::situation::{Probes, Situation};
 use super::stack_file::{BINDS, CONFIGURATION, DISK, FOLDERS, PASSPHRASE, StackFile, UNWRITTEN};
 use super::step::{Command, Setup, Step};
-use super::{Finding, Invariant, generated, status};
+use super::{Finding, Invariant, fault, generated, status};
 use crate::cluster::Hosts;
+use crate::disk::{Disk, FileSystem};
 use crate::host::{Host, RUN};
 use crate::http::call_at_socket;
 use crate::image;
@@ -35,6 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long nothing must change after an interrupted command: while a restore copies, the API shows nothing of it.
 const QUIET_TIME: Duration = Duration::from_millis(1000);
 
+/// Room for the images, and for the large one of a busy store.
+const DISK_MEBIBYTES: u32 = 256;
+
 /// A step that has been carried out.
 #[derive(Debug, Default)]
 pub(super) struct Done {
@@ -44,6 +48,7 @@ pub(super) struct Done {
     /// Whether the dry run must name each volume that goes.
     pub(super) is_rehearsed: bool,
     pub(super) has_lost_host: bool,
+    had_full_disk: bool,
     pub(super) backup: Option<Awaited>,
 }
 
@@ -51,6 +56,11 @@ impl Done {
     /// Each command with the one that ran beside it.
     pub(super) fn with_others(&self) -> impl Iterator<Item = (&Outcome, Option<&Outcome>)> {
         self.outcomes.iter().enumerate().map(|(place, it)| (it, self.outcomes.get(1 - place)))
+    }
+
+    /// Whether removed data need not be able to come back. The trash keeps nothing on a full disk.
+    pub(super) fn may_destroy(&self) -> bool {
+        self.had_full_disk || self.outcomes.iter().any(|it| it.intent.command == "reset" || it.intent.has("--erase"))
     }
 
     /// Whether work may be in progress that the API does not show.
@@ -62,6 +72,7 @@ impl Done {
 pub(super) struct World {
     hosts: Hosts,
     setup: Setup,
+    has_own_disk: bool,
     files: BTreeMap<&'static str, StackFile>,
     watcher: Watcher,
     outside: Outside,
@@ -79,7 +90,7 @@ fn overlay(document: &mut Value, changes: Value) {
 }
 
 impl World {
-    pub(super) fn new(setup: Setup) -> Self {
+    pub(super) fn new(setup: Setup, has_own_disk: bool) -> Self {
         let hosts = match setup {
             // Without a cable, which would count as a trace.
             Setup::Single => {
@@ -91,6 +102,9 @@ impl World {
             Setup::Three => Hosts::managers(3),
         };
         let first = hosts.host(1);
+        if has_own_disk {
+            Disk::attach(first, FileSystem::Ext4, DISK_MEBIBYTES);
+        }
         first.orch(&["system", "docker-socket", "on"]).ok();
         let watcher = Watcher::start(first.path(format!("{RUN}/docker.sock")));
         for (_, folder, _) in FOLDERS {
@@ -113,7 +127,7 @@ impl World {
         }
         let files = ["shop", "blog"].map(|name| (name, StackFile::new(name))).into();
         let outside = Outside::beside(&hosts.hosts);
-        let mut world = Self { hosts, setup, files, watcher, outside, index: 0, hint: None };
+        let mut world = Self { hosts, setup, has_own_disk, files, watcher, outside, index: 0, hint: None };
         for stack in ["shop", "blog"] {
             world.edit(stack, if setup == Setup::Single { "-cluster" } else { "+cluster" });
         }
@@ -182,11 +196,17 @@ impl World {
 
     /// Carries out a step; `None` if there is nothing to check.
     pub(super) fn take(&mut self, step: &Step, before: &Observation) -> Result<Option<Done>, Finding> {
-        let mut done = Done::default();
+        let had_full_disk = matches!(step, Step::Fault(fault, _) if fault.is_of_disk());
+        let mut done = Done { had_full_disk, ..Done::default() };
         if !matches!(step, Step::Edit { .. }) {
             self.provide_images();
         }
-        if let Step::Run(command) | Step::Rehearse(command) | Step::Kill(.., command) | Step::Crash(_, command) = step {
+        if let Step::Run(command)
+        | Step::Rehearse(command)
+        | Step::Kill(.., command)
+        | Step::Crash(_, command)
+        | Step::Fault(_, command) = step
+        {
             done.is_rehearsed = matches!(step, Step::Rehearse(_));
             done.dry_run = self.run_dry(command, before)?;
         }
@@ -245,15 +265,25 @@ impl World {
                 std::thread::sleep(Duration::from_millis(*delay));
                 host.kill(agent, Signal::SIGKILL);
                 host.start_agent();
-                let outcome = outcome.join().expect("a command does not panic")?;
-                Ok(vec![Outcome {
-                    end: if outcome.has_succeeded() { outcome.end } else { End::Interrupted },
-                    ..outcome
-                }])
+                Ok(vec![interrupted_unless_done(outcome.join().expect("a command does not panic")?)])
             })?,
+            Step::Fault(fault, command) => fault.during(self.first(), || {
+                let outcome = self.run(command, before, None)?;
+                self.await_truth().map(|()| vec![interrupted_unless_done(outcome)])
+            })?,
+            Step::Breakdown(fault) => {
+                return fault.during(self.first(), || {
+                    fault::crash_containers(self.first());
+                    self.await_truth().map(|()| None)
+                });
+            }
         };
         self.hint = done.outcomes.iter().find_map(hint);
         Ok(Some(done))
+    }
+
+    fn await_truth(&self) -> Result<(), Finding> {
+        fault::await_truth(self.first()).map_err(|text| Invariant::FaultsAreProblems.broken(text))
     }
 
     /// Runs a command with `--dry-run`, if it has that option.
@@ -598,8 +628,8 @@ impl World {
         if !left.is_empty() {
             return Err(Invariant::NothingIsLeft.broken(left.join(", ")));
         }
-        // A cluster keeps its tunnels and keys.
-        if self.setup != Setup::Single {
+        // A cluster keeps its tunnels and keys, and a disk its mount.
+        if self.setup != Setup::Single || self.has_own_disk {
             return Ok(());
         }
         self.first().orch(&["system", "docker-socket", "off"]).ok();
@@ -608,6 +638,11 @@ impl World {
             Invariant::NothingIsLeft.broken(panic.downcast_ref::<String>().cloned().unwrap_or_default())
         })
     }
+}
+
+/// A command that a fault has ended may have done a part of its work.
+fn interrupted_unless_done(outcome: Outcome) -> Outcome {
+    Outcome { end: if outcome.has_succeeded() { outcome.end } else { End::Interrupted }, ..outcome }
 }
 
 /// The first command that an output advises, if it is complete and one that sequences have.
