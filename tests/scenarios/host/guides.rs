@@ -195,6 +195,11 @@ fn guide_of_visitors_runs_as_shown() {
 }
 
 #[test]
+fn guide_of_an_unattended_server_runs_as_shown() {
+    guide::run(&Host::with_busybox(), "docs/guides/unattended.md");
+}
+
+#[test]
 fn guide_of_staging_runs_as_shown() {
     guide::run(&host_with_low_ports(), "docs/guides/staging.md");
 }
