@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Renames a finished file, and returns when the disk has its content and its new name. A power cut before that leaves `to` as it was, or
@@ -13,7 +14,8 @@ use std::path::Path;
 /// # Errors
 /// The system's error. The rename may have happened then.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    File::open(from)?.sync_all()?;
+    // A pipe in its place would wait for a writer.
+    File::options().read(true).custom_flags(libc::O_NONBLOCK).open(from)?.sync_all()?;
     std::fs::rename(from, to)?;
 
     let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
