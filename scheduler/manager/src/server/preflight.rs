@@ -108,7 +108,7 @@ impl<'s> Plannable<'s> {
         let is_at_rest = |state: &State| {
             let is_removing = state.stacks.get(stack).is_some_and(|record| record.removing.is_some());
             // After a crash, servers may still be saving for a snapshot that will never be taken.
-            let is_quieted = state.quieted.values().any(|quieted| quieted.stack == stack);
+            let is_quieted = state.awaits_resumption(stack);
             !is_removing && !is_quieted && !state.is_saving_removal(stack) && state.check_not_restoring(stack).is_ok()
         };
         server.control.wait_until(BUSY_STACK_TIMEOUT, is_at_rest).await;

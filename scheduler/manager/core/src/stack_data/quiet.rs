@@ -104,6 +104,11 @@ impl State {
         lasting.map(|task| task.id.clone()).collect()
     }
 
+    /// Whether containers of a stack wait for their [start](Self::next_resumption). The record of a stop outlives those that were replaced.
+    pub fn awaits_resumption(&self, stack: &str) -> bool {
+        self.quieted.iter().any(|(work, quieted)| quieted.stack == stack && self.next_resumption(work).is_some())
+    }
+
     /// The next start of the containers that this work has stopped: those that depend on no other of them. `None` = all are started.
     pub fn next_resumption(&self, work: &str) -> Option<Act> {
         let Quieted { stack, tasks } = self.quieted.get(work)?;
