@@ -352,10 +352,7 @@ impl Repository<'_> {
                 .map(|backup| backup.time)
         } else {
             // The newest backup may be one of those that cannot be read.
-            let decoded = all.iter().map(|backup| {
-                let snapshot = StackSnapshot { named: document::index(backup), ..document::decode(backup)? };
-                Ok((backup.cluster.clone(), snapshot))
-            });
+            let decoded = all.iter().map(|backup| Ok((backup.cluster.clone(), document::decode(backup)?)));
             let decoded: Vec<_> = decoded.collect::<Result<_, ErrorDetail>>()?;
             let latest =
                 self.data.read(|state| state.latest_backup(stack, &decoded, trusts_present, orch_api::clock::now_ms()));
@@ -367,7 +364,7 @@ impl Repository<'_> {
 
         self.extras = document::extras(backup);
         let is_foreign = self.is_foreign(backup, &cluster);
-        let mut snapshot = StackSnapshot { id: self.job.id.clone(), is_foreign, ..document::decode(backup)? };
+        let mut snapshot = StackSnapshot { id: self.job.id.clone(), is_foreign, named: 0, ..document::decode(backup)? };
         self.renew_passphrase(&mut snapshot);
         Ok((backup.id.clone(), snapshot))
     }

@@ -59,16 +59,6 @@ struct Format {
     format: u32,
 }
 
-#[derive(Default, Deserialize)]
-struct Position {
-    index: u64,
-}
-
-/// See [`Document::index`].
-pub(super) fn index(backup: &StoredBackup) -> u64 {
-    serde_json::from_str::<Position>(&backup.document).unwrap_or_default().index
-}
-
 pub(super) fn extras(backup: &StoredBackup) -> Extras {
     serde_json::from_str(&backup.document).unwrap_or_default()
 }
@@ -103,7 +93,7 @@ pub(super) fn encode(snapshot: &StackSnapshot, cluster: String, extras: Extras) 
     }
 }
 
-/// The snapshot of a backup, without id and nodes. The backup is foreign input.
+/// The snapshot of a backup, without id and nodes, and `named` by the log of the cluster that has sent it. The backup is foreign input.
 pub(super) fn decode(backup: &StoredBackup) -> Result<StackSnapshot, ErrorDetail> {
     let wrong = |why: &dyn std::fmt::Display| {
         ErrorDetail::new(ErrorCode::Failed, format!("/snapshot.json of backup {:?} cannot be used: {why}", backup.name))
@@ -118,7 +108,7 @@ pub(super) fn decode(backup: &StoredBackup) -> Result<StackSnapshot, ErrorDetail
 
     // Its message could show a part of a secret.
     let unreadable = |error: serde_json::Error| wrong(&format!("line {} is not valid", error.line()));
-    let Document { copy, cause, paused_ms, volumes, data_ids, content, .. } =
+    let Document { copy, cause, paused_ms, index, volumes, data_ids, content, .. } =
         serde_json::from_slice(backup.document.as_bytes()).map_err(unreadable)?;
     check_name(&backup.name).map_err(|why| wrong(&why))?;
     if volumes.iter().map(|volume| &volume.key).collect::<BTreeSet<_>>().len() != volumes.len() {
@@ -142,6 +132,7 @@ pub(super) fn decode(backup: &StoredBackup) -> Result<StackSnapshot, ErrorDetail
         copy,
         cause,
         paused_ms,
+        named: index,
         ..StackSnapshot::default()
     };
 

@@ -110,22 +110,39 @@ impl State {
         };
         let Some(rival) = rival.filter(|rival| !std::ptr::eq(*rival, last)) else { return Ok(last) };
 
-        let recorded = self.stack_backups.get(stack).into_iter().flat_map(|record| record.newest.values());
-        let recorded: Vec<u64> = recorded.map(|backup| backup.created_at).collect();
-        let sent_last = [rival, last].into_iter().find(|backup| recorded.contains(&backup.created_at));
-        if let Some(backup) = sent_last.filter(|_| series.cluster == self.cluster) {
-            return Ok(backup);
+        if series.cluster == self.cluster {
+            // A push from a full disk leaves no record, but its snapshot.
+            if self.is_recorded(stack, rival) || self.own_snapshot(stack, rival.created_at).is_some() {
+                return Ok(rival);
+            }
+
+            // Only a log that has gone back lacks the index of a backup.
+            let is_rival_refuted = rival.named == 0 || rival.named > self.index;
+            if is_rival_refuted && self.is_recorded(stack, last) {
+                return Ok(last);
+            }
         }
 
         let [one, other] = [rival, last].map(|backup| format!("{} ({})", backup.name, time_text(backup.created_at)));
         Err(DataFault::UnknownOrder { stack: stack.to_owned(), one, other }.into())
     }
 
+    /// Whether this cluster knows a backup as the newest one of a repository.
+    fn is_recorded(&self, stack: &str, backup: &StackSnapshot) -> bool {
+        let mut recorded = self.stack_backups.get(stack).into_iter().flat_map(|record| record.newest.values());
+        recorded.any(|known| known.created_at == backup.created_at)
+    }
+
+    /// The snapshot that this cluster has taken of a stack at this time, by which a backup names its snapshot.
+    pub(super) fn own_snapshot(&self, stack: &str, created_at: u64) -> Option<&StackSnapshot> {
+        let mut own = self.snapshots.values().filter(|own| own.stack == stack && !own.is_imported);
+        own.find(|own| own.created_at == created_at)
+    }
+
     /// Whether a snapshot is older than a backup of its stack: by the log if both were taken here, and else by their times.
     pub fn is_older_than(&self, snapshot: &StackSnapshot, backup: &KnownBackup, now_ms: u64) -> bool {
         let index = |created_at: u64| {
-            let mut own = self.snapshots.values().filter(|own| own.stack == snapshot.stack && !own.is_imported);
-            own.find(|own| own.is_listed() && own.created_at == created_at).map(|own| own.named)
+            self.own_snapshot(&snapshot.stack, created_at).filter(|own| own.is_listed()).map(|own| own.named)
         };
         let time = |created_at: u64| StoredTime::exact(created_at).or_epoch(now_ms);
 
@@ -231,16 +248,19 @@ mod tests {
             let name = named.to_string();
             ("own".to_owned(), StackSnapshot { name, stack: "shop".into(), created_at, named, ..Default::default() })
         });
-        let latest = |sent_last: Option<usize>| {
-            let mut state = State { cluster: "own".to_owned(), ..State::default() };
-            let known = sent_last.map(|place| ("repo".to_owned(), KnownBackup::of(&backups[place].1)));
+        let latest = |index: u64, recorded: Option<usize>, on_the_host: Option<usize>| {
+            let mut state = State { cluster: "own".to_owned(), index, ..State::default() };
+            let known = recorded.map(|place| ("repo".to_owned(), KnownBackup::of(&backups[place].1)));
             state.stack_backups.entry("shop".to_owned()).or_default().newest.extend(known);
+            state.snapshots.extend(on_the_host.map(|place| ("id".to_owned(), backups[place].1.clone())));
             state.latest_backup("shop", &backups, false, 10).ok().flatten().map(|backup| backup.name.as_str())
         };
 
-        assert_eq!(latest(Some(0)), Some("9"));
-        assert_eq!(latest(Some(1)), Some("3"), "the cluster was restored");
-        assert_eq!(latest(None), None, "a new host cannot tell");
+        assert_eq!(latest(20, Some(0), None), Some("9"));
+        assert_eq!(latest(20, Some(1), Some(0)), Some("9"), "a full disk has taken no record of it");
+        assert_eq!(latest(20, Some(1), None), None, "its snapshot is gone, too");
+        assert_eq!(latest(5, Some(1), None), Some("3"), "the cluster was restored");
+        assert_eq!(latest(20, None, None), None, "a new host cannot tell");
     }
 
     #[test]

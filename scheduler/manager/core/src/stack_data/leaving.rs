@@ -200,9 +200,7 @@ impl State {
     /// have been wrong.
     pub(super) fn is_before_erasure(&self, stack: &str, created_at: u64) -> bool {
         let Some(erased_at) = self.stack_backups.get(stack).and_then(|record| record.erased_at) else { return false };
-        let mut taken_here =
-            self.snapshots.values().filter(|snapshot| snapshot.stack == stack && !snapshot.is_imported);
-        match taken_here.find(|snapshot| snapshot.created_at == created_at) {
+        match self.own_snapshot(stack, created_at) {
             Some(snapshot) => snapshot.is_of_erased_stack,
             None => created_at <= erased_at,
         }
