@@ -211,7 +211,7 @@ fn open_folder(path: &Path) -> Result<OwnedFd, IoError> {
 impl SnapshotStore {
     pub(crate) fn new(roots: Roots, discarded: PathBuf, to_delete: SyncSender<PathBuf>) -> Self {
         Self {
-            reserve: reserve::Reserve(roots.data_directory().join("reserve")),
+            reserve: reserve::Reserve(roots.reserve()),
             roots,
             discarded: (discarded, to_delete),
             busy: Mutex::default(),
@@ -398,10 +398,14 @@ impl SnapshotStore {
         act: impl FnOnce(PathBuf) -> Result<T, VolumeError>,
     ) -> Result<T, VolumeError> {
         let turn = self.turn(id);
-        if turn.create().is_err() {
-            self.reserve.release();
-            turn.create()?;
+        match turn.create() {
+            Err(error) if error.source.kind() == io::ErrorKind::StorageFull => {
+                self.reserve.release();
+                turn.create()?;
+            }
+            created => created?,
         }
+
         // It would describe a copy that has been there.
         let _ = std::fs::remove_file(self.index_file(id, key));
         act(turn.place(key))

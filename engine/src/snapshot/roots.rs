@@ -40,9 +40,22 @@ impl Roots {
             return present;
         }
 
-        let usual = if self.usual.exists() { &self.usual } else { self.data_directory() };
-        let root = if can_move(self.volumes(), usual) { &self.usual } else { &self.among_volumes };
+        let root = if self.have_volumes_own_disk() { &self.among_volumes } else { &self.usual };
         root.join(name)
+    }
+
+    /// The folder of the [reserve](super::reserve), on the disk of new snapshots.
+    pub(super) fn reserve(&self) -> PathBuf {
+        if self.have_volumes_own_disk() {
+            self.volumes().join(".reserve")
+        } else {
+            self.data_directory().join("reserve")
+        }
+    }
+
+    fn have_volumes_own_disk(&self) -> bool {
+        let usual = if self.usual.exists() { &self.usual } else { self.data_directory() };
+        !can_move(self.volumes(), usual)
     }
 }
 

@@ -160,15 +160,32 @@ fn doctor_names_a_disk_with_errors() {
     host.orch(&["system", "doctor"]).fails().prints(&["FAIL disk", "dmesg"]);
 }
 
-#[test]
-fn read_only_disk_of_the_volumes_is_a_problem() {
+/// A host whose volumes have an ext4 of their own, and their folder.
+fn with_disk_for_volumes() -> (Host, String) {
     let host = Host::with_busybox();
     let volumes = host.data().join("engine/volumes").display().to_string();
     host.stop_agent();
     let script = format!(
-        "truncate -s 32M {volumes}.disk; mkfs.ext4 -q -e remount-ro {volumes}.disk; mount {volumes}.disk {volumes}"
+        "truncate -s 32M {volumes}.disk; mkfs.ext4 -q -m 0 -e remount-ro {volumes}.disk; mount {volumes}.disk {volumes}"
     );
     host.sh(Place::Host, &script);
+    (host, volumes)
+}
+
+#[test]
+fn full_disk_of_the_volumes_takes_the_erasure_of_a_stack_with_snapshots() {
+    let (host, volumes) = with_disk_for_volumes();
+    protected_shop(&host, "{before_up: true}");
+    host.sh(Place::Host, &format!("cd {volumes}/shop_data; seq $(stat -f -c %d .) | xargs touch"));
+
+    host.orch(&["down", "-v", "--erase"]).ok();
+
+    assert_eq!(host.orch(&["volume", "ls", "-q"]).ok().text(), "");
+}
+
+#[test]
+fn read_only_disk_of_the_volumes_is_a_problem() {
+    let (host, volumes) = with_disk_for_volumes();
     protected_shop(&host, "{}");
 
     host.sh(
