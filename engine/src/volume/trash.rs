@@ -23,12 +23,13 @@ use crate::container::directory::{discard, make, remove_tree};
 use crate::files::io_error::IoError;
 use crate::host::clock::now;
 use crate::runtime::record::read_json;
+use crate::sys::clock::ClockDiscipline;
 
 /// No volume has this name. The folder is among the volumes, because they may have a disk of their own.
 const FOLDER: &str = ".trash";
 /// Nothing expires this soon after the start: the leader may have to finish an `undo` that a crash has interrupted.
 const START_DELAY: Duration = Duration::from_secs(60);
-/// How long a volume stays once it is long overdue. The host was off, or its clock is ahead, and then mostly gets the right time soon.
+/// How long a volume stays once a synchronised clock says that it is long overdue. The host was off, or its time server is wrong.
 const OVERDUE_STAY: Duration = Duration::from_secs(3600);
 /// How long a volume stays for an `undo` that has begun. Its containers must stop first.
 const RESERVATION: Duration = Duration::from_secs(3600);
@@ -85,19 +86,31 @@ impl Trashed {
             .saturating_add(i64::try_from(orch_holder::stay_of_removed(self.age).as_nanos()).unwrap_or(i64::MAX))
     }
 
+    /// [`Self::removed`] in milliseconds.
+    pub fn removed_ms(&self) -> u64 {
+        milliseconds(self.removed)
+    }
+
+    /// [`Self::expires`] in milliseconds.
+    pub fn expires_ms(&self) -> u64 {
+        milliseconds(self.expires())
+    }
+
     /// Without times to go by, its stay counts from when this process has noticed that.
-    fn has_expired(&mut self, now: i64) -> bool {
+    fn has_expired(&mut self, now: i64, instant: Instant, is_clock_synchronised: bool) -> bool {
         let is_after = |time, other| StoredTime::of(milliseconds(time)).read(milliseconds(other)).is_none();
         let stay = if self.has_wrong_time || is_after(self.removed, now) {
             orch_holder::stay_of_removed(Duration::MAX)
         } else if is_after(now, self.expires()) {
-            OVERDUE_STAY.min(orch_holder::stay_of_removed(self.age))
+            // A clock that is ahead looks like a host that was off.
+            let whole_stay = orch_holder::stay_of_removed(self.age);
+            if is_clock_synchronised { whole_stay.min(OVERDUE_STAY) } else { whole_stay }
         } else {
             self.in_doubt_since = None;
             return self.expires() <= now;
         };
 
-        self.in_doubt_since.get_or_insert_with(Instant::now).elapsed() >= stay
+        instant.duration_since(*self.in_doubt_since.get_or_insert(instant)) >= stay
     }
 
     fn is_reserved(&self) -> bool {
@@ -292,9 +305,10 @@ impl Trash {
 
     /// Erases the volumes that have expired at this time, ns since 1970.
     pub fn expire(&self, now: i64) {
+        let is_clock_synchronised = ClockDiscipline::read().is_ok_and(|clock| clock.is_synchronised);
         let mut expired = Vec::new();
         for volume in self.kept.lock().values_mut() {
-            if !self.is_on || volume.has_expired(now) && !volume.is_reserved() {
+            if !self.is_on || volume.has_expired(now, Instant::now(), is_clock_synchronised) && !volume.is_reserved() {
                 expired.push(volume.id.clone());
             }
         }
@@ -386,12 +400,28 @@ fn watch(trash: &Weak<Trash>, woken: &Receiver<()>) {
 mod tests {
     use super::*;
 
+    const DAY_NS: i64 = 86_400_000_000_000;
+
+    #[test]
+    fn only_a_synchronised_clock_shortens_the_stay_of_an_overdue_volume() {
+        let has_expired = |is_clock_synchronised: bool| {
+            let mut volume = Trashed::new(101 * DAY_NS / 1000, "data", Stored::default());
+            let noticed = Instant::now();
+            volume.has_expired(500 * DAY_NS, noticed, is_clock_synchronised);
+            [0, 2, 7 * 24].map(|hours| {
+                volume.has_expired(500 * DAY_NS, noticed + Duration::from_hours(hours), is_clock_synchronised)
+            })
+        };
+
+        assert_eq!(has_expired(true), [false, true, true]);
+        assert_eq!(has_expired(false), [false, false, true]);
+    }
+
     #[test]
     fn wrong_clock_does_not_shorten_the_stay_of_a_volume() {
-        const DAY_NS: i64 = 86_400_000_000_000;
         let has_expired = |created: i64, removed: i64, today: i64| {
             let stored = Stored { created: created * DAY_NS, ..Stored::default() };
-            Trashed::new(removed * DAY_NS / 1000, "data", stored).has_expired(today * DAY_NS)
+            Trashed::new(removed * DAY_NS / 1000, "data", stored).has_expired(today * DAY_NS, Instant::now(), true)
         };
 
         assert!(has_expired(100, 101, 102));

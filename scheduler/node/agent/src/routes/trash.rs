@@ -13,7 +13,6 @@ use crate::resources::copies;
 use crate::{Shared, now_ms};
 
 fn show(volume: &Trashed, state: TrashState) -> TrashedVolume {
-    let milliseconds = |nanoseconds: i64| u64::try_from(nanoseconds / 1_000_000).unwrap_or(0);
     TrashedVolume {
         id: volume.id.clone(),
         name: volume.name.clone(),
@@ -21,9 +20,9 @@ fn show(volume: &Trashed, state: TrashState) -> TrashedVolume {
         stack: volume.group.clone().filter(|group| group != LOCAL_GROUP).unwrap_or_default(),
         data: volume.data.clone(),
         state,
-        removed_at: milliseconds(volume.removed),
-        removed_ms_ago: now_ms().saturating_sub(milliseconds(volume.removed)),
-        expires_at: milliseconds(volume.expires()),
+        removed_at: volume.removed_ms(),
+        removed_ms_ago: now_ms().saturating_sub(volume.removed_ms()),
+        expires_at: volume.expires_ms(),
         bytes: None,
     }
 }
