@@ -224,6 +224,27 @@ fn hung_service_is_restarted_only_by_a_deploy_policy_and_why_names_it() {
 }
 
 #[test]
+fn recovery_that_outlasts_its_start_period_is_not_interrupted() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  db:
+    image: busybox
+    init: true
+    command: sh -c 'rm -f /ready; if [ -e /journal ]; then sleep 2; fi; touch /journal /ready; exec sleep infinity'
+    healthcheck: {test: test -e /ready, interval: 200ms, retries: 3}
+    deploy: {restart_policy: {condition: any}}",
+    );
+    host.up();
+
+    host.kill(host.process(&host.container("db")), Signal::SIGKILL);
+
+    host.becomes("db", "it is restarted", |container| container["restarts"] != 0 && container["health"] != "healthy");
+    let recovered = host.becomes("db", "it has recovered", |container| container["health"] == "healthy");
+    assert_eq!(recovered["restarts"], 1);
+}
+
+#[test]
 fn agent_of_a_stopped_stack_exits_and_the_next_one_starts_it() {
     let host = Host::with_busybox();
     host.stack("services: {db: {image: busybox, init: true, command: sleep infinity}}");

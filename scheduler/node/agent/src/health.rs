@@ -318,8 +318,13 @@ fn store(shared: &Shared, run: &Run, course: Course, result: ProbeResult) -> Opt
     let known = (course.health != Health::Starting)
         .then_some(KnownHealth { health: course.health, started_at: run.started_at });
     let has_changed = seen.record.health != known;
+    let had_result = seen.record.health.is_some_and(|former| former.started_at == run.started_at);
+    match course.health {
+        Health::Healthy => (seen.record.was_healthy, seen.record.unready_runs) = (true, 0),
+        Health::Unhealthy if !had_result => seen.record.unready_runs = seen.record.unready_runs.saturating_add(1),
+        _ => {}
+    }
     seen.record.health = known;
-    seen.record.was_healthy |= course.health == Health::Healthy;
     Some(has_changed)
 }
 

@@ -88,6 +88,8 @@ pub struct TaskRecord {
     pub got_stop_signal: bool,
     /// A run of it has been healthy.
     pub was_healthy: bool,
+    /// Runs in a row that have become unhealthy without having been healthy.
+    pub unready_runs: u32,
     /// Restarts by policy so far.
     pub restarts: u32,
     /// Times of the restarts by policy since the last requested start, milliseconds since the epoch. [`counted_attempts`] selects those
@@ -306,6 +308,9 @@ pub const BACKOFF_FIRST_MS: u64 = 100;
 pub const BACKOFF_LAST_MS: u64 = 60_000;
 /// Between two tries of a restart that lacks something, such as its disk.
 const FAILED_START_DELAY_MS: u64 = 2_000;
+/// How long an unhealthy run may take to get healthy for the first time, milliseconds. It doubles with each such run in a row.
+const START_PATIENCE_FIRST_MS: u64 = 120_000;
+const START_PATIENCE_LAST_MS: u64 = 86_400_000;
 /// A run that lasted this long counts as good and resets the back-off, milliseconds: Docker's.
 pub const GOOD_RUN_MS: u64 = 10_000;
 
@@ -461,7 +466,17 @@ pub fn restarts_for_health(
     now: u64,
 ) -> bool {
     let stopped = || ObservedContainer { finished_at: Some(now), lost: false, ..container.clone() };
-    heals(task) && turned_unhealthy(container, record) && after_exit(task, &stopped(), record, now) != Restart::Never
+    heals(task)
+        && turned_unhealthy(container, record)
+        && !may_still_start(container, record, now)
+        && after_exit(task, &stopped(), record, now) != Restart::Never
+}
+
+/// Whether a run that has not been healthy yet gets more time. After a crash, a database may need far longer than its `start_period`.
+fn may_still_start(container: &ObservedContainer, record: &TaskRecord, now: u64) -> bool {
+    let Some(earlier_runs) = record.unready_runs.checked_sub(1) else { return false };
+    let age_ms = container.started_at.and_then(|at| orch_spec::StoredTime::exact(at).age_ms(now));
+    age_ms.is_some_and(|age_ms| age_ms < retry_delay(START_PATIENCE_FIRST_MS, earlier_runs, START_PATIENCE_LAST_MS))
 }
 
 /// Decides whether a failed creation or first start is retried: as if the container had exited then. Never for standalone containers and
