@@ -224,6 +224,30 @@ fn hung_service_is_restarted_only_by_a_deploy_policy_and_why_names_it() {
 }
 
 #[test]
+fn pause_of_the_agent_fails_no_health_check() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  db:
+    image: busybox
+    init: true
+    command: sleep infinity
+    healthcheck: {test: 'sleep 0.5; echo x >>/checks', interval: 1ms, timeout: 3s, retries: 1}
+    deploy: {restart_policy: {condition: any}}",
+    );
+    host.up();
+    let (agent, checks) = (host.agent().expect("the agent runs"), || host.exec("db", "cat /checks").len());
+
+    host.signal(agent, Signal::SIGSTOP);
+    std::thread::sleep(Duration::from_secs(4));
+    host.signal(agent, Signal::SIGCONT);
+
+    let before = checks();
+    until(WAIT_TIMEOUT, "further checks have run", || checks() > before + 2);
+    assert_eq!(host.container("db")["restarts"], 0);
+}
+
+#[test]
 fn recovery_that_outlasts_its_start_period_is_not_interrupted() {
     let host = Host::with_busybox();
     host.stack(

@@ -13,6 +13,8 @@ use orch_engine::engine::{Engine, EngineError, ExecOptions, ExecSession};
 const MAX_OUTPUT_BYTES: usize = 4096;
 /// How long to wait for remaining output after a process has exited.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// A timeout that is noticed this late shows a pause of the agent.
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs a probe. Returns its exit code, if it ended within its timeout, and the end of its output.
 ///
@@ -27,7 +29,14 @@ pub(crate) fn run(
     let mut session = engine.exec(container, &ExecOptions { process, privileged: false, detach: false, size: None })?;
     session.kill_on_drop = true;
     let readers = read_output(&mut session);
-    let code = session.wait(Some(timeout));
+
+    let began = Instant::now();
+    let mut code = session.wait(Some(timeout));
+    if code.is_none() && began.elapsed() > timeout + PAUSE {
+        // The agent has stood still, and maybe the probe with it. Its exit may be waiting to be read.
+        code = session.wait(Some(timeout));
+    }
+
     let mut output = finish(session, readers);
     if code.is_none() {
         output.push_str(&format!("the probe timed out after {timeout:?}"));
