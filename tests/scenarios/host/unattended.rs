@@ -200,6 +200,37 @@ fn boot_starts_a_service_after_its_healthy_dependency() {
 }
 
 #[test]
+fn boot_starts_a_missed_job_after_its_healthy_dependency() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services:
+  db:
+    image: busybox
+    restart: unless-stopped
+    command: sh -c 'sleep 2; exec httpd -f -h /etc'
+    stop_grace_period: 0s
+    healthcheck: {test: 'wget -qO- http://127.0.0.1/passwd', interval: 200ms, retries: 100}
+  dump:
+    image: busybox
+    command: sh -c 'timeout 1 wget -qO /dev/null http://db/passwd; echo $$? >>/out/result'
+    volumes: ['./out:/out']
+    deploy: {mode: replicated-job}
+    x-schedule: '0 * * * *'
+    depends_on: {db: {condition: service_healthy}}",
+    );
+    host.up();
+
+    host.lose_power();
+    let to_next_hour = 3600 - jiff::Timestamp::now().as_second() % 3600;
+    host.clock_offset_seconds.store(to_next_hour + 60, Ordering::Relaxed);
+    host.start_agent();
+
+    let result = || std::fs::read_to_string(host.folder().join("out/result")).unwrap_or_default();
+    until(WAIT_TIMEOUT, "the job has run", || !result().is_empty());
+    assert!(result().lines().all(|code| code == "0"), "{}", result());
+}
+
+#[test]
 fn hung_service_is_restarted_only_by_a_deploy_policy_and_why_names_it() {
     let host = Host::with_busybox();
     let worker = "image: busybox, init: true, command: sh -c 'touch /alive; exec sleep infinity',

@@ -97,8 +97,9 @@ impl Agent {
         let host_has_booted = boot::is_first_start(&config.data_dir.join("agent"));
         if host_has_booted {
             boot::start_locals(&mut state, &records);
-            state.observed.has_booted = true;
         }
+        let has_lost_containers = state.observed.tasks.values().flat_map(|seen| &seen.container).any(|it| it.lost);
+        state.observed.has_booted = host_has_booted || has_lost_containers;
 
         let registries = orch_registry::Options { file: Some(config.registries.clone()), ..Default::default() };
         let containers = engine.list();

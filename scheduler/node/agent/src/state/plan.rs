@@ -199,7 +199,7 @@ pub struct Observed {
     pub lease: Lease,
     /// The clock by which they are measured.
     pub boot_time: u64,
-    /// This is the first agent since the host has booted.
+    /// This is the first agent since the host has booted, or containers were lost in another way while none ran.
     pub has_booted: bool,
     /// When this agent has first planned, by the clock of `boot_time`.
     pub first_plan_at: Option<u64>,
@@ -527,13 +527,6 @@ impl TaskPlanner<'_> {
             StartCause::Policy
         };
 
-        if cause != StartCause::Requested
-            && let Some(left_ms) = self.wait_after_boot(container)
-            && !is_due(Restart::At(now + left_ms), now, out)
-        {
-            return;
-        }
-
         if seen.sandbox && needs_new_sandbox(task) && !is_joined(task, by_id, observed) {
             out.operations.push(Operation::RemoveSandbox(task.id.clone()));
         } else {
@@ -542,8 +535,11 @@ impl TaskPlanner<'_> {
     }
 
     fn start_if_possible(&self, cause: StartCause, out: &mut NodePlan) {
-        let Self { task, observed, .. } = *self;
+        let Self { task, observed, now, .. } = *self;
         if !has_lease(task, observed) || !has_resources(task, observed) {
+            return;
+        }
+        if self.wait_after_boot(cause).is_some_and(|left_ms| !is_due(Restart::At(now + left_ms), now, out)) {
             return;
         }
 

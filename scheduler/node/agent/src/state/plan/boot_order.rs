@@ -4,11 +4,10 @@
 //! stays ill must not keep a site down that would work without it.
 
 use orch_assignment::TaskAssignment;
-use orch_spec::model::DependencyCondition;
+use orch_spec::model::{Dependency, DependencyCondition};
 use orch_spec::task::{DesiredTask, Health};
 
-use super::{TaskPlanner, stays_down};
-use crate::state::task::ObservedContainer;
+use super::{StartCause, TaskPlanner, stays_down};
 
 /// How long containers wait at most, milliseconds. A database may first replay its journal.
 const MAX_WAIT_MS: u64 = 120_000;
@@ -17,10 +16,18 @@ const MAX_WAIT_MS: u64 = 120_000;
 const STALE_READINESS_MS: u64 = 10_000;
 
 impl TaskPlanner<'_> {
-    /// How much longer an exited container waits for its dependencies, unless they get ready before; milliseconds.
-    pub(super) fn wait_after_boot(&self, container: &ObservedContainer) -> Option<u64> {
-        let Self { task, observed, .. } = *self;
+    /// How much longer a start waits for the dependencies, unless they get ready before; milliseconds.
+    pub(super) fn wait_after_boot(&self, cause: StartCause) -> Option<u64> {
+        let Self { task, seen, observed, .. } = *self;
+        let container = seen.container.as_ref()?;
         if !observed.has_booted && !container.lost {
+            return None;
+        }
+
+        // A command has chosen its own order. The run of a job that the host has missed is released by the health from before the boot.
+        let is_new = container.started_at.is_none();
+        let is_of_command = cause == StartCause::Requested || is_new && !task.spec.deploy.mode.is_job();
+        if is_of_command || task.one_off {
             return None;
         }
 
@@ -28,21 +35,21 @@ impl TaskPlanner<'_> {
         if waited_ms >= MAX_WAIT_MS {
             return None;
         }
-        let limits = task.spec.depends_on.iter().map(|(service, needed)| self.limit_of_wait(service, needed.condition));
+        let limits = task.spec.depends_on.iter().map(|(service, needed)| self.limit_of_wait(service, needed));
         limits.max()?.checked_sub(waited_ms)
     }
 
     /// Until when the task waits for a service, in milliseconds since the first plan.
-    fn limit_of_wait(&self, service: &str, condition: DependencyCondition) -> u64 {
+    fn limit_of_wait(&self, service: &str, needed: &Dependency) -> u64 {
         let stack = &self.task.stack;
         let is_replica = |other: &&&TaskAssignment| other.stack == *stack && other.service == service && !other.one_off;
         let here: Vec<_> = self.by_id.values().filter(is_replica).collect();
         if !here.is_empty() {
-            return if here.iter().any(|other| self.is_on_its_way(other, condition)) { MAX_WAIT_MS } else { 0 };
+            return if here.iter().any(|other| self.is_on_its_way(other, needed)) { MAX_WAIT_MS } else { 0 };
         }
 
         let elsewhere = self.assignment.services.iter().find(|other| other.stack == *stack && other.service == service);
-        match elsewhere.filter(|_| condition != DependencyCondition::CompletedSuccessfully) {
+        match elsewhere.filter(|_| needed.condition != DependencyCondition::CompletedSuccessfully) {
             None => 0,
             Some(other) if other.backends.iter().any(|backend| backend.ready) => STALE_READINESS_MS,
             Some(_) => MAX_WAIT_MS,
@@ -50,15 +57,18 @@ impl TaskPlanner<'_> {
     }
 
     /// Whether a task of this node does not meet a condition yet, and may still do so.
-    fn is_on_its_way(&self, other: &TaskAssignment, condition: DependencyCondition) -> bool {
+    fn is_on_its_way(&self, other: &TaskAssignment, needed: &Dependency) -> bool {
         if other.desired != DesiredTask::Running || stays_down(other, self.observed, self.now) {
             return false;
         }
 
         let seen = self.observed.tasks.get(&other.id);
         let running = seen.filter(|seen| seen.is_alive() && seen.activity.is_none());
-        match condition {
+        match needed.condition {
             DependencyCondition::Started => running.is_none(),
+            DependencyCondition::Healthy if running.is_some_and(|seen| seen.health == Health::Unhealthy) => {
+                needed.required
+            }
             DependencyCondition::Healthy => running.is_none_or(|seen| seen.health != Health::Healthy),
             DependencyCondition::CompletedSuccessfully => true,
         }
