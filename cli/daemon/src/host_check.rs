@@ -3,7 +3,8 @@
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use orch_api::error::chain;
@@ -31,6 +32,8 @@ pub(crate) const FOREIGN_NETWORK: &str = "orch may not change this network: root
 
 /// The check that fails in place of that of overlayfs, if the data directory takes no writes.
 const DISK: &str = "disk";
+/// How long the disk has for an answer that it finds in memory.
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 const REPAIR_DISK: &str = "`dmesg` has the errors of the disk; reboot to check it and to mount it for writing again";
 
 /// The limits of a masked /proc.
@@ -114,6 +117,11 @@ pub fn findings(data_dir: &Path) -> Vec<Finding> {
     }
     let nodes =
         if probe.creates_devices { "can be created" } else { "cannot be created; containers get binds of the host's" };
+    if is_frozen(data_dir) {
+        let found = format!("the disk of {} does not answer", data_dir.display());
+        list.push(failed(DISK, found, "`dmesg` may say why; `fsfreeze --unfreeze` releases a frozen file system"));
+        return list;
+    }
     list.extend([control_groups(), storage(data_dir), passed("device nodes", nodes), apparmor()]);
     if probe.has_masked_procfs {
         list.push(passed("procfs", masked_procfs()));
@@ -183,18 +191,43 @@ fn control_groups() -> Finding {
     passed(name, layout.kind().to_owned() + &notes.collect::<String>())
 }
 
+/// Whether a change of this folder would wait. Another process tries, because no signal ends that wait.
+fn is_frozen(folder: &Path) -> bool {
+    let mut removal = Command::new("rmdir");
+    removal.arg(folder.join(".orch-no-such-folder")).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let Ok(mut removal) = removal.spawn() else { return false };
+
+    let began = Instant::now();
+    while matches!(removal.try_wait(), Ok(None)) {
+        if began.elapsed() > DISK_TIMEOUT {
+            std::thread::spawn(move || removal.wait());
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    false
+}
+
+fn is_of_disk(error: &std::io::Error) -> bool {
+    error.raw_os_error() == Some(nix::libc::EIO)
+}
+
 fn storage(data_dir: &Path) -> Finding {
     let (name, engine, other) =
         ("overlayfs", data_dir.join("engine"), "set ORCH_DATA_DIR to an empty folder that you can write to");
-    if let Err(error) = std::fs::metadata(&engine)
-        && error.raw_os_error() == Some(nix::libc::EIO)
-    {
-        return failed(DISK, format!("cannot read {}: {error}", data_dir.display()), REPAIR_DISK);
-    }
-
-    let recorded = match engine.exists().then(|| read_format(&engine)).transpose() {
-        Ok(recorded) => recorded.flatten(),
-        Err(error) => return failed(name, chain(&error), other),
+    let recorded = match std::fs::exists(&engine) {
+        Ok(true) => read_format(&engine).map_err(anyhow::Error::from),
+        Err(error) if is_of_disk(&error) => {
+            Err(anyhow::Error::from(error).context(format!("read {}", engine.display())))
+        }
+        Ok(false) | Err(_) => Ok(None),
+    };
+    let recorded = match recorded {
+        Ok(recorded) => recorded,
+        Err(error) if error.root_cause().downcast_ref().is_some_and(is_of_disk) => {
+            return failed(DISK, format!("{error:#}"), REPAIR_DISK);
+        }
+        Err(error) => return failed(name, format!("{error:#}"), other),
     };
     let place = if recorded.is_some() {
         &engine
@@ -224,6 +257,7 @@ fn storage(data_dir: &Path) -> Finding {
                     (DISK, "free some space: `orch system df` shows what takes it")
                 }
                 ErrorKind::ReadOnlyFilesystem if recorded.is_some() => (DISK, REPAIR_DISK),
+                _ if is_of_disk(&error) => (DISK, REPAIR_DISK),
                 _ => (name, other),
             };
             failed(name, format!("cannot write to {}: {error}", place.display()), remedy)

@@ -150,6 +150,55 @@ fn disk_that_hangs_ends_a_change_and_is_a_problem() {
 }
 
 #[test]
+fn disk_that_hangs_on_an_idle_host_is_a_problem_that_the_doctor_names() {
+    let (host, _receiver) = shop();
+    let freeze = |option: &str| host.sh(Place::Host, &format!("fsfreeze {option} {}", host.data().display()));
+
+    freeze("--freeze");
+    // Nothing may panic before the thaw: no process can end on a frozen disk.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while host.orch(&["status"]).code == 0 && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(500));
+    }
+    let (status, mut doctor) = (host.orch(&["status"]), host.start(&["system", "doctor"]));
+    while !doctor.ended() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    freeze("--unfreeze");
+
+    status.code(1).prints(&["does not answer"]);
+    doctor.exits_within(WAIT_TIMEOUT).fails().prints(&["FAIL disk", "does not answer"]);
+    until(WAIT_TIMEOUT, "the problem ends", || host.orch(&["status"]).code == 0);
+}
+
+#[test]
+fn disk_that_is_mounted_over_the_data_directory_is_a_problem() {
+    let host = Host::with_busybox();
+    let data = host.data().display().to_string();
+
+    host.sh(Place::Host, &format!("mount -t tmpfs none {data}"));
+
+    until(WAIT_TIMEOUT, "status names it", || host.orch(&["status"]).stdout.contains("restart the agent"));
+    host.sh(Place::Host, &format!("umount -l {data}"));
+    until(WAIT_TIMEOUT, "the problem ends", || host.orch(&["status"]).code == 0);
+}
+
+#[test]
+fn idle_service_stays_awake_on_a_full_disk() {
+    let host = Host::with_busybox();
+    Disk::attach(&host, FileSystem::Ext4, 64);
+    host.stack("services: {web: {image: busybox, init: true, command: httpd -f, expose: [80], x-idle: 3s}}");
+    host.up();
+
+    Disk::of(&host).fill();
+    std::thread::sleep(Duration::from_secs(5));
+
+    assert_eq!(host.container("web")["state"], "running");
+    Disk::of(&host).free();
+    host.becomes("web", "it sleeps", |container| container["state"] == "sleeping");
+}
+
+#[test]
 fn doctor_names_a_disk_with_errors() {
     let host = Host::with_busybox();
     Disk::attach(&host, FileSystem::Xfs, 320);

@@ -134,6 +134,7 @@ impl Agent {
 
         reconcile::spawn(&shared, link);
         tokio::spawn(disk_space::watch(shared.clone()));
+        tokio::spawn(crate::resources::disk_fault::watch(shared.clone()));
         tokio::spawn(crate::resources::image::spares::keep(shared.clone()));
         tokio::spawn(crate::monitoring::memory_kills::watch(shared.clone()));
         tokio::spawn(crate::monitoring::sampler::run(shared.clone()));

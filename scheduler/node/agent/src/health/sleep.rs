@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::health::{Run, ready};
+use crate::resources::disk_fault;
 use crate::state::plan::owners;
 use crate::state::task::{ContainerState, KnownHealth, ObservedContainer, ObservedTask, Sleep, sleep_of};
 use crate::{Shared, chain};
@@ -205,7 +206,7 @@ impl Watcher {
             // The use has ended at some time since the last look.
             if was_used || is_used {
                 used_at = Instant::now();
-            } else if used_at.elapsed() >= idle {
+            } else if used_at.elapsed() >= idle && disk_fault::allows_start(&self.shared) {
                 return self.fall_asleep(filter).await;
             }
             was_used = is_used;

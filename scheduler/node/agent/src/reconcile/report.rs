@@ -80,7 +80,6 @@ pub(crate) async fn report_changes(shared: Arc<Shared>, reports: mpsc::Sender<No
 struct ChangingFacts {
     devices: Vec<String>,
     low_disk: Option<String>,
-    disk_fault: Option<String>,
     mtu: Option<u32>,
 }
 
@@ -89,20 +88,18 @@ impl ChangingFacts {
         Self {
             devices: shared.engine.cdi_devices().names(),
             low_disk: crate::resources::facts::low_disk(shared),
-            disk_fault: crate::resources::facts::disk_fault(shared),
             mtu: crate::resources::facts::mtu(shared),
         }
     }
 }
 
-/// Reports the node's facts again when its devices or its MTU change, its disk fills up or fails, or a path breaks.
+/// Reports the node's facts again when its devices or its MTU change, its disk fills up, or a path breaks.
 pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<NodeReport>) {
     let mut known = ChangingFacts::read(&shared);
     let mut changes = shared.version.subscribe();
     let mut was_in_cluster = false;
     let mut is_unreported = false;
 
-    // It goes on when the control plane has stopped, or takes no reports: that is when a fault of the disk matters.
     loop {
         // The first manager has an MTU from then on.
         let enters_cluster = async {
@@ -119,7 +116,6 @@ pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<Node
         }
 
         let mut now = ChangingFacts::read(&shared);
-        shared.disk_fault.lock().clone_from(&now.disk_fault);
         // A link that is away for a moment keeps its MTU.
         now.mtu = now.mtu.or(known.mtu);
         let has_no_unused = now.low_disk.is_some() && !crate::resources::image::disk_space::has_unused(&shared).await;
@@ -129,7 +125,6 @@ pub(crate) async fn report_facts(shared: Arc<Shared>, reports: mpsc::Sender<Node
             tracing::info!(
                 devices = now.devices.join(", "),
                 low_disk = now.low_disk,
-                disk_fault = now.disk_fault,
                 mtu = now.mtu,
                 "facts of this node changed"
             );

@@ -122,25 +122,6 @@ pub(crate) fn low_disk(shared: &Shared) -> Option<String> {
     })
 }
 
-/// Why the data directory takes no writes, or the disk of its volumes.
-pub(crate) fn disk_fault(shared: &Shared) -> Option<String> {
-    let folder = &shared.config.data_dir;
-    let boot_id = folder.join("agent").join(crate::state::boot::BOOT_ID_FILE);
-    fault_of(folder, &boot_id).or_else(|| {
-        let (volumes, record) = shared.engine.volumes().file_on_own_disk()?;
-        fault_of(volumes, &record)
-    })
-}
-
-/// After an error, ext4 and XFS refuse to open a file for writing, though their mount still counts as writable. So this writes nothing.
-fn fault_of(folder: &std::path::Path, file: &std::path::Path) -> Option<String> {
-    match std::fs::File::options().write(true).open(file).err()?.raw_os_error()? {
-        nix::libc::EROFS => Some(format!("the disk of {} is read-only", folder.display())),
-        nix::libc::EIO => Some(format!("the disk of {} has an I/O error", folder.display())),
-        _ => None,
-    }
-}
-
 /// `linux/amd64` and the like.
 fn platform() -> String {
     let host = orch_engine::image::Platform::host();
