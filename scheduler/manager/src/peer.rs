@@ -40,6 +40,7 @@ mod slots;
 pub mod transport;
 pub mod volumes;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -156,6 +157,8 @@ struct Inner {
     /// The managers in another manager's state, and its index.
     later_managers: Mutex<(u64, Vec<NodeId>)>,
     image_queries: images::QueryQueue,
+    /// The addresses whose last handshake has failed for a certificate, each with the reason.
+    refused_handshakes: Mutex<BTreeMap<String, String>>,
 }
 
 /// See the module. Cheap to clone.
@@ -181,6 +184,7 @@ impl Peers {
             leases: watch::Sender::new(alone),
             later_managers: Mutex::default(),
             image_queries: images::QueryQueue::default(),
+            refused_handshakes: Mutex::default(),
         };
         let peers = Self(Arc::new(inner));
         peers.reload()?;
@@ -381,7 +385,24 @@ impl Peers {
             Lane::Urgent => present.urgent.clone(),
         };
         let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out"));
-        tokio::time::timeout(CONNECT_TIMEOUT, connect_tls(address, name, config)).await.unwrap_or_else(timed_out)
+        let connected =
+            tokio::time::timeout(CONNECT_TIMEOUT, connect_tls(address, name, config)).await.unwrap_or_else(timed_out);
+
+        let mut refused = self.0.refused_handshakes.lock();
+        match &connected {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                refused.insert(address.to_owned(), error.to_string())
+            }
+            _ => refused.remove(address),
+        };
+        connected
+    }
+
+    /// Why this node refuses the certificate of a manager, as a wrong clock makes it do.
+    pub(crate) fn refused_handshake(&self) -> Option<String> {
+        let managers = self.0.membership.borrow().as_ref()?.managers.clone();
+        let refused = self.0.refused_handshakes.lock();
+        managers.iter().find_map(|it| Some(format!("manager {}: {}", it.address, refused.get(&it.address)?)))
     }
 
     /// Sends one request over its own connection.

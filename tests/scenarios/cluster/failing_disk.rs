@@ -25,6 +25,11 @@ fn cluster(role: &str) -> Hosts {
     hosts
 }
 
+const HOG: &str = "name: hog
+services:
+  db: {image: busybox, init: true, command: sleep infinity, volumes: ['d:/d'], deploy: {placement: {constraints: [node.hostname == host3]}}}
+volumes: {d: {}}";
+
 fn goes_on_without_host_3(hosts: &Hosts, why: &str) {
     let first = hosts.host(1);
     until(WAIT_TIMEOUT, "status names the disk", || {
@@ -87,12 +92,7 @@ fn down_frees_the_manager_whose_disk_its_volume_has_filled() {
     let hosts = cluster("manager");
     hosts.wait_for_voter_count(3);
     let first = hosts.host(1);
-    first.stack(
-        "name: hog
-services:
-  db: {image: busybox, init: true, command: sleep infinity, volumes: ['d:/d'], deploy: {placement: {constraints: [node.hostname == host3]}}}
-volumes: {d: {}}",
-    );
+    first.stack(HOG);
     first.up();
     first.exec("db", "dd if=/dev/zero of=/d/junk bs=1M count=30");
     Disk::of(hosts.host(3)).fill();
@@ -104,4 +104,42 @@ volumes: {d: {}}",
     hosts.wait_for_node_count(1, 3);
     until(WAIT_TIMEOUT, "the problem ends", || !first.orch(&["status"]).stdout.contains("cannot store"));
     assert_eq!(first.orch(&["volume", "ls", "-q"]).ok().text(), "");
+}
+
+#[test]
+fn manager_that_has_stepped_back_exports_its_volume_and_removes_its_snapshot() {
+    let hosts = cluster("manager");
+    hosts.wait_for_voter_count(3);
+    let first = hosts.host(1);
+    first.stack(HOG);
+    first.up();
+    first.exec("db", "dd if=/dev/urandom of=/d/junk bs=1M count=15");
+    first.orch(&["snapshot", "create", "large"]).ok();
+    Disk::of(hosts.host(3)).fill();
+    let_the_log_grow(&hosts);
+    until(WAIT_TIMEOUT, "host3 is down", || first.orch(&["node", "ls"]).stdout.contains("down"));
+
+    first.orch(&["volume", "export", "hog_d", "-o", "saved.tar"]).ok();
+    first.orch(&["snapshot", "rm", "large"]).ok();
+
+    assert_eq!(first.bash("tar -xOf saved.tar --wildcards '*junk' | wc -c").run().ok().text(), (15 << 20).to_string());
+    until(WAIT_TIMEOUT, "the problem ends", || !first.orch(&["status"]).stdout.contains("cannot store"));
+}
+
+#[test]
+fn change_that_no_majority_can_store_ends_and_names_the_disks() {
+    let hosts = cluster("manager");
+    hosts.wait_for_voter_count(3);
+    let first = hosts.host(1);
+    Disk::attach(hosts.host(2), FileSystem::Ext4, 64);
+    hosts.wait_for_node_count(1, 3);
+    for number in [2, 3] {
+        Disk::of(hosts.host(number)).fill();
+    }
+
+    first.write("config", &"x".repeat(400_000));
+    let mut changes = (0..10).map(|number| first.orch(&["config", "create", &format!("c{number}"), "config"]));
+
+    let refused = changes.find(|change| change.code != 0).expect("the logs cannot grow");
+    refused.says(&["is full"]);
 }

@@ -168,6 +168,11 @@ impl State {
 
     /// The steps that are due.
     pub fn due_data_steps(&self) -> BTreeSet<Due> {
+        self.due_data_steps_with(|_| false)
+    }
+
+    /// The same with the removals on those nodes that count as down, and still answer.
+    pub fn due_data_steps_with(&self, answers: impl Fn(&NodeId) -> bool) -> BTreeSet<Due> {
         let mut due = BTreeSet::new();
         for (id, restoring) in &self.restores {
             if restoring.kind != RestoreKind::Restore || !self.has_task_to_stop(&restoring.stack) {
@@ -188,7 +193,7 @@ impl State {
                 SnapshotPhase::Removing
                     if self.restores.values().any(|restoring| restoring.reset_from.as_ref() == Some(id)) => {}
                 SnapshotPhase::Removing => {
-                    let nodes = snapshot.nodes.iter().filter(|node| !self.is_known_as_down(node));
+                    let nodes = snapshot.nodes.iter().filter(|node| !self.is_known_as_down(node) || answers(node));
                     due.extend(nodes.map(|node| Due::Remove { id: id.clone(), node: node.clone() }));
                 }
                 SnapshotPhase::Exchanging => {}

@@ -10,6 +10,10 @@ use super::threads::Message;
 use super::{Control, MAX_COMMAND_BYTES, request};
 use crate::raft::error::ProposeError;
 use crate::raft::random::random;
+use crate::view::node_name::hostname;
+
+/// An entry that waits for so long may wait for a disk. Some faults of a node leave its log working.
+const COMMIT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often an entry is proposed. Only a new leader, a change of the managers or a caller that has given up can outdate a review.
 const MAX_ATTEMPTS: usize = 10;
@@ -111,13 +115,27 @@ impl Control {
         }
     }
 
+    /// Returns when a disk keeps an entry from being committed: this manager's, or those of a majority.
     async fn hanging_write(&self) -> String {
         loop {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            if let Some(why) = self.shared.faults.hanging_write() {
+            tokio::time::sleep(COMMIT_CHECK_INTERVAL).await;
+            if let Some(why) = self.shared.faults.hanging_write().or_else(|| self.faults_of_majority()) {
                 return why;
             }
         }
+    }
+
+    fn faults_of_majority(&self) -> Option<String> {
+        let faults = self.shared.faults.all(None);
+        self.read(|state| {
+            let voters = state.members.voters();
+            let nodes = voters.iter().filter_map(|id| Some(&state.members.managers.get(id)?.node));
+            let of_voters: Vec<String> =
+                nodes.filter_map(|node| Some(format!("on {}, {}", hostname(state, node), faults.get(node)?))).collect();
+
+            let has_majority = 2 * (voters.len() - of_voters.len()) > voters.len();
+            (!has_majority).then(|| format!("too few managers can store it: {}", of_voters.join("; ")))
+        })
     }
 
     /// Proposes a change of a notification. If the only manager cannot store it, it stays in memory until [`Self::store_kept`] can.

@@ -85,6 +85,11 @@ impl Reader {
         self.shared.faults.all(self.own_fault())
     }
 
+    /// Whether a node says that it cannot store. It counts as down, but still answers, and can remove files.
+    pub(crate) fn has_stepped_back(&self, node: &NodeId) -> bool {
+        self.shared.faults.all(self.disk_fault()).contains_key(node)
+    }
+
     /// Records the fault that a node's heartbeat has named.
     pub(crate) fn hear_fault(&self, node: &NodeId, why: String) {
         self.shared.faults.hear(node, why);

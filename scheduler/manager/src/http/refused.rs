@@ -76,7 +76,7 @@ impl From<ProposeError> for Refused {
                 Self(ErrorDetail::new(ErrorCode::Unavailable, other.to_string()).with_hint(hint))
             }
             other @ ProposeError::Hanging(_) => {
-                let hint = "containers keep running; `dmesg` may say what is wrong with the disk";
+                let hint = "containers keep running; `dmesg` on that host may say what is wrong with its disk. Remove other files from a full one, or enlarge it";
                 Self(ErrorDetail::new(ErrorCode::Failed, other.to_string()).with_hint(hint))
             }
             other @ ProposeError::TooLarge { .. } => Self(ErrorDetail::new(ErrorCode::Invalid, other.to_string())),
@@ -89,9 +89,9 @@ impl From<ProposeError> for Refused {
                 Self(ErrorDetail::new(ErrorCode::LeaderChanged, other.to_string()).with_hint(NO_LEADER))
             }
             ProposeError::Gone(ref fault) => {
-                let hint = "containers keep running; see the agent's log, restart it, and check whether the change was made. If \
-                     `orch status` names the disk, no agent starts on it: save data with `orch snapshot push` or \
-                     `orch volume export`, and then reboot and repair the disk";
+                let hint = "containers keep running. If `orch status` names the disk, save data with `orch snapshot push` or \
+                     `orch volume export`, and then reboot and repair the disk: no agent starts on it. Otherwise see the \
+                     agent's log, restart it, and check whether the change was made";
                 let reason = fault.is_none().then_some(Reason::AgentExits);
                 Self(ErrorDetail::new(ErrorCode::Unavailable, error.to_string()).with_hint(hint).with_reason(reason))
             }

@@ -50,7 +50,12 @@ impl<S> Cutoff<S> {
             if control.read(is_down) {
                 tokio::time::sleep(RETURN_TIME).await;
             }
+
             until(&control, is_down).await;
+            while control.has_stepped_back(&node) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                until(&control, is_down).await;
+            }
             "the node is down"
         })
     }

@@ -452,7 +452,9 @@ impl Leader {
             true
         };
 
-        let timeout = tokio::time::sleep(LEADER_TIMEOUT);
+        // A manager that cannot store may never catch up.
+        let limit = if self.control.disk_fault().is_some() { READ_LEADER_TIMEOUT } else { LEADER_TIMEOUT };
+        let timeout = tokio::time::sleep(limit);
         let is_current = if self.control.is_gone() {
             // A single node knows everything without its log.
             !self.control.read(State::has_several_nodes)

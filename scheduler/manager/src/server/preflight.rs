@@ -12,7 +12,7 @@ use std::time::Duration;
 use orch_api::control::{ApplyResponse, Goal};
 use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::snapshot::{SnapshotView, WorkResult};
-use orch_core::{Answer, Command, RestoreTarget, State};
+use orch_core::{Answer, Command, NotificationCommand, RestoreTarget, State};
 use orch_notice::{self as notice, Notice};
 use orch_spec::id::NodeId;
 use orch_spec::request::Effect;
@@ -49,6 +49,15 @@ impl Log {
 
     pub(super) async fn remove_manager(&self, node: &NodeId) -> Result<(), ProposeError> {
         self.0.remove_manager(node).await
+    }
+
+    /// Records the outcome of a call, which a disk that takes no writes must not fail.
+    pub(super) async fn record_notification(
+        &self,
+        name: String,
+        outcome: NotificationCommand,
+    ) -> Result<(), ProposeError> {
+        self.0.propose_or_keep(name, outcome).await
     }
 
     pub(super) async fn create_local_authority(&self) -> Result<(), String> {

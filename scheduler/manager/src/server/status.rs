@@ -43,9 +43,11 @@ async fn problems(Inject(server): Injected) -> Json<Vec<ProblemView>> {
     let faults = server.control.storage_faults();
     let (mut all, is_cluster) =
         server.control.read_present(|state| (problems::all(state, now, &faults), state.is_cluster()));
-    if is_cluster && !has_leader {
+    // A manager that cannot store may know of no leader, though the others may have one.
+    if is_cluster && !has_leader && server.control.disk_fault().is_none() {
         all.retain(|problem| problem.kind != ProblemKind::QuorumAtRisk);
-        all.insert(0, problems::no_leader());
+        let refusal = server.nodes.as_ref().and_then(|nodes| nodes.leader.peers.refused_handshake());
+        all.insert(0, problems::no_leader(refusal));
     }
     Json(all.iter().map(problems::view).collect())
 }
@@ -168,7 +170,7 @@ async fn test(Inject(server): Injected, Path(name): Path<String>) -> Reply<()> {
         Ok(()) => NotificationCommand::Delivered(Event::Test.id()),
         Err(error) => NotificationCommand::Failed(error.text.clone()),
     };
-    propose(&server, Command::Notification { name: name.clone(), command: result }).await?;
+    server.log.record_notification(name.clone(), result).await?;
 
     let Err(error) = sent else { return Ok(Json(())) };
     let text = if error.answer.is_empty() { error.text } else { format!("{}: {}", error.text, error.answer) };

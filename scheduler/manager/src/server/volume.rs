@@ -33,7 +33,7 @@ impl Cluster for Server {
                 .map(|(id, node)| Node {
                     id: id.0.clone(),
                     hostname: node.facts.hostname.clone(),
-                    is_down: node.state == NodeState::Down,
+                    is_down: node.state == NodeState::Down && !self.control.has_stepped_back(id),
                 })
                 .collect()
         })

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::job::Job;
 use super::{Data, legacy, survey};
+use crate::control::Reader;
 use crate::peer::link::AbortOnDrop;
 
 /// Shortest time between two reads of what is due, however often the state changes. A restore does not wait for it: its stack is down.
@@ -44,8 +45,9 @@ enum Work {
 }
 
 /// The work that is due, and the time of the next.
-fn due(state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64>) {
-    let mut work: BTreeSet<Work> = state.due_data_steps().into_iter().map(Work::Step).collect();
+fn due(control: &Reader, state: &State, now: u64, expiry_from: u64) -> (BTreeSet<Work>, Option<u64>) {
+    let steps = state.due_data_steps_with(|node| control.has_stepped_back(node));
+    let mut work: BTreeSet<Work> = steps.into_iter().map(Work::Step).collect();
     work.extend(survey::due(state).into_iter().map(|(node, ids)| Work::Survey(node, ids)));
 
     let mut next = None;
@@ -93,7 +95,7 @@ pub(super) async fn run(data: Data) {
         let (mut work, next) = match led_since {
             Some((_, since)) => {
                 let delay = u64::try_from(EXPIRY_DELAY.saturating_sub(since.elapsed()).as_millis()).unwrap_or(0);
-                data.read(|state| due(state, now, if delay > 0 { now + delay } else { 0 }))
+                data.read(|state| due(data.control(), state, now, if delay > 0 { now + delay } else { 0 }))
             }
             None => (BTreeSet::new(), None),
         };

@@ -97,9 +97,11 @@ fn certificate(state: &State, served: &ServedRoute<'_>, now: Now) -> Option<Prob
     Some(Problem { since, services: vec![served.service.to_owned()], ..problem })
 }
 
-/// The problem that only a manager without a leader knows of.
-pub(crate) fn no_leader() -> Problem {
-    Problem::new(ProblemKind::QuorumAtRisk, "", "cluster", notice::no_leader())
+/// The problem that only a manager without a leader knows of. `refusal`: why it cannot connect to another node.
+pub(crate) fn no_leader(refusal: Option<String>) -> Problem {
+    let mut problem = Problem::new(ProblemKind::QuorumAtRisk, "", "cluster", notice::no_leader());
+    problem.message.extend(refusal.map(|refusal| format!("; {refusal}")));
+    problem
 }
 
 /// A problem as clients and receivers get it.

@@ -15,7 +15,10 @@ impl State {
             | Command::RemoveVolume { .. }
             | Command::RemoveNetwork { .. }
             | Command::RemoveObject { .. }
+            | Command::RemoveNode { .. }
             | Command::ReleaseAddress { .. } => true,
+            // A removal waits for a dead node until it is recorded as down.
+            Command::ObserveNode { .. } | Command::ObserveNodes(_) | Command::ObserveSilence { .. } => true,
             Command::Act(request) => ends(&request.action),
             Command::SetTaskDesired(request) => matches!(request.desired, DesiredTask::Stopped | DesiredTask::Removed),
             Command::Change { change, .. } => match &change.effect {
