@@ -119,6 +119,7 @@ fn manager_that_has_stepped_back_exports_its_volume_and_removes_its_snapshot() {
     let_the_log_grow(&hosts);
     until(WAIT_TIMEOUT, "host3 is down", || first.orch(&["node", "ls"]).stdout.contains("down"));
 
+    first.orch(&["restart", "db"]).fails().says(&["host3, which is down"]);
     first.orch(&["volume", "export", "hog_d", "-o", "saved.tar"]).ok();
     first.orch(&["snapshot", "rm", "large"]).ok();
 

@@ -164,6 +164,7 @@ fn judge_task(subject: Subject<'_>, task: &Task, now_ms: u64) -> Judgement {
         Goal::Started | Goal::Ready if let Some(fault) = blocking_fault(subject, task, prospect) => {
             Judgement::Bad(fault)
         }
+        Goal::Started | Goal::Ready if is_restart_out_of_reach(state, task) => out_of_reach(state, task),
         Goal::Started if let Some(is_required) = awaited_by_started(subject, task) => {
             judge_migration(subject, task, prospect, is_required)
         }
@@ -179,6 +180,14 @@ fn judge_task(subject: Subject<'_>, task: &Task, now_ms: u64) -> Judgement {
         // A task that has a replacement belongs to a later update.
         Goal::Removed => good_if(!task.is_retiring() || task.waits_for_successor()),
     }
+}
+
+fn is_restart_out_of_reach(state: &State, task: &Task) -> bool {
+    if legacy::restart_waits_for_a_down_node(state) {
+        return false;
+    }
+
+    task.awaits_restart() && state.is_on_down_node(task)
 }
 
 fn out_of_reach(state: &State, task: &Task) -> Judgement {

@@ -22,3 +22,8 @@ pub(super) fn waits_for_crashing_dependencies(state: &State) -> bool {
 pub(super) fn hides_memory_in_crash_loops(state: &State) -> bool {
     state.predates(Level::V0_5)
 }
+
+/// A restart waited without end for a node that is down.
+pub(super) fn restart_waits_for_a_down_node(state: &State) -> bool {
+    state.predates(Level::V0_5)
+}
