@@ -93,6 +93,22 @@ secrets: {password: {file: password}}",
     host.orch(&["snapshot", "ls", "--repo", "repo"]).ok().prints(&[future.as_str().unwrap()]);
 }
 
+#[test]
+fn scheduled_job_goes_on_after_a_clock_that_was_an_hour_ahead() {
+    let host = Host::with_busybox();
+    host.stack(
+        "services: {job: {image: busybox, command: 'true', deploy: {mode: replicated-job}, x-schedule: '* * * * *'}}",
+    );
+    let runs = || host.orch(&["job", "ls", "job"]).ok().lines().len();
+    boot_with_clock(&host, 3600);
+    host.up();
+    let earlier_runs = runs();
+
+    boot_with_clock(&host, 0);
+
+    until(WAIT_TIMEOUT, "the job runs", || runs() > earlier_runs);
+}
+
 fn boot_with_clock(host: &Host, offset_seconds: i64) {
     host.stop_agent();
     host.clock_offset_seconds.store(offset_seconds, Ordering::Relaxed);

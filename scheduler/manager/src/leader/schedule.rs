@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use orch_api::clock::now_ms;
 use orch_core::{Command, StartRun, State};
-use orch_spec::StoredTime;
 
 use super::legacy;
 use crate::control::Control;
@@ -35,7 +34,7 @@ pub fn due(state: &State, now: u64) -> (Vec<StartRun>, Option<u64>) {
 
             let is_busy = stack.runs(name).any(|(_, run)| run.is_active());
             // After a wrong clock, no earlier time is made up for: it may have had its run.
-            let until = StoredTime::of(service.scheduled_until).read(now).unwrap_or(now.saturating_sub(JUST_NOW_MS));
+            let until = state.job_time(service.scheduled_until).read(now).unwrap_or(now.saturating_sub(JUST_NOW_MS));
             if let Some(time) = schedule.due(until, now, is_busy) {
                 runs.push(StartRun { stack: stack.name.clone(), job: name.clone(), scheduled_at: Some(time) });
             }

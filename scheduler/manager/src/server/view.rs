@@ -207,7 +207,7 @@ pub(crate) fn service(state: &State, stack: &str, name: &str, one_shot: bool) ->
             .as_ref()
             .is_some_and(|check| matches!(check.test, HealthTest::Command(_) | HealthTest::Shell(_))),
         one_shot,
-        job: spec.deploy.mode.is_job().then(|| job::view(&state.stacks[stack], name, service, spec, &tasks)),
+        job: spec.deploy.mode.is_job().then(|| job::view(state, &state.stacks[stack], name, service, spec, &tasks)),
         restart: restart(spec),
         hash: revision.public_hash(),
         depends_on: spec.depends_on.keys().cloned().collect(),

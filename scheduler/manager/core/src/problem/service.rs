@@ -120,8 +120,7 @@ fn why_stuck(state: &State, job: &Service, run: &JobRun, tasks: &[&Task], now: N
     }
     let skips = state.revision(job.revision).spec.overlap() == Overlap::Skip;
     if skips
-        && orch_spec::StoredTime::of(job.scheduled_until).or_epoch(now.wall)
-            >= run.started_at.saturating_add(SKIPPING_GRACE_MS)
+        && state.job_time(job.scheduled_until).or_epoch(now.wall) >= run.started_at.saturating_add(SKIPPING_GRACE_MS)
     {
         return Some("the later runs of its schedule are skipped".to_owned());
     }

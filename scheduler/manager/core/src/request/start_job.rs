@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use orch_spec::StoredTime;
 use orch_spec::id::TaskId;
 use orch_spec::schedule::Overlap;
 
@@ -125,9 +126,14 @@ impl State {
             return Err(SpecFault::Options(format!("service {job} is not a job")).into());
         }
 
-        let until = self.schedule_clock(service.scheduled_until, orch_spec::StoredTime::of, now_ms);
+        let until = self.schedule_clock(service.scheduled_until, |until| self.job_time(until), now_ms);
         let is_due = scheduled_at.is_none_or(|at| spec.is_scheduled() && !service.orphan && at > until);
         Ok(is_due.then(|| spec.overlap()))
+    }
+
+    /// A stored time of a job's schedule. The next leader of a cluster may have another clock, and must not repeat a run.
+    pub fn job_time(&self, milliseconds: u64) -> StoredTime {
+        if self.is_cluster() { StoredTime::of(milliseconds) } else { StoredTime::exact(milliseconds) }
     }
 
     /// Removes the tasks of a run that another one replaces; its result stays.

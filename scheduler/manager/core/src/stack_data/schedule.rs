@@ -203,7 +203,7 @@ impl State {
     }
 
     /// The time up to which a schedule has run, as an entry for the time `at` reads it. `reading`: see [`StoredTime`].
-    pub(crate) fn schedule_clock(&self, until: u64, reading: fn(u64) -> StoredTime, at: u64) -> u64 {
+    pub(crate) fn schedule_clock(&self, until: u64, reading: impl Fn(u64) -> StoredTime, at: u64) -> u64 {
         if legacy::trusts_future_times(self) {
             return until;
         }

@@ -2,14 +2,21 @@
 
 use orch_api::clock::now_ms;
 use orch_api::job::{JobRunView, JobView, ScheduleView};
-use orch_core::{JobRun, Service, Stack, Task};
+use orch_core::{JobRun, Service, Stack, State, Task};
 use orch_spec::model::ServiceSpec;
 use orch_spec::task::TaskState;
 
 use super::count;
 
 /// The progress of a job.
-pub(super) fn view(stack: &Stack, name: &str, service: &Service, spec: &ServiceSpec, tasks: &[&Task]) -> JobView {
+pub(super) fn view(
+    state: &State,
+    stack: &Stack,
+    name: &str,
+    service: &Service,
+    spec: &ServiceSpec,
+    tasks: &[&Task],
+) -> JobView {
     let mut completed = 0;
     let mut failed = 0;
     for task in tasks.iter().filter(|task| !task.status.again && !task.awaits_restart()) {
@@ -26,15 +33,15 @@ pub(super) fn view(stack: &Stack, name: &str, service: &Service, spec: &ServiceS
         failed: count(failed),
         max_concurrent: limit.min(service.replicas),
         // A run has the specification of its job, but not its schedule.
-        schedule: if service.job(name).is_none() { schedule(stack, service, spec) } else { None },
+        schedule: if service.job(name).is_none() { schedule(state, stack, service, spec) } else { None },
         run: service.run.as_ref().map(run),
     }
 }
 
-fn schedule(stack: &Stack, service: &Service, spec: &ServiceSpec) -> Option<ScheduleView> {
+fn schedule(state: &State, stack: &Stack, service: &Service, spec: &ServiceSpec) -> Option<ScheduleView> {
     let schedule = spec.schedule()?;
     let now = now_ms();
-    let from = now.max(orch_spec::StoredTime::of(service.scheduled_until).or_epoch(now));
+    let from = now.max(state.job_time(service.scheduled_until).or_epoch(now));
     Some(ScheduleView {
         next: if stack.data.held_as().is_none() { schedule.next(from) } else { None },
         cron: schedule.expressions(),
