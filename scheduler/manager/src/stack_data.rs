@@ -11,6 +11,7 @@ mod document;
 mod due;
 mod folder_move;
 mod folders;
+mod hidden_folders;
 mod host_paths;
 mod image;
 pub(crate) mod job;

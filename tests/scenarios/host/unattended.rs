@@ -109,6 +109,23 @@ fn scheduled_job_goes_on_after_a_clock_that_was_an_hour_ahead() {
     until(WAIT_TIMEOUT, "the job runs", || runs() > earlier_runs);
 }
 
+#[test]
+fn scheduled_snapshot_fails_while_a_disk_hides_the_folder_that_a_container_writes_to() {
+    let host = Host::with_busybox();
+    host.stack(
+        "x-snapshots: {schedule: 5s, include: [./disk/pg]}
+services: {db: {image: busybox, init: true, command: sleep infinity, volumes: ['./disk/pg:/data']}}",
+    );
+    host.up();
+    let disk = host.folder().join("disk").display().to_string();
+
+    host.sh(Place::Host, &format!("mount -t tmpfs none {disk}; mkdir {disk}/pg; echo former >{disk}/pg/rows"));
+    host.exec("db", "echo new >/data/rows");
+
+    until(WAIT_TIMEOUT, "status names it", || host.orch(&["status"]).stdout.contains("is no longer at"));
+    host.sh(Place::Host, &format!("umount {disk}"));
+}
+
 fn boot_with_clock(host: &Host, offset_seconds: i64) {
     host.stop_agent();
     host.clock_offset_seconds.store(offset_seconds, Ordering::Relaxed);

@@ -63,8 +63,13 @@ pub async fn replica(
     if let Some(task) = found {
         return Ok(task);
     }
-    let mut hint = format!("`orch ps -a` lists all containers; `orch up -d {service}` starts them");
     let existing = names::with_container(client, stack, service).await.unwrap_or_default();
+    // `up` would start one that waits for its disk on an empty folder.
+    let mut hint = if existing.iter().any(|task| !task.status.error.is_empty()) {
+        format!("`orch why {service}` says why it cannot start")
+    } else {
+        format!("`orch ps -a` lists all containers; `orch up -d {service}` starts them")
+    };
     if existing.iter().any(|task| !names::has_process(task)) {
         hint += &format!("; `orch debug {service}` opens a shell in one that has stopped");
     }

@@ -24,7 +24,7 @@ pub(super) fn is_within(path: &str, folder: &str) -> bool {
 
 impl State {
     /// The folders that a stack includes, by key.
-    pub(crate) fn included(&self, stack: &Stack) -> BTreeMap<String, String> {
+    pub fn included(&self, stack: &Stack) -> BTreeMap<String, String> {
         if stack.data.copy.is_some() || legacy::includes_no_folders(self) {
             return BTreeMap::new();
         }
