@@ -309,8 +309,8 @@ pub const BACKOFF_LAST_MS: u64 = 60_000;
 /// Between two tries of a restart that lacks something, such as its disk.
 const FAILED_START_DELAY_MS: u64 = 2_000;
 /// How long an unhealthy run may take to get healthy for the first time, milliseconds. It doubles with each such run in a row.
-const START_PATIENCE_FIRST_MS: u64 = 120_000;
-const START_PATIENCE_LAST_MS: u64 = 86_400_000;
+const START_TIMEOUT_FIRST_MS: u64 = 120_000;
+const START_TIMEOUT_LAST_MS: u64 = 86_400_000;
 /// A run that lasted this long counts as good and resets the back-off, milliseconds: Docker's.
 pub const GOOD_RUN_MS: u64 = 10_000;
 
@@ -474,9 +474,14 @@ pub fn restarts_for_health(
 
 /// Whether a run that has not been healthy yet gets more time. After a crash, a database may need far longer than its `start_period`.
 fn may_still_start(container: &ObservedContainer, record: &TaskRecord, now: u64) -> bool {
-    let Some(earlier_runs) = record.unready_runs.checked_sub(1) else { return false };
     let age_ms = container.started_at.and_then(|at| orch_spec::StoredTime::exact(at).age_ms(now));
-    age_ms.is_some_and(|age_ms| age_ms < retry_delay(START_PATIENCE_FIRST_MS, earlier_runs, START_PATIENCE_LAST_MS))
+    age_ms.is_some_and(|age_ms| age_ms < start_timeout_ms(record.unready_runs))
+}
+
+/// `unready_runs` includes the present run.
+fn start_timeout_ms(unready_runs: u32) -> u64 {
+    let Some(earlier_runs) = unready_runs.checked_sub(1) else { return 0 };
+    retry_delay(START_TIMEOUT_FIRST_MS, earlier_runs, START_TIMEOUT_LAST_MS)
 }
 
 /// Decides whether a failed creation or first start is retried: as if the container had exited then. Never for standalone containers and
@@ -650,6 +655,12 @@ mod tests {
             (record.restart_generation, record.stopped_by_request, record.begun_start)
         };
         assert_eq!([settled(1), settled(2)], [(4, true, None), (5, false, None)]);
+    }
+
+    #[test]
+    fn time_to_get_healthy_doubles_up_to_a_day() {
+        let minutes = [0, 1, 2, 3, 11, u32::MAX].map(|runs| start_timeout_ms(runs) / MINUTE);
+        assert_eq!(minutes, [0, 2, 4, 8, 1440, 1440]);
     }
 
     #[test]
