@@ -410,5 +410,5 @@ async fn create_volume(Inject(server): Injected, body: Body<VolumeCreate>) -> Re
 async fn nodes(Inject(server): Injected) -> Json<Vec<NodeView>> {
     let views: Vec<NodeView> =
         server.control.read(|state| state.nodes.iter().map(|(id, node)| view::node(state, id, node)).collect());
-    Json(views.into_iter().map(|view| view::with_leader(view, &server.control)).collect())
+    Json(views.into_iter().map(|view| view::with_present(view, &server.control)).collect())
 }

@@ -72,8 +72,9 @@ pub(super) async fn export(client: &Client, name: &str, node: Option<&str>, outp
         let message = format!("the copy of volume {name}{} is outdated", copy.place());
         return Err(Failure::new(Exit::Failed, message).hint("--node exports it all the same").into());
     }
-    // A home that answers while it counts as down has a failing disk, and this may be the last chance for its data.
-    let is_rescue = record.as_ref().is_some_and(|record| record.node == copy.node && copies.down.contains(&copy.node));
+    // On a failing disk, this may be the last chance for the data.
+    let is_rescue =
+        record.as_ref().is_some_and(|record| record.node == copy.node && copies.failing.contains(&copy.node));
     if let Some(record) = record.filter(|record| node.is_none() && !record.problem.is_empty() && !is_rescue) {
         return Err(Failure::new(Exit::Failed, record.problem).into());
     }

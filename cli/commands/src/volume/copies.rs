@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join_all;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{NodeRole, NodeState, NodeView, VolumeView as ControlVolume};
+use orch_api::control::{NodeRole, NodeView, VolumeView as ControlVolume};
 use orch_api::error::ErrorCode;
 use orch_api::node::VolumeView;
 use orch_api::routes;
@@ -15,8 +15,6 @@ use orch_notice as notice;
 
 /// How long a node may take to list its volumes: five seconds to connect, and as long again for a busy disk.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that cannot store anything counts as down, and still answers.
-const DOWN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A volume on one node.
 #[derive(Debug, Clone)]
@@ -43,8 +41,8 @@ pub(crate) struct Copies {
     pub(crate) silent: Vec<(String, String)>,
     /// Several nodes were asked.
     pub(crate) clustered: bool,
-    /// The ids of the nodes that count as down.
-    pub(crate) down: Vec<String>,
+    /// The ids of the nodes that cannot store anything.
+    pub(crate) failing: Vec<String>,
 }
 
 impl Copies {
@@ -70,8 +68,8 @@ impl Copies {
             }
         };
 
-        let down = nodes.iter().filter(|node| node.state == NodeState::Down).map(|node| node.id.clone()).collect();
-        let mut copies = Self { clustered: is_member, down, ..Self::default() };
+        let failing = nodes.iter().filter(|node| node.cannot_store).map(|node| node.id.clone()).collect();
+        let mut copies = Self { clustered: is_member, failing, ..Self::default() };
         for (node, answer) in join_all(nodes.into_iter().map(|node| ask(client, node))).await {
             match answer {
                 Ok(volumes) => copies.found.extend(volumes.into_iter().map(|volume| Copy {
@@ -124,14 +122,13 @@ impl Copies {
 }
 
 async fn ask(client: &Client, node: NodeView) -> (NodeView, Result<Vec<VolumeView>, String>) {
-    let is_down = node.state == NodeState::Down;
-    let limit = if is_down { DOWN_NODE_TIMEOUT } else { NODE_QUERY_TIMEOUT };
+    if node.is_unreachable() {
+        return (node, Err("the node is down".to_owned()));
+    }
 
     let call = routes::NODE_VOLUMES.with([], &()).on_node(&node.id);
-    let answer = match tokio::time::timeout(limit, client.send(call)).await {
-        Ok(Ok(volumes)) => Ok(volumes),
-        _ if is_down => Err("the node is down".to_owned()),
-        Ok(Err(error)) => Err(error.to_string()),
+    let answer = match tokio::time::timeout(NODE_QUERY_TIMEOUT, client.send(call)).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err("the node does not answer".to_owned()),
     };
     (node, answer)

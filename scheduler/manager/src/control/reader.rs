@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use orch_api::clock::now_ms;
-use orch_core::{Answer, Command, Entry, Naming, Now, Refusal, State};
+use orch_core::{Answer, Command, Entry, Naming, NodeState, Now, Refusal, State};
 use orch_spec::id::NodeId;
 use tokio::sync::watch;
 
@@ -88,6 +88,11 @@ impl Reader {
     /// Whether a node says that it cannot store. It counts as down, but still answers, and can remove files.
     pub(crate) fn has_stepped_back(&self, node: &NodeId) -> bool {
         self.shared.faults.all(self.disk_fault()).contains_key(node)
+    }
+
+    /// Whether a request to a node would get no answer.
+    pub(crate) fn is_unreachable(&self, state: &State, node: &NodeId) -> bool {
+        state.nodes.get(node).is_none_or(|known| known.state == NodeState::Down) && !self.has_stepped_back(node)
     }
 
     /// Records the fault that a node's heartbeat has named.

@@ -23,7 +23,7 @@ pub(super) async fn node(Inject(server): Injected, Path(name): Path<String>) -> 
         let id = node_name::find(state, &name)?;
         view_of(state, &id).ok_or_else(|| not_found("node", &name))
     })?;
-    Ok(Json(view::with_leader(view, &server.control)))
+    Ok(Json(view::with_present(view, &server.control)))
 }
 
 pub(super) async fn update(

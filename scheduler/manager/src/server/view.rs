@@ -516,7 +516,7 @@ pub(crate) fn volume_with_joined(state: &State, volume: &Volume) -> VolumeView {
     }
 }
 
-/// A node. The state does not contain the leader: see [`with_leader`].
+/// A node. The state does not contain all of it: see [`with_present`].
 pub(crate) fn node(state: &State, id: &NodeId, node: &Node) -> NodeView {
     let alone = !state.is_cluster();
     let (version, rules) = version::parse(&node.facts.version);
@@ -551,11 +551,13 @@ pub(crate) fn node(state: &State, id: &NodeId, node: &Node) -> NodeView {
         certificate: certificate(state, id).to_owned(),
         unpublished: unpublished::of_node(id, node).map(str::to_owned).collect(),
         settings_version: node.version,
+        cannot_store: false,
     }
 }
 
-/// Marks the leader, as this manager knows it.
-pub(crate) fn with_leader(view: NodeView, control: &Reader) -> NodeView {
+/// Adds what this manager has only in memory: the leader, and the nodes that cannot store.
+pub(crate) fn with_present(view: NodeView, control: &Reader) -> NodeView {
     let leader = control.leadership().borrow().leader.as_ref().is_some_and(|leader| leader.0 == view.id);
-    NodeView { leader: view.leader || leader, ..view }
+    let cannot_store = control.has_stepped_back(&NodeId(view.id.clone()));
+    NodeView { leader: view.leader || leader, cannot_store, ..view }
 }

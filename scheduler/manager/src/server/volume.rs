@@ -10,7 +10,7 @@ use orch_api::error::{ErrorCode, ErrorDetail};
 use orch_api::placement::{VolumeRemoval, VolumeRemoved};
 use orch_api::route::RawCall;
 use orch_api::volume::{self, Cluster, Node};
-use orch_core::{Command, ConsequenceFault, NodeState, Refusal, Volume};
+use orch_core::{Command, ConsequenceFault, Refusal, Volume};
 use orch_notice::{self as notice, Notice};
 use orch_spec::model::{MountSource, StackSpec};
 use serde_json::Value;
@@ -33,7 +33,7 @@ impl Cluster for Server {
                 .map(|(id, node)| Node {
                     id: id.0.clone(),
                     hostname: node.facts.hostname.clone(),
-                    is_down: node.state == NodeState::Down && !self.control.has_stepped_back(id),
+                    is_down: self.control.is_unreachable(state, id),
                 })
                 .collect()
         })

@@ -7,7 +7,6 @@ use orch_api::fan_out::fan_out;
 use orch_api::host_paths::MissingPaths;
 use orch_api::route::RawCall;
 use orch_api::routes;
-use orch_core::NodeState;
 use orch_spec::id::NodeId;
 
 use super::Data;
@@ -51,7 +50,7 @@ impl Data {
         if node == self.own_node() {
             return answer.await;
         }
-        if self.read(|state| state.nodes.get(node).is_none_or(|node| node.state == NodeState::Down)) {
+        if self.read(|state| self.control().is_unreachable(state, node)) {
             return Vec::new();
         }
         tokio::time::timeout(NODE_TIMEOUT, answer).await.unwrap_or_default()

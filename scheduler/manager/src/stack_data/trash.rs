@@ -13,7 +13,7 @@ use orch_api::routes;
 use orch_api::snapshot::WorkResult;
 use orch_api::snapshot::step::Step;
 use orch_api::trash::{Erased, StackTrash, StackTrashed, TrashScope, TrashState, TrashedVolume};
-use orch_core::{DataCommand, NodeState, RestoreTarget, SnapshotPart, StackSnapshot, State};
+use orch_core::{DataCommand, RestoreTarget, SnapshotPart, StackSnapshot, State};
 use orch_notice as notice;
 use orch_spec::RemovedVolume;
 use orch_spec::id::NodeId;
@@ -185,7 +185,7 @@ impl Data {
         let mut nodes = Vec::new();
         self.read(|state| {
             for (id, node) in state.nodes.iter().filter(|(id, _)| scope == TrashScope::All || is_needed(id)) {
-                nodes.push((id.clone(), node.facts.hostname.clone(), node.state == NodeState::Down));
+                nodes.push((id.clone(), node.facts.hostname.clone(), self.control().is_unreachable(state, id)));
             }
         });
 

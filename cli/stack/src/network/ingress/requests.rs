@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures_util::future::join_all;
 use orch_api::client::{Client, ClientError};
-use orch_api::control::{NodeState, NodeView};
+use orch_api::control::NodeView;
 use orch_api::error::ErrorCode;
 use orch_api::ingress::{RequestLine, RequestQuery, Requests, StackRequestQuery, StackRequests};
 use orch_api::routes;
@@ -85,7 +85,7 @@ async fn read_nodes(client: &Client, nodes: &[NodeView], cursors: &mut Cursors, 
 }
 
 async fn requests_of(client: &Client, node: &NodeView, query: RequestQuery) -> Result<Requests> {
-    anyhow::ensure!(node.state != NodeState::Down, "the node is down");
+    anyhow::ensure!(!node.is_unreachable(), "the node is down");
     let call = client.send(routes::INGRESS_REQUESTS.with([], &query).on_node(&node.id));
     Ok(tokio::time::timeout(NODE_TIMEOUT, call).await.context("the node does not answer")??)
 }

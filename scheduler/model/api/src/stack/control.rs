@@ -855,4 +855,14 @@ pub struct NodeView {
     /// The log index of the last change of its role, availability or labels; 0 = there was none.
     #[serde(default)]
     pub settings_version: u64,
+    /// It says that it cannot store anything. In a cluster it then counts as down, but still answers.
+    #[serde(default)]
+    pub cannot_store: bool,
+}
+
+impl NodeView {
+    /// Whether a request to it would get no answer.
+    pub fn is_unreachable(&self) -> bool {
+        self.state == NodeState::Down && !self.cannot_store
+    }
 }

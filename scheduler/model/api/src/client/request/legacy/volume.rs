@@ -11,7 +11,7 @@ use crate::client::{Answer, Client, ClientError};
 use crate::routes;
 use crate::routes::route::{RawCall, Server};
 use crate::stack::change::ChangeRequest;
-use crate::stack::control::{NodeState, UpOptions};
+use crate::stack::control::UpOptions;
 use crate::wire::error::{ErrorCode, ErrorDetail};
 
 /// A cluster as a client reaches it.
@@ -34,8 +34,7 @@ impl<'c> Remote<'c> {
             Err(ClientError::Refused(refusal)) if refusal.code == ErrorCode::Forbidden => Vec::new(),
             views => views?,
         };
-        let nodes =
-            views.into_iter().map(|it| Node { is_down: it.state == NodeState::Down, id: it.id, hostname: it.hostname });
+        let nodes = views.into_iter().map(|it| Node { is_down: it.is_unreachable(), id: it.id, hostname: it.hostname });
         Ok(Self { client, nodes: nodes.collect() })
     }
 }
