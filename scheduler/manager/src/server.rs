@@ -25,7 +25,6 @@ mod placement;
 mod preflight;
 mod release;
 mod remains;
-mod replaced_binds;
 mod service;
 pub mod snapshot;
 mod sources;

@@ -20,6 +20,7 @@ mod mounted_files;
 mod node;
 mod passphrase;
 mod quiet;
+mod replaced_binds;
 mod replicate;
 mod restore;
 mod schedule;

@@ -126,6 +126,46 @@ services: {db: {image: busybox, init: true, command: sleep infinity, volumes: ['
     host.sh(Place::Host, &format!("umount {disk}"));
 }
 
+/// A host whose server mounts `source`. Its snapshots include `included`, which only a job mounts.
+fn with_included(included: &str, source: &str) -> Host {
+    let host = Host::with_busybox();
+    host.write("disk/pg/rows", "first");
+    host.stack(&format!(
+        "x-snapshots: {{include: [{included}]}}
+services:
+  db: {{image: busybox, init: true, command: sleep infinity, volumes: ['{source}:/data']}}
+  setup: {{image: busybox, command: 'true', volumes: ['{included}:/data'], deploy: {{mode: replicated-job}}}}"
+    ));
+    host.up();
+    host
+}
+
+#[test]
+fn snapshot_of_a_hidden_folder_is_refused_and_the_up_that_helps_only_warns() {
+    for (included, source) in [("./disk/pg", "./disk/pg"), ("./disk", "./disk/pg"), ("./disk/pg", "./disk")] {
+        let host = with_included(included, source);
+        let disk = host.folder().join("disk").display().to_string();
+        host.sh(Place::Host, &format!("mount -t tmpfs none {disk}; mkdir {disk}/pg; echo former >{disk}/pg/rows"));
+        host.exec("db", "echo new >/data/later");
+
+        host.orch(&["snapshot", "create"]).fails().says(&["is no longer at"]);
+        host.orch(&["up", "-d", "--wait", "--snapshot"]).ok().says(&["the snapshot lacks what container"]);
+        host.orch(&["snapshot", "create"]).ok();
+
+        host.sh(Place::Host, &format!("umount -l {disk}"));
+    }
+}
+
+#[test]
+fn file_that_an_editor_has_replaced_stops_no_snapshot() {
+    let host = with_included("./disk", "./disk/pg/rows");
+
+    host.write("edited", "second");
+    std::fs::rename(host.folder().join("edited"), host.folder().join("disk/pg/rows")).unwrap();
+
+    host.orch(&["snapshot", "create"]).ok();
+}
+
 fn boot_with_clock(host: &Host, offset_seconds: i64) {
     host.stop_agent();
     host.clock_offset_seconds.store(offset_seconds, Ordering::Relaxed);
@@ -230,6 +270,26 @@ fn boot_starts_a_service_after_its_healthy_dependency() {
 
     until(WAIT_TIMEOUT, "the second start", || starts().lines().count() == 2);
     assert_eq!(starts(), "0\n0\n");
+}
+
+#[test]
+fn boot_does_not_wait_for_an_optional_dependency_that_is_unhealthy() {
+    let host = Host::with_busybox();
+    let idle = "image: busybox, init: true, restart: always";
+    host.stack(&format!(
+        "services:
+  cache: {{{idle}, command: sleep infinity, healthcheck: {{test: test ! -e /ill, interval: 200ms, retries: 2}}}}
+  app:
+    {{{idle}, command: sh -c 'echo >>/starts; exec sleep infinity',
+     depends_on: {{cache: {{condition: service_healthy, required: false}}}}}}"
+    ));
+    host.up();
+    host.exec("cache", "touch /ill");
+
+    host.lose_power();
+    host.start_agent();
+
+    until(WAIT_TIMEOUT, "the second start", || host.orch(&["exec", "-T", "app", "cat", "/starts"]).stdout == "\n\n");
 }
 
 #[test]

@@ -107,6 +107,8 @@ kinds! {
         "this run uses a new version of the stack; snapshot {name} has the data from before it";
     Warning once snapshot_has_only_removed(why)
         "the snapshot has only the removed volumes: {why}";
+    Warning once snapshot_lacks_hidden_folder(container, path)
+        "the snapshot lacks what container {container} has written: its folder is no longer the one at {path}";
     Warning once snapshot_lacks_last_save(name, why)
         "snapshot {name} lacks what the servers have saved at their stop: {why}";
     Warning repeats snapshot_not_compared(error)

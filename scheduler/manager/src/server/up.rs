@@ -11,12 +11,14 @@ use orch_api::error::{ErrorCode, ErrorDetail, Reason};
 use orch_core::stack_data::missing_secrets;
 use orch_core::{ApplyStack, Command, Edits, RunOneOff, StackSnapshot, State};
 use orch_notice::{self as notice, Notice};
+use orch_spec::id::TaskId;
 use orch_spec::model::{ServiceSpec, StackSpec};
+use orch_spec::request::UpOptions;
 
 use super::backup_keys::{self, PassphraseChange};
 use super::image::{self, MissingImage, Resolved};
 use super::preflight::{Checked, Plannable};
-use super::{Body, Injected, Refused, Reply, Server, legacy, replaced_binds, response};
+use super::{Body, Injected, Refused, Reply, Server, legacy, response};
 use crate::control::request;
 use crate::stack_data::shared_binds;
 
@@ -71,7 +73,7 @@ impl<'s> Up<'s> {
         // An image that has yet to be pulled has no ID.
         images.extend(missing.iter().map(|image| (image.reference.clone(), String::new())));
 
-        options.replaced_binds = replaced_binds::find(server, name, &options).await;
+        options.replaced_binds = replaced_binds(server, name, &options).await;
         let mut command = ApplyStack { spec, files, options, images };
         command.options.mounted_files = match &server.data {
             Some(data) => data.mounted_files(&command, &changed).await,
@@ -152,6 +154,15 @@ fn keep_secrets(
         }
     }
     Ok(warnings)
+}
+
+/// The value of [`UpOptions::replaced_binds`].
+async fn replaced_binds(server: &Server, stack: &str, options: &UpOptions) -> BTreeMap<TaskId, Vec<String>> {
+    let recreates = !options.no_recreate && !options.incidental && !server.control.read(legacy::keeps_replaced_binds);
+    match &server.data {
+        Some(data) if recreates => data.replaced_binds(stack).await,
+        _ => BTreeMap::new(),
+    }
 }
 
 fn check_name(name: &str, spec: &StackSpec) -> Result<(), ErrorDetail> {

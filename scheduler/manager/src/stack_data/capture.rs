@@ -53,7 +53,9 @@ impl Data {
         stopped: &mut Stopped,
     ) -> Result<WorkResult, ErrorDetail> {
         let _turn = self.turn(job, capture.stack).await;
-        let warnings = self.warnings_of_replacement(capture);
+        let mut warnings = self.warnings_of_replacement(capture);
+        warnings.extend(self.check_hidden_folders(capture.stack, capture.naming.cause).await?);
+
         if let Some(last_save) = &capture.last_save {
             return self.capture_after_stop(job, capture, last_save, stopped, warnings).await;
         }

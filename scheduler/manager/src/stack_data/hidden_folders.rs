@@ -1,38 +1,48 @@
 //! A snapshot copies the folder at a path. If a disk was mounted there later, a container still writes to the folder beneath it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::path::Path;
 
 use orch_api::error::{ErrorCode, ErrorDetail};
-use orch_api::fan_out::fan_out;
-use orch_api::routes;
 use orch_core::{PathContent, State, data_binds};
+use orch_notice::{self as notice, Notice};
 use orch_spec::id::{NodeId, TaskId};
+use orch_spec::snapshot::Cause;
 
 use super::Data;
-
-/// A node that takes longer fails the snapshot itself.
-const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running container that can write to an included folder.
 struct Writer {
     task: TaskId,
     name: String,
     node: NodeId,
-    path: String,
+    /// The source of its mount: the included folder, a folder above it, or something in it.
+    source: String,
+    included: String,
+}
+
+impl Writer {
+    /// With a slash at its end, the path of a file leads nowhere.
+    fn source_as_folder(&self) -> String {
+        format!("{}/", self.source)
+    }
 }
 
 fn writers(state: &State, stack: &str) -> Vec<Writer> {
     let included = state.stacks.get(stack).map(|record| state.included(record)).unwrap_or_default();
+    let overlap = |one: &str, other: &str| Path::new(one).starts_with(other) || Path::new(other).starts_with(one);
 
     let mut writers = Vec::new();
     for task in state.stack_tasks(stack).filter(|task| task.has_process()) {
         let Some(node) = &task.node else { continue };
-        for (path, mount) in data_binds(&state.revision(task.revision).spec) {
-            if !mount.read_only && included.values().any(|folder| folder == path) {
-                let (name, node, path) = (task.container_name.clone(), node.clone(), path.clone());
-                writers.push(Writer { task: task.id.clone(), name, node, path });
-            }
+        for (source, _) in data_binds(&state.revision(task.revision).spec).filter(|(_, mount)| !mount.read_only) {
+            writers.extend(included.values().filter(|folder| overlap(folder, source)).map(|folder| Writer {
+                task: task.id.clone(),
+                name: task.container_name.clone(),
+                node: node.clone(),
+                source: source.clone(),
+                included: folder.clone(),
+            }));
         }
     }
     writers
@@ -40,34 +50,44 @@ fn writers(state: &State, stack: &str) -> Vec<Writer> {
 
 impl Data {
     /// Refuses a snapshot that would copy another folder than the one to which a container writes.
-    pub(super) async fn check_no_hidden_folder(&self, stack: &str) -> Result<(), ErrorDetail> {
-        let writers = self.read(|state| writers(state, stack));
-        let nodes: BTreeSet<&NodeId> = writers.iter().map(|writer| &writer.node).collect();
-        let answers = fan_out(&nodes, |node| async move {
-            let answer = self
-                .answer_of::<BTreeMap<TaskId, Vec<String>>>(node, routes::REPLACED_BINDS.with([stack], &()).into_raw());
-            tokio::time::timeout(NODE_TIMEOUT, answer).await.ok()?
-        });
-        let replaced: BTreeMap<TaskId, Vec<String>> = answers.await.into_iter().flatten().flatten().collect();
-
-        let is_replaced =
-            |writer: &&Writer| replaced.get(&writer.task).is_some_and(|paths| paths.contains(&writer.path));
-        let astray: Vec<&Writer> = writers.iter().filter(is_replaced).collect();
-        if astray.is_empty() {
-            return Ok(());
+    ///
+    /// One before a change only warns: the change acts on the folder at the path, and it is how the container gets there.
+    pub(super) async fn check_hidden_folders(&self, stack: &str, cause: Cause) -> Result<Option<Notice>, ErrorDetail> {
+        let Some(Writer { name, source, .. }) = self.writer_of_hidden_folder(stack).await else { return Ok(None) };
+        if cause == Cause::Up {
+            return Ok(Some(notice::snapshot_lacks_hidden_folder(&name, &source)));
         }
 
-        // The snapshot itself refuses a folder that is gone or empty.
-        let found = self.inspect_paths(astray.iter().map(|writer| writer.path.clone()).collect()).await;
-        let has_other_files = |writer: &&Writer| {
-            let finding = found.get(&writer.path).and_then(|by_node| by_node.get(&writer.node));
-            finding.is_some_and(|finding| finding.content == PathContent::Data)
-        };
-        let Some(Writer { name, path, .. }) = astray.into_iter().find(has_other_files) else { return Ok(()) };
         let text = format!(
-            "container {name} writes to a folder that is no longer at {path}, as when a disk is mounted late; save its files with \
+            "container {name} writes to a folder that is no longer at {source}, as when a disk is mounted late; save its files with \
              `orch cp`, and then run `orch up`"
         );
         Err(ErrorDetail::new(ErrorCode::Conflict, text))
+    }
+
+    async fn writer_of_hidden_folder(&self, stack: &str) -> Option<Writer> {
+        let mut writers = self.read(|state| writers(state, stack));
+        if writers.is_empty() {
+            return None;
+        }
+
+        let replaced = self.replaced_binds(stack).await;
+        writers.retain(|writer| replaced.get(&writer.task).is_some_and(|sources| sources.contains(&writer.source)));
+        if writers.is_empty() {
+            return None;
+        }
+
+        let mut paths = BTreeSet::new();
+        for writer in &writers {
+            paths.extend([writer.included.clone(), writer.source.clone(), writer.source_as_folder()]);
+        }
+        let found = self.inspect_paths(paths).await;
+
+        writers.into_iter().find(|writer| {
+            let content = |path: &String| Some(found.get(path)?.get(&writer.node)?.content);
+            // Editors replace files, and the snapshot itself refuses an included folder that is gone or empty.
+            let is_file = content(&writer.source) != content(&writer.source_as_folder());
+            !is_file && content(&writer.included) == Some(PathContent::Data)
+        })
     }
 }

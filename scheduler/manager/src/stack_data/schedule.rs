@@ -62,7 +62,6 @@ impl Data {
         let snapshot = match older.pop_if(|earlier| at == settings.scheduled_until && earlier.created_at >= at) {
             Some(taken) => taken,
             None => {
-                self.check_no_hidden_folder(stack).await?;
                 let naming = Naming { cause: Cause::Schedule, ..Naming::default() };
                 self.capture(job, &Capture { stack, naming, ..Capture::default() }, &mut Stopped::default()).await?;
                 self.record(&job.id)?

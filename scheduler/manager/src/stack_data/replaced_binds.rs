@@ -8,33 +8,29 @@ use orch_api::routes;
 use orch_core::{NodeState, State, Task};
 use orch_spec::id::{NodeId, TaskId};
 use orch_spec::model::{MountSource, VolumeSpec};
-use orch_spec::request::UpOptions;
 
-use super::{Server, legacy};
+use super::Data;
 
 /// A node that takes longer is about to count as down, or has a file server that hangs. Its containers stay.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The value of [`UpOptions::replaced_binds`]. An agent of an older version reports none.
-pub(super) async fn find(server: &Server, stack: &str, options: &UpOptions) -> BTreeMap<TaskId, Vec<String>> {
-    let Some(nodes) = &server.nodes else { return BTreeMap::new() };
-    if options.no_recreate || options.incidental || server.control.read(legacy::keeps_replaced_binds) {
-        return BTreeMap::new();
-    }
+impl Data {
+    /// The sources by task. An agent of an older version reports none.
+    pub(crate) async fn replaced_binds(&self, stack: &str) -> BTreeMap<TaskId, Vec<String>> {
+        let asked = self.read(|state| nodes_with_binds(state, stack));
+        let answers = fan_out(&asked, |node| async move {
+            let answer = self.answer_of(node, routes::REPLACED_BINDS.with([stack], &()).into_raw());
+            let mut replaced: BTreeMap<TaskId, Vec<String>> =
+                tokio::time::timeout(NODE_TIMEOUT, answer).await.ok()??;
 
-    let asked = server.control.read(|state| nodes_with_binds(state, stack));
-    let answers = fan_out(&asked, |node| async move {
-        let call = routes::REPLACED_BINDS.with([stack], &()).into_raw();
-        let answer = tokio::time::timeout(NODE_TIMEOUT, nodes.ask(node.as_str(), call)).await.ok()?.ok()?;
-        let mut replaced: BTreeMap<TaskId, Vec<String>> = serde_json::from_value(answer).ok()?;
-
-        // A node speaks only for its own tasks.
-        server.control.read(|state| {
-            replaced.retain(|id, _| state.tasks.get(id).is_some_and(|task| task.node.as_ref() == Some(node)));
+            // A node speaks only for its own tasks.
+            self.read(|state| {
+                replaced.retain(|id, _| state.tasks.get(id).is_some_and(|task| task.node.as_ref() == Some(node)));
+            });
+            Some(replaced)
         });
-        Some(replaced)
-    });
-    answers.await.into_iter().flatten().flatten().collect()
+        answers.await.into_iter().flatten().flatten().collect()
+    }
 }
 
 fn nodes_with_binds(state: &State, stack: &str) -> BTreeSet<NodeId> {
