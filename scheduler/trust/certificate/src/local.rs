@@ -39,6 +39,8 @@ pub fn authority(cluster: &str, now: SystemTime) -> Result<KeyedChain, rcgen::Er
     let (mut params, key) =
         (params(Vec::new(), "orch", now, AUTHORITY_DAYS)?, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?);
     params.distinguished_name.push(DnType::CommonName, format!("orch local authority {cluster:.12}"));
+    // It is never replaced, so its beginning must not come from a clock that may be ahead.
+    params.not_before = SystemTime::UNIX_EPOCH.into();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -87,6 +89,12 @@ mod tests {
 
     use super::*;
     use crate::certificate::{Certificate, chain};
+
+    #[test]
+    fn authority_of_a_clock_that_was_ahead_is_valid_today() {
+        let early = authority("c", SystemTime::now() + DAY * 365).unwrap();
+        assert_eq!(Certificate::read(&early).unwrap().not_before, 0);
+    }
 
     #[test]
     fn clients_believe_it_for_local_names_only() {
