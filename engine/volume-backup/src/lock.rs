@@ -1,11 +1,13 @@
 //! restic's locks: files that say who uses the repository. A process writes its own, then looks for others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
+use orch_duration::StoredTime;
 use parking_lot::Mutex;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
@@ -51,6 +53,9 @@ struct LockFile {
     /// Not in restic's locks, and ignored by it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     process: Option<Process>,
+    /// This file only says when another lock was seen, whose own time lay in the future.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dates: Option<Id>,
 }
 
 /// What a pid refers to. Two containers or machines can have one host name, and pids are reused.
@@ -95,11 +100,17 @@ impl LockFile {
             username: "orch".to_owned(),
             pid: std::process::id().cast_signed(),
             process: Process::own(),
+            dates: None,
         }
     }
 
     fn age(&self) -> SignedDuration {
         Timestamp::now().duration_since(self.time.0)
+    }
+
+    fn is_from_the_future(&self) -> bool {
+        let milliseconds = |time: Timestamp| u64::try_from(time.as_millisecond()).unwrap_or(0);
+        StoredTime::exact(milliseconds(self.time.0)).read(milliseconds(Timestamp::now())).is_none()
     }
 
     fn is_stale(&self, own: &Self) -> bool {
@@ -209,25 +220,61 @@ fn check_others(vault: &Vault, own: &LockFile, own_id: Option<Id>) -> Result<(),
     // A lock that vanishes may have been refreshed under a name that the list lacks. Ten times in a row it is busy.
     for _ in 0..10 {
         vanished.clear();
+        let mut others = BTreeMap::new();
         for id in vault.storage.list(Kind::Lock)?.into_iter().filter(|id| Some(*id) != own_id) {
             match vault.read::<LockFile>(Kind::Lock, id) {
                 Ok(None) => vanished = path(id),
-                Ok(Some(other)) if other.is_stale(own) => drop(vault.storage.remove(Kind::Lock, id)),
-                Ok(Some(other)) if other.exclusive || own.exclusive => {
-                    let host = other.hostname.escape_debug();
-                    let holder = format!("process {} on {host}, last seen at {:.0}", other.pid, other.time.0);
-                    return Err(Error::Locked { holder, file: path(id) });
-                }
+                Ok(Some(other)) => drop(others.insert(id, other)),
                 // A file that is no lock has no age, and would block the repository indefinitely.
-                Ok(Some(_)) | Err(Error::Damaged { .. }) => {}
+                Err(Error::Damaged { .. }) => {}
                 Err(error) => return Err(error),
             }
+        }
+
+        for id in stale_locks(&others, own) {
+            others.remove(&id);
+            let _ = vault.storage.remove(Kind::Lock, id);
+        }
+
+        let excludes = |other: &LockFile| other.dates.is_none() && (other.exclusive || own.exclusive);
+        if let Some((&id, other)) = others.iter().find(|(_, other)| excludes(other)) {
+            date_future_locks(vault, &others);
+            let host = other.hostname.escape_debug();
+            let holder = format!("process {} on {host}, last seen at {:.0}", other.pid, other.time.0);
+            return Err(Error::Locked { holder, file: path(id) });
         }
         if vanished.is_empty() {
             return Ok(());
         }
     }
     Err(Error::Locked { holder: "other processes".to_owned(), file: vanished })
+}
+
+/// The locks whose holders have ended, and the files that date no lock any more.
+fn stale_locks(others: &BTreeMap<Id, LockFile>, own: &LockFile) -> Vec<Id> {
+    let mut stale = Vec::new();
+    for (&id, other) in others {
+        match other.dates {
+            None if other.is_stale(own) => stale.push(id),
+            None => {}
+            Some(dated) if !others.get(&dated).is_some_and(LockFile::is_from_the_future) => stale.push(id),
+            Some(dated) if other.age() > STALE_AGE => stale.extend([dated, id]),
+            Some(_) => {}
+        }
+    }
+    stale
+}
+
+/// Records the present time for the locks that have no age, because their clock or this one is wrong. A holder that lives replaces its
+/// file within minutes, so one that stays is stale.
+fn date_future_locks(vault: &Vault, others: &BTreeMap<Id, LockFile>) {
+    let is_dated = |id: Id| others.values().any(|other| other.dates == Some(id) && !other.is_from_the_future());
+    for (&id, other) in others {
+        if other.dates.is_none() && other.is_from_the_future() && !is_dated(id) {
+            // The next attempt repeats this.
+            let _ = vault.add(Kind::Lock, &LockFile { dates: Some(id), ..LockFile::own(Sharing::Shared) });
+        }
+    }
 }
 
 #[cfg(test)]
@@ -237,13 +284,45 @@ mod tests {
     use crate::location::{Access, Location, Timeouts};
     use crate::storage::Storage;
 
-    #[test]
-    fn refresh_renews_a_lock_but_does_not_revive_one() {
+    fn vault() -> (tempfile::TempDir, Arc<Vault>) {
         let top = tempfile::tempdir().unwrap();
         let access =
             Access { location: Location::Folder(top.path().into()), passphrase: "a".into(), credentials: None };
         let storage = Storage::new(&access, Timeouts::default()).unwrap();
-        let vault = Arc::new(Vault { storage, cipher: Cipher::new(&random()), compresses: true });
+        (top, Arc::new(Vault { storage, cipher: Cipher::new(&random()), compresses: true }))
+    }
+
+    #[test]
+    fn lock_of_a_clock_that_was_ahead_expires_unless_its_holder_replaces_it() {
+        for is_replaced in [false, true] {
+            let (_top, vault) = vault();
+            let take = || Lock::take(&vault, Sharing::Shared, Duration::ZERO);
+            let files = || vault.storage.list(Kind::Lock).unwrap();
+            let mut early = LockFile { hostname: "other".to_owned(), ..LockFile::own(Sharing::Exclusive) };
+            early.time.0 += SignedDuration::from_hours(24 * 365);
+            let early_id = vault.add(Kind::Lock, &early).unwrap();
+
+            assert!(take().is_err() && take().is_err());
+            assert_eq!(files().len(), 2);
+
+            let date_id = files().into_iter().find(|id| *id != early_id).unwrap();
+            let mut date: LockFile = vault.read(Kind::Lock, date_id).unwrap().unwrap();
+            date.time.0 -= SignedDuration::from_mins(31);
+            vault.add(Kind::Lock, &date).unwrap();
+            vault.storage.remove(Kind::Lock, date_id).unwrap();
+            if is_replaced {
+                vault.add(Kind::Lock, &early).unwrap();
+                vault.storage.remove(Kind::Lock, early_id).unwrap();
+            }
+
+            assert_eq!(take().is_err(), is_replaced);
+            assert_eq!(files().len(), if is_replaced { 2 } else { 0 });
+        }
+    }
+
+    #[test]
+    fn refresh_renews_a_lock_but_does_not_revive_one() {
+        let (_top, vault) = vault();
         let lock = Lock::take(&vault, Sharing::Shared, Duration::ZERO).unwrap();
         let age = |minutes| lock.held.file.lock().1.time.0 -= SignedDuration::from_mins(minutes);
         for _ in 0..2 {

@@ -51,7 +51,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("orch-https", &[]),
     ("orch-signature", &["orch-oci", "orch-spec"]),
     ("orch-logging", &["orch-api", "orch-engine", "orch-https", "orch-spec", "orch-template"]),
-    ("orch-volume-backup", &["orch-https"]),
+    ("orch-volume-backup", &["orch-duration", "orch-https"]),
     ("orch-certificate", &["orch-assignment", "orch-https", "orch-spec"]),
     ("orch-ingress", &["orch-api", "orch-assignment", "orch-certificate", "orch-spec"]),
     ("orch-netd", &["orch-desktop", "orch-shared-set"]),
