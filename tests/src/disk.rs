@@ -56,6 +56,19 @@ impl<'h> Disk<'h> {
         self.sh(&format!("mkdir $DATA/filler && cd $DATA/filler && (set +e; {script}; true) 2>/dev/null"));
     }
 
+    /// Fills it, and then creates ever smaller configs until the control log takes none.
+    pub fn fill_with_log(&self) {
+        self.fill();
+
+        let mut number = 0;
+        for bytes in [200_000, 20_000, 2_000, 1] {
+            self.host.write("config", &"x".repeat(bytes));
+            while self.host.orch(&["config", "create", &format!("c{number}"), "config"]).stderr.is_empty() {
+                number += 1;
+            }
+        }
+    }
+
     /// Leaves no free inode.
     pub fn use_up_inodes(&self) {
         let script = "seq $(stat -f -c %d .) | xargs touch";

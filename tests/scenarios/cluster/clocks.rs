@@ -97,6 +97,21 @@ fn managers_replace_the_certificates_of_a_clock_that_was_ahead() {
 }
 
 #[test]
+fn manager_whose_clock_is_far_behind_names_the_certificate_that_it_refuses() {
+    let hosts = Hosts::managers(3);
+    let late = hosts.host(3);
+
+    late.stop_agent();
+    late.clock_offset_seconds.store(-4 * HOUR, Ordering::Relaxed);
+    late.start_agent_without_waiting(&[]);
+
+    eventually(WAIT_TIMEOUT, "status names the reason", || {
+        let status = late.orch(&["status"]).transcript();
+        if status.contains("have no leader") && status.contains("certificate") { Ok(()) } else { Err(status) }
+    });
+}
+
+#[test]
 fn clock_too_wrong_for_certificates_is_reported() {
     let hosts = hosts(&[0, -4 * HOUR, 4 * HOUR]);
     hosts.init();

@@ -142,5 +142,24 @@ fn change_that_no_majority_can_store_ends_and_names_the_disks() {
     let mut changes = (0..10).map(|number| first.orch(&["config", "create", &format!("c{number}"), "config"]));
 
     let refused = changes.find(|change| change.code != 0).expect("the logs cannot grow");
-    refused.says(&["is full"]);
+    refused.says(&["too few managers can store it", "on host2", "on host3", "is full"]);
+}
+
+#[test]
+fn full_manager_removes_a_stack_whose_worker_has_died() {
+    let hosts = Hosts::new(2);
+    let manager = hosts.host(1);
+    Disk::attach(manager, FileSystem::Ext4, 64);
+    hosts.init();
+    hosts.join(2, &hosts.token(&["worker"])).ok();
+    hosts.wait_for_node_count(1, 2);
+    hosts.load("busybox");
+    manager.stack(&shop(1));
+    manager.up();
+    Disk::of(manager).fill_with_log();
+
+    hosts.host(2).lose_power();
+
+    manager.orch(&["down", "-t", "0"]).ok();
+    assert_eq!(hosts.running(1).len(), 0);
 }

@@ -29,17 +29,6 @@ fn crash(host: &Host) {
     host.becomes("db", "it has failed", |container| container["state"] == "failed");
 }
 
-/// Creates ever smaller configs until the log takes none.
-fn use_up_the_log(host: &Host) {
-    let mut number = 0;
-    for bytes in [200_000, 20_000, 2_000, 1] {
-        host.write("config", &"x".repeat(bytes));
-        while host.orch(&["config", "create", &format!("c{number}"), "config"]).stderr.is_empty() {
-            number += 1;
-        }
-    }
-}
-
 #[test]
 fn read_only_disk_is_a_problem_with_a_message_and_ps_stays_true() {
     let (host, receiver) = shop();
@@ -54,6 +43,7 @@ fn read_only_disk_is_a_problem_with_a_message_and_ps_stays_true() {
     crash(&host);
     let messages = receiver.messages();
     assert_eq!(messages.iter().filter(|message| message["problem"]["kind"] == "node-down").count(), 1, "{messages:#?}");
+    host.orch(&["notify", "test", "team"]).ok();
 }
 
 #[test]
@@ -62,8 +52,7 @@ fn full_disk_takes_the_down_that_frees_it_and_the_host_heals() {
     host.write("hog.yaml", &format!("name: hog\nservices: {{a: {{{IDLE}, volumes: ['d:/d']}}}}\nvolumes: {{d: {{}}}}"));
     host.orch(&["-f", "hog.yaml", "up", "-d", "--wait"]).ok();
     host.orch(&["-p", "hog", "exec", "-T", "a", "dd", "if=/dev/zero", "of=/d/x", "bs=1M", "count=30"]).ok();
-    Disk::of(&host).fill();
-    use_up_the_log(&host);
+    Disk::of(&host).fill_with_log();
 
     crash(&host);
     host.orch(&["config", "create", "last", "config"]).fails().says(&["is full", "down -v"]);
@@ -98,8 +87,7 @@ fn snapshot_is_sent_from_a_disk_that_is_full_or_read_only() {
         host.orch(&["snapshot", "create", name]).ok();
     }
 
-    Disk::of(&host).fill();
-    use_up_the_log(&host);
+    Disk::of(&host).fill_with_log();
     with_repo(&["push", "full"]).ok();
 
     Disk::of(&host).free();
