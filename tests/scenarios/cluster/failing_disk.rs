@@ -57,6 +57,20 @@ fn worker_with_a_read_only_disk_steps_back() {
 }
 
 #[test]
+fn container_of_a_suspect_node_that_cannot_store_is_not_shown_as_up() {
+    let hosts = cluster("worker");
+    let first = hosts.host(1);
+
+    Disk::of(hosts.host(3)).fail();
+    until(WAIT_TIMEOUT, "host3 is not ready", || {
+        first.orch(&["node", "ls"]).stdout.lines().any(|row| row.contains("host3") && !row.contains("ready"))
+    });
+
+    let listed = first.orch(&["ps"]).ok().stdout;
+    assert!(!listed.lines().any(|row| row.contains("host3") && row.contains(" running ")), "{listed}");
+}
+
+#[test]
 fn manager_with_a_read_only_disk_reports_through_the_others() {
     let hosts = cluster("manager");
     hosts.wait_for_voter_count(3);

@@ -57,6 +57,9 @@ struct PsRow {
     docker: docker_names::Container,
     #[serde(skip)]
     created: Option<u64>,
+    /// `state` is only the last one that its node has reported.
+    #[serde(skip)]
+    is_unreachable: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -155,6 +158,7 @@ fn row(view: &StackView, task: &TaskView, containers: &[ContainerView]) -> PsRow
         error: if task.blocked.is_empty() { status.error.clone() } else { task.blocked.clone() },
         waiting_on: if status.note.is_empty() { waiting } else { status.note.clone() },
         created: status.created_at.or(Some(task.created_at)),
+        is_unreachable: task.is_unreachable,
     }
 }
 
@@ -327,7 +331,8 @@ fn print_rows(settings: &Settings, format: &Format, titles: &[&str], rows: &[PsR
         } else if settings.dialect.is_compose() {
             cells.extend([printer::inert(&row.docker.command), row.service.clone(), ago(row.created), status]);
         } else {
-            cells.extend([row.service.clone(), ago(row.created), row.state.clone(), status]);
+            let state = if row.is_unreachable { "unknown" } else { &row.state };
+            cells.extend([row.service.clone(), ago(row.created), state.to_owned(), status]);
         }
         cells.push(row.docker.ports.clone());
         if has_nodes {

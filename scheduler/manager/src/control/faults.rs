@@ -115,6 +115,11 @@ impl Faults {
         heard.chain(own.map(|why| (self.node.clone(), why))).collect()
     }
 
+    /// The other nodes that have a fault.
+    pub(super) fn of_others(&self) -> Vec<NodeId> {
+        self.all(None).into_keys().filter(|node| *node != self.node).collect()
+    }
+
     pub(super) fn keep(&self, entry: Entry) -> Result<(), ProposeError> {
         let kept = &mut self.known.lock().kept;
         if kept.len() >= MAX_KEPT_ENTRIES {

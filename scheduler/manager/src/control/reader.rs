@@ -36,11 +36,15 @@ impl Reader {
     }
 
     /// Reads the state for a person. While the only manager cannot store, that has what its node sees now, and the messages that were
-    /// sent about it. No change may be planned from it.
+    /// sent about it. A suspect node that says that it cannot store is down in it already. No change may be planned from it.
     pub(crate) fn read_present<T>(&self, view: impl FnOnce(&State) -> T) -> T {
         let is_stuck = self.is_only_manager() && self.own_fault().is_some();
         let unstored = self.read(|state| self.shared.faults.unstored(state, is_stuck, self.now()));
-        if unstored.is_empty() {
+        let mut stepped_back = self.shared.faults.of_others();
+        self.read(|state| {
+            stepped_back.retain(|id| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Suspect));
+        });
+        if unstored.is_empty() && stepped_back.is_empty() {
             return self.read(view);
         }
 
@@ -48,6 +52,11 @@ impl Reader {
         let index = present.index;
         for entry in &unstored {
             let _ = present.review_and_apply(entry);
+        }
+        for id in &stepped_back {
+            if let Some(node) = present.nodes.get_mut(id) {
+                node.state = NodeState::Down;
+            }
         }
         present.index = index;
         view(&present)
